@@ -68,6 +68,8 @@ pub use read::sample::{Sampled, sample};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
 pub use snapshot::merge_partitions::Saved;
 pub use snapshot::restore::{is_about, is_origin, restored, state_in, with_origin};
+pub use snapshot::saved_keys::SavedKeys;
+pub use snapshot::saved_metadata::KeySummary;
 pub use snapshot::split_partitions::Splitter;
 pub use snapshot::verify::Verifier;
 pub use store::cluster_version::level;

@@ -6,7 +6,7 @@
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{DecodeError, Fault, GroupId, Reader, Revision};
 use bytes::Bytes;
-use mvcc::{AddedRule, AddedRules, Joined, RuleFate, Saved, Splitter, View};
+use mvcc::{AddedRule, AddedRules, Joined, KeySummary, RuleFate, Saved, Splitter, View};
 use placement::{BadRules, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule};
 
 use crate::revision_oracle::end_of_window;
@@ -175,6 +175,19 @@ impl Backup {
         };
         Ok(Self { rows: mvcc::with_origin(store, origin.encode()), origin })
     }
+}
+
+/// The rows of a snapshot file other than keys and attachments, for a cluster with several partitions whose keys at
+/// `revision` were read separately. The other arguments are those of [`Backup::new`].
+pub(crate) fn metadata(
+    cluster: Box<dyn View>,
+    keys: KeySummary,
+    revision: Revision,
+    founded: &Partitioning,
+    window: u64,
+) -> Result<Box<dyn View>, Fault> {
+    let origin = Origin::of(&*cluster, founded, window, revision)?;
+    Ok(mvcc::with_origin(keys.finish(cluster, revision)?, origin.encode()))
 }
 
 fn read_text<T: std::str::FromStr>(reader: &mut Reader, what: &'static str) -> Result<T, DecodeError> {

@@ -12,7 +12,7 @@ use base::{Ballot, ClusterVersion, Fault, GroupId, Index, Instant, Lsn, NodeId, 
 use bytes::Bytes;
 use kernel::{Mark, Position, Protocol, Recovered};
 use mvcc::{AddedRules, Batch, Command, Engine as _, Joined, Machine, MemEngine, Put, RangeRequest, RangeResult, View};
-use node::backup::{Backup, Layout, Origin};
+use node::backup::{Layout, Origin};
 use node::revision_oracle::WINDOW;
 use node::routing::Routing;
 use node::{Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, Request, Ticket};
@@ -29,9 +29,9 @@ const BUMP: i64 = 1;
 
 type Rows = Vec<(Bytes, Bytes)>;
 
-/// Checks a snapshot of a cluster with this `map`, whose keys are those of `expected`.
-pub(crate) fn check(backup: Backup, map: &PartitionMap, expected: &dyn View) -> Result<(), Fault> {
-    let rows = through_file(backup.rows)?;
+/// Checks the rows of a snapshot of a cluster with this `map`, whose keys are those of `expected`.
+pub(crate) fn check(rows: Box<dyn View>, map: &PartitionMap, expected: &dyn View) -> Result<(), Fault> {
+    let rows = through_file(rows)?;
     let origin = rows.iter().find_map(|(key, row)| Origin::in_row(key, row).transpose()).transpose()?;
     let origin = origin
         .filter(|origin| origin.layout.map() == map)

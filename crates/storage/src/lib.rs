@@ -38,7 +38,7 @@ pub use first_members::FirstMembers;
 pub use free_space::ReserveFile;
 pub use layout::{DataDir, Identity};
 pub use peers::KnownPeers;
-pub use snapshot::{Chunk, SnapshotReader, SnapshotWriter};
+pub use snapshot::{Chunk, ChunkBuilder, SnapshotReader, SnapshotWriter};
 pub use snapshot_file::{SnapshotFile, SnapshotFrames};
 pub use starts::Starts;
 pub use wal::{RecoveredLog, Wal, WalReader};

@@ -69,8 +69,7 @@ impl SnapshotReader {
         if self.done {
             return Ok(None);
         }
-        let mut out = Vec::with_capacity(limits::SNAPSHOT_CHUNK_BYTES + HEADER_BYTES);
-        out.extend_from_slice(&[0; HEADER_BYTES]);
+        let mut builder = ChunkBuilder::new(self.sequence);
         let from = self.after.clone().map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = true;
         for row in self.view.scan(from, Bound::Unbounded) {
@@ -78,24 +77,71 @@ impl SnapshotReader {
             if (self.is_left_out)(&key) {
                 continue;
             }
-            let more = key.len() + value.len() + 20;
-            if out.len() > HEADER_BYTES && out.len() + more > limits::SNAPSHOT_CHUNK_BYTES {
+            if !builder.fits(&key, &value) {
                 last = false;
                 break;
             }
-            codec::put_bytes(&mut out, &key);
-            codec::put_bytes(&mut out, &value);
+            builder.append(&key, &value);
             self.after = Some(key);
         }
-        let sequence = self.sequence;
         self.sequence += 1;
         self.done = last;
+        Ok(Some(builder.seal(last)))
+    }
+}
+
+/// Cuts rows into the same chunks as [`SnapshotReader`], for a sender that has no view of them.
+#[derive(Debug)]
+pub struct ChunkBuilder {
+    sequence: u32,
+    /// Space for the header, and the rows so far.
+    out: Vec<u8>,
+}
+
+impl Default for ChunkBuilder {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
+impl ChunkBuilder {
+    fn new(sequence: u32) -> Self {
+        let mut out = Vec::with_capacity(limits::SNAPSHOT_CHUNK_BYTES + HEADER_BYTES);
+        out.extend_from_slice(&[0; HEADER_BYTES]);
+        Self { sequence, out }
+    }
+
+    /// Adds the next row. Returns the previous chunk if this row starts a new one.
+    pub fn push(&mut self, key: &[u8], value: &[u8]) -> Option<Chunk> {
+        let next = (!self.fits(key, value)).then(|| Self::new(self.sequence + 1));
+        let full = next.map(|next| std::mem::replace(self, next).seal(false));
+        self.append(key, value);
+        full
+    }
+
+    /// The last chunk, which marks the stream as complete.
+    #[must_use]
+    pub fn finish(self) -> Chunk {
+        self.seal(true)
+    }
+
+    const fn fits(&self, key: &[u8], value: &[u8]) -> bool {
+        self.out.len() == HEADER_BYTES || self.out.len() + key.len() + value.len() + 20 <= limits::SNAPSHOT_CHUNK_BYTES
+    }
+
+    fn append(&mut self, key: &[u8], value: &[u8]) {
+        codec::put_bytes(&mut self.out, key);
+        codec::put_bytes(&mut self.out, value);
+    }
+
+    fn seal(self, last: bool) -> Chunk {
+        let Self { sequence, mut out } = self;
         out[..4].copy_from_slice(&MAGIC.to_le_bytes());
         out[8..12].copy_from_slice(&sequence.to_le_bytes());
         out[12] = if last { FLAG_LAST } else { 0 };
         let crc = crc32c::crc32c(&out[8..]);
         out[4..8].copy_from_slice(&crc.to_le_bytes());
-        Ok(Some(Chunk { sequence, last, bytes: out.into() }))
+        Chunk { sequence, last, bytes: out.into() }
     }
 }
 
@@ -173,7 +219,22 @@ pub(crate) fn decode(bytes: Bytes) -> Result<(u32, bool, Rows), Fault> {
 
 #[cfg(test)]
 mod tests {
+    use mvcc::{Batch, Engine as _, MemEngine};
+
     use super::*;
+
+    #[test]
+    fn a_builder_cuts_the_same_chunks_as_a_reader() {
+        for sizes in [&[][..], &[1], &[600_000, 300_000, 200_000, 100_000, 600_000]] {
+            let engine = MemEngine::new();
+            let rows = (0u8..).zip(sizes).map(|(key, size)| (vec![b'c', key].into(), Some(vec![7; *size].into())));
+            engine.write(Batch { rows: rows.collect() }).unwrap();
+            let (mut reader, mut builder) = (SnapshotReader::new(engine.view()), ChunkBuilder::default());
+            let mut built: Vec<_> = engine.rows().iter().filter_map(|(key, row)| builder.push(key, row)).collect();
+            built.push(builder.finish());
+            assert!(std::iter::from_fn(|| reader.next_chunk().unwrap()).eq(built), "{sizes:?}");
+        }
+    }
 
     #[test]
     fn a_chunk_is_read_or_refused() {

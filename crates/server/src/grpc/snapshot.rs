@@ -1,14 +1,17 @@
 //! Streams the store to a client in the format of `sinew snapshot save`. Several partitions are merged into one store.
+//!
+//! Invariant: the last chunk and the digest are sent only after all rows, so a snapshot that fails is never a valid
+//! file.
 
 use std::sync::Arc;
 
 use api::etcdserverpb as pb;
-use base::limits;
-use mvcc::{Joined, View};
+use base::{Fault, limits};
 use node::backup::Backup;
+use node::remote::snapshot::Rows;
 use node::revision_oracle::WINDOW;
-use placement::Reach;
-use storage::{SnapshotFrames, SnapshotReader};
+use storage::{Chunk, ChunkBuilder, SnapshotFrames, SnapshotReader};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,108 +19,139 @@ use tonic::Status;
 
 use crate::errors::{self, Error};
 use crate::host::maintenance::Maintenance;
-use crate::request::{BlockingReads, NodeClient, OnLearner, RequestPath};
-use crate::shared::node_status::NodeStatus;
+use crate::request::{Backups, Contents, RemoteBackup, RequestPath};
 use crate::state::MemberState;
-use crate::store::{Layout, Parts, StoreError, Stores};
+use crate::store::Stores;
 
 /// The storage version of the etcd release whose API is served.
 pub(super) const STORAGE_VERSION: &str = "3.7.0";
 /// Chunks of a snapshot read ahead of the client.
 const SNAPSHOT_AHEAD: usize = 2;
-/// The maximum number of attempts for a snapshot whose revision is compacted concurrently.
-const ATTEMPTS_MAX: usize = 8;
+
+type Piece = Result<pb::SnapshotResponse, Status>;
 
 /// Serves snapshots to clients.
 #[derive(Clone)]
 pub(super) struct Snapshots {
-    node: Arc<NodeClient>,
-    blocking: Arc<BlockingReads>,
+    backups: Arc<Backups>,
     stores: Arc<Stores>,
-    node_status: Arc<NodeStatus>,
     maintenance: Arc<Maintenance>,
 }
 
 impl Snapshots {
     pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
-            node: Arc::clone(&path.node),
-            blocking: Arc::clone(&path.blocking),
+            backups: Arc::clone(&path.backups),
             stores: Arc::clone(&state.stores),
-            node_status: Arc::clone(&state.node_status),
             maintenance: Arc::clone(&state.maintenance),
         }
     }
 
     /// The pieces of a snapshot, produced at the client's pace.
-    pub(super) async fn stream(&self) -> Result<ReceiverStream<Result<pb::SnapshotResponse, Status>>, Error> {
-        let permit = self.blocking.read_permit().await?;
-        let (cluster, partitions) = self.contents().await?;
-        let (stores, sizes) = (Arc::clone(&self.stores), Arc::clone(&self.maintenance.sizes));
+    pub(super) async fn stream(&self) -> Result<ReceiverStream<Piece>, Error> {
+        let contents = self.backups.open().await?;
         let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
-        let runtime = tokio::runtime::Handle::current();
-        tokio::task::spawn_blocking(move || {
-            let rows = match Backup::new(cluster, partitions, &stores.partitioning(), WINDOW) {
-                Ok(backup) => backup.rows,
-                Err(fault) => return drop(sender.blocking_send(Err(Error::from(fault).into()))),
-            };
-            // Omit the token secret: it would let any holder of the file authenticate as any user.
-            let mut reader = SnapshotReader::new(rows).without(mvcc::is_secret);
-            let mut frames = SnapshotFrames::default();
-            let mut left = sizes.taken();
-            loop {
-                let piece = match reader.next_chunk() {
-                    Ok(None) => break,
-                    Ok(Some(chunk)) => {
-                        let blob = frames.frame(&chunk);
-                        left = left.saturating_sub(blob.len() as u64).max(1);
-                        // An estimate; only the zero at the end is exact.
-                        let remaining_bytes = if chunk.last { 0 } else { left };
-                        let version = if chunk.sequence == 0 { STORAGE_VERSION.into() } else { String::new() };
-                        Ok(pb::SnapshotResponse { header: None, remaining_bytes, blob, version })
+        let file = FileEncoder { frames: SnapshotFrames::default(), bytes_left: self.maintenance.sizes.taken() };
+        match contents {
+            Contents::Local { cluster, partitions, permit } => {
+                let (founded, runtime) = (self.stores.partitioning(), Handle::current());
+                tokio::task::spawn_blocking(move || {
+                    let backup = Backup::new(cluster, partitions, &founded, WINDOW);
+                    if let Err(fault) = backup.and_then(|backup| send_local(backup, file, &sender, &runtime)) {
+                        runtime.spawn(fail(sender, Error::from(fault).into()));
                     }
-                    Err(fault) => Err(Error::from(fault).into()),
-                };
-                let failed = piece.is_err();
-                // Sends at the client's pace. A client that stops reading loses its permit to others.
-                match runtime.block_on(sender.send_timeout(piece, limits::SNAPSHOT_STALL_MAX)) {
-                    Ok(()) if !failed => {}
-                    Ok(()) | Err(SendTimeoutError::Closed(_)) => break,
-                    Err(SendTimeoutError::Timeout(_)) => {
-                        // The error is sent by a separate task, so that the permit is released immediately.
-                        runtime.spawn(async move { drop(sender.send(Err(errors::snapshot_stalled())).await) });
-                        break;
-                    }
-                }
+                    drop(permit);
+                });
             }
-            drop(permit);
-        });
+            Contents::Remote(backup) => {
+                tokio::spawn(async move {
+                    if let Err(error) = send_remote(backup, file, &sender).await {
+                        fail(sender, error.into()).await;
+                    }
+                });
+            }
+        }
         Ok(ReceiverStream::new(pieces))
     }
+}
 
-    /// The contents of a snapshot for a client: the store of group 0, and the partitions if there are several.
-    async fn contents(&self) -> Result<(Box<dyn View>, Option<Joined>), Error> {
-        match self.stores.layout() {
-            Layout::Single => Ok((self.stores.cluster(), None)),
-            Layout::Partitioned(_) => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions))),
-        }
+/// Converts chunks to responses.
+struct FileEncoder {
+    frames: SnapshotFrames,
+    /// An estimate; only the zero at the end is exact.
+    bytes_left: u64,
+}
+
+impl FileEncoder {
+    fn encode(&mut self, chunk: &Chunk) -> pb::SnapshotResponse {
+        let blob = self.frames.frame(chunk);
+        self.bytes_left = if chunk.last { 0 } else { self.bytes_left.saturating_sub(blob.len() as u64).max(1) };
+        let version = if chunk.sequence == 0 { STORAGE_VERSION.into() } else { String::new() };
+        pb::SnapshotResponse { header: None, remaining_bytes: self.bytes_left, blob, version }
     }
 
-    /// All partitions at one revision, with everything that was acknowledged before the call. Without a leader, this is
-    /// the local state, as with one partition.
-    async fn parts(&self) -> Result<Parts, Error> {
-        for _ in 0..ATTEMPTS_MAX {
-            if self.node_status.look(|status| status.leader.is_none()) {
-                return Ok(self.stores.salvaged()?);
-            }
-            let revision = self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
-            // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
-            self.node.read_point(OnLearner::Reject).await?;
-            match self.stores.parts_at(revision) {
-                Err(StoreError::Compacted) => {}
-                parts => return Ok(parts?),
+    /// The responses for the chunks that these rows complete.
+    fn encode_rows(&mut self, chunks: &mut ChunkBuilder, rows: Rows) -> Vec<pb::SnapshotResponse> {
+        let rows = rows.into_iter().filter(|(key, _)| !is_omitted(key));
+        rows.filter_map(|(key, value)| chunks.push(&key, &value)).map(|chunk| self.encode(&chunk)).collect()
+    }
+}
+
+/// The token secret is omitted: it would let any holder of the file authenticate as any user.
+fn is_omitted(row_key: &[u8]) -> bool {
+    mvcc::is_secret(row_key)
+}
+
+/// Runs on a blocking thread.
+fn send_local(
+    backup: Backup,
+    mut file: FileEncoder,
+    sender: &mpsc::Sender<Piece>,
+    runtime: &Handle,
+) -> Result<(), Fault> {
+    let mut reader = SnapshotReader::new(backup.rows).without(is_omitted);
+    while let Some(chunk) = reader.next_chunk()? {
+        if !runtime.block_on(send(sender, file.encode(&chunk))) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Runs on a client thread, and computes the checksums on blocking threads.
+async fn send_remote(
+    mut backup: RemoteBackup,
+    mut file: FileEncoder,
+    sender: &mpsc::Sender<Piece>,
+) -> Result<(), Error> {
+    let mut chunks = ChunkBuilder::default();
+    while let Some((rows, rest)) = backup.next().await? {
+        backup = rest;
+        let encoded = tokio::task::spawn_blocking(move || (file.encode_rows(&mut chunks, rows), file, chunks));
+        let responses;
+        (responses, file, chunks) = encoded.await.map_err(|_| errors::stopped())?;
+        for response in responses {
+            if !send(sender, response).await {
+                return Ok(());
             }
         }
-        Err(errors::overloaded())
     }
+    let last = tokio::task::spawn_blocking(move || file.encode(&chunks.finish()));
+    send(sender, last.await.map_err(|_| errors::stopped())?).await;
+    Ok(())
+}
+
+/// Sends at the client's pace, and returns whether it still reads. A client that stops loses its permit to others.
+async fn send(sender: &mpsc::Sender<Piece>, response: pb::SnapshotResponse) -> bool {
+    let result = sender.send_timeout(Ok(response), limits::SNAPSHOT_STALL_MAX).await;
+    if let Err(SendTimeoutError::Timeout(_)) = result {
+        // The error is sent by a separate task, so that the permit is released immediately.
+        tokio::spawn(fail(sender.clone(), errors::snapshot_stalled()));
+    }
+    result.is_ok()
+}
+
+/// Ends the stream with an error, unless the client has disconnected.
+async fn fail(sender: mpsc::Sender<Piece>, status: Status) {
+    drop(sender.send(Err(status)).await);
 }

@@ -53,7 +53,8 @@ pub struct Recovered {
 /// result, and changes nothing.
 ///
 /// # Errors
-/// [`Fault::Refused`] if the path is not a member's data directory, or it is in use; [`Fault::Corrupt`]; [`Fault::Io`].
+/// [`Fault::Refused`] if the path is not a member's data directory, is in use or lacks a partition; [`Fault::Corrupt`];
+/// [`Fault::Io`].
 pub fn recover(data_dir: &Path, bump: i64, dry_run: bool) -> Result<Recovered, Fault> {
     let is_interrupted = recovery_swap::is_interrupted(data_dir)?;
     if !is_interrupted {
@@ -168,6 +169,7 @@ impl Survivor {
     fn open(data_dir: &Path, staging: &Path) -> Result<Self, Fault> {
         let identity = identity(data_dir)?;
         let partitioning = parse_partitioning(identity.partitioning.as_deref()).map_err(Fault::Refused)?;
+        check_complete(&identity, &partitioning)?;
         wal_dir::check(data_dir)?;
         let disk = Arc::new(OsDisk::new(data_dir, SyncMode::Durable));
         let first = FirstMembers::read(&*disk)?;
@@ -275,6 +277,27 @@ fn identity(data_dir: &Path) -> Result<Identity, Fault> {
             data_dir.display()
         ))
     })
+}
+
+/// Refuses a directory that lacks a partition, because the new cluster would lack its keys.
+fn check_complete(identity: &Identity, partitioning: &Partitioning) -> Result<(), Fault> {
+    // A member without any data has its own message.
+    replica(identity, GroupId::META)?;
+    let is_missing = |group: &GroupId| identity.replicas.iter().all(|(held, ..)| held != group);
+    let missing = groups(&partitioning.map).into_iter().filter(is_missing);
+    let missing: Vec<_> = missing.map(|group| group.0.to_string()).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Fault::Refused(format!(
+        "member {:x} ({}) lacks {} of {} partitions ({}), and a recovery needs all of them: restart the other members, \
+         or restore a snapshot with `sinew snapshot restore`",
+        identity.node.0,
+        identity.name,
+        missing.len(),
+        partitioning.map.count(),
+        missing.join(", ")
+    )))
 }
 
 /// The configuration of a replica whose log is only read; its timeouts are never used.

@@ -2,17 +2,17 @@
 //!
 //! Invariant: saving draws no random numbers and changes no machine, so it does not affect the run.
 
-use std::sync::Arc;
-
 use base::{Fault, GroupId, Revision};
-use mvcc::{AddedRules, Engine as _, Joined, State, View};
+use mvcc::{AddedRules, Joined, State, View};
 use node::backup::Backup;
 use node::routing::Routing;
-use placement::Partitioning;
+use placement::{Partitioning, Table};
 
 use super::{START_US, World};
 use crate::backup::check;
 use crate::counters::Counter;
+use crate::machine::Machine;
+use crate::remote_backup;
 use crate::report::FailureKind;
 
 /// The least time between two snapshots that are saved for the same reason.
@@ -27,11 +27,15 @@ enum Reason {
     OpenTransaction,
     /// A member saves its local state, without a read barrier.
     Alone,
+    /// A member merges the pages of holders.
+    Remote,
+    /// Like `Remote`, and a holder has writes that follow an open transaction.
+    RemoteInTransaction,
 }
 
 /// When a snapshot was last saved for each [`Reason`].
 #[derive(Default)]
-pub(super) struct Backups([Option<u64>; 3]);
+pub(super) struct Backups([Option<u64>; 5]);
 
 impl Backups {
     fn take_turn(&mut self, reason: Reason, now: u64) -> bool {
@@ -68,18 +72,28 @@ impl World<'_> {
         }
     }
 
-    /// The members take turns saving their local state, as a member does with one partition or without a leader.
+    /// The members take turns saving a snapshot without a read barrier.
     pub(super) fn maybe_back_up_alone(&mut self) {
         let now = self.now();
         let machine = (now / INTERVAL_US) as usize % self.machines.len();
-        let is_ready = now >= START_US + INTERVAL_US && self.machines[machine].process.is_some();
-        if !is_ready || !self.backups.take_turn(Reason::Alone, now) {
+        if now < START_US + INTERVAL_US || self.machines[machine].process.is_none() {
+            return;
+        }
+        if self.config.remote_calls && self.config.is_partitioned() {
+            self.maybe_back_up_remotely(machine);
+        }
+        self.maybe_back_up_local_state(machine);
+    }
+
+    /// Saves as a member does with one partition or without a leader. A member that lacks a partition refuses.
+    fn maybe_back_up_local_state(&mut self, machine: usize) {
+        let (partitions, now): (Vec<_>, _) = (self.routes.partitions().collect(), self.now());
+        if !self.machines[machine].holds_all(&partitions) || !self.backups.take_turn(Reason::Alone, now) {
             return;
         }
         let result = if self.config.is_partitioned() {
-            let shared: Arc<dyn View> = self.machines[machine].engine.view().into();
-            let partitions: Vec<_> = self.routes.partitions().collect();
-            let salvage = || mvcc::cross_partition::salvage(&shared, &partitions).map_err(|fault| fault.to_string());
+            let stores = self.machines[machine].stores();
+            let salvage = || stores.salvaged(&partitions).map_err(|fault| fault.to_string());
             salvage().and_then(|saved| self.back_up(machine, Some(saved), &salvage()?))
         } else {
             self.back_up(machine, None, &*self.machines[machine].view(GroupId::META))
@@ -87,14 +101,74 @@ impl World<'_> {
         self.check(FailureKind::Backup, result);
     }
 
+    /// Saves through holders, at the newest revision up to which some replica of each partition is complete.
+    fn maybe_back_up_remotely(&mut self, machine: usize) {
+        let (partitions, now): (Vec<_>, _) = (self.routes.partitions().collect(), self.now());
+        let newest = |group: &GroupId| self.holders(*group).map(|holder| complete_to(holder, *group)).max();
+        let revision = partitions.iter().map(newest).min().flatten();
+        let Some(revision) = revision.filter(|revision| *revision > State::FRESH.revision) else { return };
+        let (mut usable, mut is_in_transaction) = (Vec::new(), false);
+        for &group in &partitions {
+            let mut holders = Vec::new();
+            for holder in self.holders(group).filter(|holder| complete_to(holder, group) >= revision) {
+                let state = holder.process.as_ref().expect("holders are running").groups[group].state.state();
+                if state.compacted <= revision {
+                    is_in_transaction |= state.ahead > 0;
+                    holders.push(holder.id);
+                }
+            }
+            if holders.is_empty() {
+                return;
+            }
+            usable.push((group, holders));
+        }
+        let reason = if is_in_transaction { Reason::RemoteInTransaction } else { Reason::Remote };
+        if !self.backups.take_turn(reason, now) {
+            return;
+        }
+        self.counters.count(Counter::RemoteBackups);
+        self.counters.add(Counter::AbsentBackups, u64::from(!self.machines[machine].holds_all(&partitions)));
+        self.counters.add(Counter::BackupsInTransactions, u64::from(is_in_transaction));
+        let result = self.back_up_remotely(machine, &usable.into_iter().collect(), revision);
+        self.check(FailureKind::Backup, result);
+    }
+
+    fn back_up_remotely(&mut self, machine: usize, usable: &Table, revision: Revision) -> Result<(), String> {
+        let replica = |group| self.machines[self.index_of(usable.holders(group)[0])].view(group);
+        let expected = Joined::new(usable.partitions().map(replica).collect(), revision);
+        let expected = expected.map_err(|error| format!("partitions cannot be joined: {error}"))?;
+        let stores = self.machines.iter().map(|machine| (machine.id, machine.stores())).collect();
+        let cluster = remote_backup::Cluster::new(stores, usable.clone(), revision);
+        let rows = cluster.save(self.machines[machine].id, &self.founded(), self.plan.shape.window);
+        self.check_snapshot(machine, rows, &expected)
+    }
+
     fn back_up(&mut self, machine: usize, partitions: Option<Joined>, expected: &dyn View) -> Result<(), String> {
+        let cluster = self.machines[machine].view(GroupId::META);
+        let backup = Backup::new(cluster, partitions, &self.founded(), self.plan.shape.window);
+        self.check_snapshot(machine, backup.map(|backup| backup.rows), expected)
+    }
+
+    fn check_snapshot(
+        &mut self,
+        machine: usize,
+        rows: Result<Box<dyn View>, Fault>,
+        expected: &dyn View,
+    ) -> Result<(), String> {
         self.counters.count(Counter::Backups);
-        let founded = Partitioning { map: self.config.map(), start: State::FRESH.revision };
         let machine = &self.machines[machine];
-        let backup = Backup::new(machine.view(GroupId::META), partitions, &founded, self.plan.shape.window);
-        let routing =
-            AddedRules::load(&*machine.view(GroupId::META)).and_then(|added| Routing::new(&founded.map, &added));
-        let checked = backup.and_then(|backup| check(backup, routing?.map(), expected));
+        let added = AddedRules::load(&*machine.view(GroupId::META));
+        let routing = added.and_then(|added| Routing::new(&self.config.map(), &added));
+        let checked = rows.and_then(|rows| check(rows, routing?.map(), expected));
         checked.map_err(|fault: Fault| format!("a snapshot of {}: {fault}", machine.id))
     }
+
+    fn founded(&self) -> Partitioning {
+        Partitioning { map: self.config.map(), start: State::FRESH.revision }
+    }
+}
+
+/// The revision up to which a machine knows its replica to be complete.
+fn complete_to(holder: &Machine, group: GroupId) -> Revision {
+    holder.process.as_ref().map(|process| process.freshness.complete_to(&[group])).unwrap_or_default()
 }

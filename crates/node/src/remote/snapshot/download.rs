@@ -1,0 +1,232 @@
+//! Merges the pages of holders with the local store of group 0 into the rows of a snapshot file.
+//!
+//! Invariant: each partition belongs to exactly one cursor until its last page has arrived, and a row is yielded only
+//! when every cursor has reached it. A cursor requests more rows only after all its earlier ones were yielded, so the
+//! merge holds one page per cursor.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use base::{Fault, GroupId, Instant, Revision};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use mvcc::{CURRENT_ROWS, KeySummary, LEASE_ROWS, Reject, SavedKeys, State, View};
+use placement::{PartitionId, Partitioning};
+
+use super::holder;
+use super::host::Host;
+use super::message::{Page, Request, Rows};
+use super::pins::RENEWAL_INTERVAL;
+use crate::backup;
+use crate::remote::read::Error;
+use crate::remote::{self, Call, Caller as _, Retry, Service, Target};
+
+/// The maximum number of attempts to pin a revision that is compacted concurrently.
+const ATTEMPTS_MAX: usize = 8;
+
+/// A snapshot in progress.
+pub struct Download(Stage);
+
+enum Stage {
+    Keys(Box<Merge>),
+    Metadata(Metadata),
+    Complete,
+}
+
+impl Download {
+    /// Starts a snapshot that has everything that was acknowledged before the call. `id` is a random number, and the
+    /// other arguments are those of [`Backup::new`](backup::Backup::new).
+    ///
+    /// # Errors
+    /// There is no leader, or no holder of some partition responds.
+    pub async fn open<H: Host>(
+        host: &H,
+        id: u64,
+        founded: &Partitioning,
+        window: u64,
+    ) -> Result<Self, Error<H::Error>> {
+        for _ in 0..ATTEMPTS_MAX {
+            match Merge::open(host, id, founded, window).await {
+                Err(Error::Rejected(Reject::Compacted)) => {}
+                merge => return merge.map(|merge| Self(Stage::Keys(Box::new(merge)))),
+            }
+        }
+        Err(Error::Overtaken)
+    }
+
+    /// The next rows, if any, and the rest of the download; `None` once the snapshot is complete. It consumes the
+    /// download, so that a caller cannot reach the end after an error.
+    ///
+    /// # Errors
+    /// No holder of some partition responds. [`Reject::Compacted`] if a pin was lost after a compaction.
+    pub async fn next<H: Host>(self, host: &H) -> Result<Option<(Rows, Self)>, Error<H::Error>> {
+        let (rows, stage) = match self.0 {
+            Stage::Keys(mut merge) if !merge.is_complete() => (merge.next(host).await?, Stage::Keys(merge)),
+            Stage::Keys(merge) => {
+                let metadata = host.run(move || merge.finish()).await.map_err(Error::Host)?.map_err(Error::Fault)?;
+                (Rows::new(), Stage::Metadata(metadata))
+            }
+            Stage::Metadata(metadata) => {
+                let page_bytes = host.page_bytes();
+                host.run(move || metadata.next(page_bytes)).await.map_err(Error::Host)?.map_err(Error::Fault)?
+            }
+            Stage::Complete => return Ok(None),
+        };
+        Ok(Some((rows, Self(stage))))
+    }
+}
+
+/// The rows after the keys and their attachments.
+struct Metadata {
+    view: Box<dyn View>,
+    /// The key of the last row yielded.
+    after: Bytes,
+}
+
+impl Metadata {
+    fn next(self, page_bytes: usize) -> Result<(Rows, Stage), Fault> {
+        let Page { rows, is_last } = Page::read(&*self.view, self.after, page_bytes)?;
+        let after = rows.last().filter(|_| !is_last).map(|(key, _)| key.clone());
+        Ok((rows, after.map_or(Stage::Complete, |after| Stage::Metadata(Self { view: self.view, after }))))
+    }
+}
+
+/// The position in the rows of some partitions, which one holder has pinned.
+struct Cursor {
+    holder: Target,
+    partitions: Vec<GroupId>,
+    /// The key of the last row received.
+    after: Bytes,
+    renew_at: Instant,
+}
+
+/// The merge of the keys and attachments of all partitions.
+struct Merge {
+    id: u64,
+    revision: Revision,
+    founded: Partitioning,
+    window: u64,
+    cluster: Box<dyn View>,
+    cursors: Vec<Cursor>,
+    /// The rows that were received and not yet yielded.
+    received: BTreeMap<Bytes, Bytes>,
+    summary: KeySummary,
+}
+
+impl Merge {
+    async fn open<H: Host>(host: &H, id: u64, founded: &Partitioning, window: u64) -> Result<Self, Error<H::Error>> {
+        assert!(host.page_bytes() > 0, "empty pages would never reach the end of a snapshot");
+        let revision = host.read_barrier(Vec::new()).await.map_err(Error::Host)?.max(State::FRESH.revision);
+        // The leases of the snapshot's keys were granted earlier, in group 0.
+        host.catch_up().await.map_err(Error::Host)?;
+        let cluster = host.view(GroupId::META).map_err(Error::Host)?;
+        // Only alarms precede the keys.
+        let alarms = cluster.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(&[CURRENT_ROWS])));
+        let received = alarms.collect::<Result<_, _>>().map_err(Error::Fault)?;
+        let (cursors, summary) = Default::default();
+        let mut merge = Self { id, revision, founded: founded.clone(), window, cluster, cursors, received, summary };
+        let partitions = founded.map.count().partitions().map(PartitionId::group).collect();
+        merge.fetch(host, None, partitions, Bytes::new(), host.page_bytes()).await?;
+        Ok(merge)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.cursors.is_empty() && self.received.is_empty()
+    }
+
+    /// Advances the cursor that holds the merge back, and returns the rows that all cursors have reached.
+    async fn next<H: Host>(&mut self, host: &H) -> Result<Rows, Error<H::Error>> {
+        let now = host.caller().now();
+        let due: Vec<_> = self.cursors.extract_if(.., |cursor| cursor.renew_at <= now).collect();
+        for Cursor { holder, partitions, after, .. } in due {
+            self.fetch(host, Some(holder), partitions, after, 0).await?;
+        }
+        let mut rows = Rows::new();
+        let slowest = (0..self.cursors.len()).min_by_key(|index| &self.cursors[*index].after);
+        let slowest = slowest.map(|index| self.cursors.swap_remove(index));
+        while let Some(row) = self.received.first_entry()
+            && slowest.as_ref().is_none_or(|cursor| *row.key() <= cursor.after)
+        {
+            self.summary.take(row.key()).map_err(Error::Fault)?;
+            rows.push(row.remove_entry());
+        }
+        if let Some(Cursor { holder, partitions, after, .. }) = slowest {
+            self.fetch(host, Some(holder), partitions, after, host.page_bytes()).await?;
+        }
+        Ok(rows)
+    }
+
+    fn finish(self) -> Result<Metadata, Fault> {
+        let view = backup::metadata(self.cluster, self.summary, self.revision, &self.founded, self.window)?;
+        // Leases are the first rows after the attachments.
+        Ok(Metadata { view, after: Bytes::from_static(&[LEASE_ROWS]) })
+    }
+
+    /// Requests the rows after `after` of the `missing` partitions, and adds a cursor for each holder that has more.
+    /// The member that has `pinned` them is tried first, even if it no longer leads them.
+    async fn fetch<H: Host>(
+        &mut self,
+        host: &H,
+        mut pinned: Option<Target>,
+        mut missing: Vec<GroupId>,
+        after: Bytes,
+        page_bytes: usize,
+    ) -> Result<(), Error<H::Error>> {
+        let request = Request { download: self.id, revision: self.revision, after, page_bytes };
+        let mut retry = Retry::new(host.caller(), Service::Snapshot);
+        while !missing.is_empty() {
+            let targets = match pinned.take() {
+                Some(holder) => BTreeMap::from([(holder, missing.clone())]),
+                None => retry.assign(host.caller(), &missing).await?,
+            };
+            let mut attempts = Vec::new();
+            for (holder, partitions) in &targets {
+                attempts.push(attempt(host, *holder, partitions, &request));
+            }
+            let (renew_at, results) = (host.caller().now() + RENEWAL_INTERVAL, join_all(attempts).await);
+            for ((holder, partitions), result) in targets.into_iter().zip(results) {
+                match (holder, result) {
+                    (_, Ok(page)) => {
+                        missing.retain(|partition| !partitions.contains(partition));
+                        let cursor = Cursor { holder, partitions, after: request.after.clone(), renew_at };
+                        self.receive(cursor, page, page_bytes)?;
+                    }
+                    (Target::Remote(node), Err(Error::Call(error))) => retry.failed(node, error)?,
+                    (_, Err(error)) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn receive<E>(&mut self, mut cursor: Cursor, page: Page, page_bytes: usize) -> Result<(), Error<E>> {
+        if page.rows.is_empty() && !page.is_last && page_bytes > 0 {
+            return Err(Error::Mismatched("number of rows"));
+        }
+        for (key, value) in page.rows {
+            if !SavedKeys::is_own(&key) || key <= cursor.after || self.received.insert(key.clone(), value).is_some() {
+                return Err(Error::Mismatched("row keys"));
+            }
+            cursor.after = key;
+        }
+        if !page.is_last {
+            self.cursors.push(cursor);
+        }
+        Ok(())
+    }
+}
+
+async fn attempt<H: Host>(
+    host: &H,
+    holder: Target,
+    partitions: &[GroupId],
+    request: &Request,
+) -> Result<Page, Error<H::Error>> {
+    match holder {
+        Target::Local => holder::respond(host, partitions, request).await,
+        Target::Remote(node) => {
+            let call = Call { service: Service::Snapshot, partitions: partitions.to_vec(), body: request.encode() };
+            Page::decode(remote::call(host.caller(), node, &call).await?).map_err(Error::Malformed)
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Serves a page of a snapshot from the local replicas of the partitions that a request names.
+//!
+//! Invariant: a holder opens a view only after a read barrier of its own has shown that those replicas are complete up
+//! to the requested revision.
+
+use std::sync::Arc;
+
+use base::GroupId;
+use bytes::Bytes;
+use mvcc::{Joined, Reject, SavedKeys, State};
+
+use super::host::Host;
+use super::message::{Page, Request};
+use super::pins::PinId;
+use crate::remote::Caller as _;
+use crate::remote::read::Error;
+
+/// Serves a call of another member, and returns the body of the reply.
+///
+/// # Errors
+/// [`Reject::Compacted`] if the revision has been compacted and no view of it is pinned.
+pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
+    let request = Request::decode(body).map_err(Error::Malformed)?;
+    Ok(respond(host, partitions, &request).await?.encode())
+}
+
+pub(super) async fn respond<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    request: &Request,
+) -> Result<Page, Error<H::Error>> {
+    let id = PinId { download: request.download, revision: request.revision, partitions: partitions.to_vec() };
+    let view = match host.pins(|pins| pins.get(&id)) {
+        Some(view) => view,
+        None => Arc::new(open(host, &id).await?),
+    };
+    let (rows, after, page_bytes) = (Arc::clone(&view), request.after.clone(), request.page_bytes);
+    let page = host.run(move || Page::read(&*rows, after, page_bytes)).await;
+    let page = page.map_err(Error::Host)?.map_err(Error::Fault)?;
+    let now = host.caller().now();
+    host.pins(|pins| if page.is_last { pins.release(&id) } else { pins.keep(id, view, now) });
+    Ok(page)
+}
+
+async fn open<H: Host>(host: &H, id: &PinId) -> Result<SavedKeys, Error<H::Error>> {
+    // Waiting for a leader here would use up the time in which another holder could serve the page.
+    if !host.has_leader() {
+        return Err(Error::NoLeader);
+    }
+    let complete_to = host.read_barrier(id.partitions.clone()).await.map_err(Error::Host)?;
+    if complete_to.max(State::FRESH.revision) < id.revision {
+        return Err(Error::Rejected(Reject::FutureRevision));
+    }
+    let views: Result<Vec<_>, _> = id.partitions.iter().map(|partition| host.view(*partition)).collect();
+    let partitions = Joined::new(views.map_err(Error::Host)?, id.revision)?;
+    host.run(move || SavedKeys::new(partitions)).await.map_err(Error::Host)?.map_err(Error::Fault)
+}

@@ -1,0 +1,305 @@
+//! Members for tests of remote snapshots, and a random workload with leases, open transactions and compactions.
+//!
+//! All members share the rows, but read only those of their own partitions. Every future is ready at once.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{ClusterVersion, GroupId, Instant, LeaseId, NodeId, Prng, Revision};
+use bytes::Bytes;
+use mvcc::cross_partition::{choose_branches, split};
+use mvcc::{
+    Alarm, AlarmChange, AlarmKind, Command, Compact, DeleteRange, Engine as _, GroupEngine, Joined, LeaseGrant,
+    LeaseInstance, LeaseRevoke, LeaseStep, Machine, MemEngine, Op, Put, Space, Txn, View,
+};
+use placement::{PartitionId, Partitioning, Table};
+use txn::{CommitProtocol, Entry, Prepare, TxnId};
+
+use super::{Host, Pins, Rows, serve};
+use crate::backup::Backup;
+use crate::remote::read::Error;
+use crate::remote::{Call, CallFailure, Caller, HolderError, Holders, Locator, Reply};
+use crate::revision_oracle::WINDOW;
+
+pub(super) const MEMBERS: u64 = 5;
+
+/// Changes the body of a reply.
+type Tampering = fn(Bytes) -> Bytes;
+
+pub(super) struct Cluster {
+    random: RefCell<Prng>,
+    pub(super) founded: Partitioning,
+    pub(super) table: Table,
+    engine: Arc<MemEngine>,
+    machines: RefCell<BTreeMap<GroupId, Machine>>,
+    revision: Cell<Revision>,
+    /// What the next read barrier without partitions returns instead of the newest revision.
+    pub(super) stale_revision: Cell<Option<Revision>>,
+    /// A prepared transaction, and the revision at which it will commit.
+    open: RefCell<Option<(GroupId, txn::Txn, Revision)>>,
+    pub(super) pins: RefCell<BTreeMap<NodeId, Pins>>,
+    pub(super) down: RefCell<BTreeSet<NodeId>>,
+    pub(super) now: Cell<Instant>,
+    pub(super) failure_percent: Cell<u64>,
+    pub(super) page_bytes: Cell<usize>,
+    pub(super) tampering: Cell<Tampering>,
+    /// The size of all replies so far.
+    pub(super) reply_bytes: Cell<usize>,
+}
+
+impl Cluster {
+    /// Eight partitions with two replicas each. Member 1 holds none.
+    pub(super) fn new(seed: u64) -> Self {
+        let founded: Partitioning = "8 1 =keys".parse().unwrap();
+        let table =
+            Table::fixed((2..=MEMBERS).map(NodeId), founded.map.count().partitions().map(PartitionId::group), 2);
+        let (engine, machines, stale_revision, open, pins, down, now, failure_percent, reply_bytes) =
+            Default::default();
+        let cluster = Self {
+            random: RefCell::new(Prng::new(seed)),
+            founded,
+            table,
+            engine,
+            machines,
+            revision: Cell::new(Revision(1)),
+            stale_revision,
+            open,
+            pins,
+            down,
+            now,
+            failure_percent,
+            page_bytes: Cell::new(64),
+            tampering: Cell::new(|body| body),
+            reply_bytes,
+        };
+        for group in cluster.table.partitions().chain([GroupId::META]) {
+            cluster.machines.borrow_mut().insert(group, Machine::open(&cluster.store(group)).unwrap());
+            cluster.apply(group, &Command::ClusterVersion(ClusterVersion::LATEST).encode());
+        }
+        cluster.grant(LeaseId(7));
+        cluster.grant(LeaseId(-8));
+        cluster
+    }
+
+    pub(super) fn below(&self, bound: u64) -> u64 {
+        self.random.borrow_mut().below(bound)
+    }
+
+    pub(super) fn member(&self, id: u64) -> Member<'_> {
+        let mut locator = Locator::new(NodeId(id), false);
+        locator.update(ClusterVersion::REMOTE_CALLS, Holders::Table(self.table.clone()));
+        Member { cluster: self, id: NodeId(id), locator: RefCell::new(locator) }
+    }
+
+    /// Lets time pass, in which the members expire their pins.
+    pub(super) fn wait(&self, duration: Duration) {
+        self.now.set(self.now.get() + duration);
+        self.pins.borrow_mut().values_mut().for_each(|pins| pins.expire(self.now.get()));
+    }
+
+    /// The newest revision up to which all partitions are complete.
+    pub(super) fn complete_to(&self) -> Revision {
+        self.open.borrow().as_ref().map_or_else(|| self.revision.get(), |(.., revision)| Revision(revision.0 - 1))
+    }
+
+    /// The rows that a member with all partitions would save.
+    pub(super) fn saved(&self, revision: Revision) -> Rows {
+        let partitions = Joined::new(self.table.partitions().map(|id| self.store(id).view()).collect(), revision);
+        let backup = Backup::new(self.store(GroupId::META).view(), Some(partitions.unwrap()), &self.founded, WINDOW);
+        let rows = backup.unwrap().rows;
+        rows.scan(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded).map(Result::unwrap).collect()
+    }
+
+    /// Whether a partition has writes that follow an open transaction.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.machines.borrow().values().any(|machine| machine.state().ahead > 0)
+    }
+
+    /// Whether a snapshot has a lease that group 0 no longer has.
+    pub(super) fn has_ended_lease(&self, saved: &Rows) -> bool {
+        let cluster = self.store(GroupId::META).view();
+        saved.iter().any(|(key, _)| key[0] == mvcc::LEASE_ROWS && cluster.get(key).unwrap().is_none())
+    }
+
+    /// One random step of the workload.
+    pub(super) fn write(&self) {
+        let (key, lease) = (Bytes::from(format!("{}\0", self.below(60))), [7, -8][self.below(2) as usize]);
+        match self.below(20) {
+            0 => self.end_lease(LeaseId(lease)),
+            1 => self.grant(LeaseId(lease)),
+            2 | 3 => self.toggle_transaction(),
+            4..7 => {
+                let group = self.group_of(&key);
+                self.stamp(group, &Command::DeleteRange(DeleteRange { key, ..DeleteRange::default() }));
+            }
+            7..13 => self.put(key, LeaseId(lease)),
+            _ => self.put(key, LeaseId(0)),
+        }
+    }
+
+    /// Writes a key, with the lease if that exists.
+    pub(super) fn put(&self, key: Bytes, id: LeaseId) {
+        let group = self.group_of(&key);
+        let number = || self.lease(id)?.noted.iter().find(|(noted, _)| *noted == group).map(|(_, number)| *number);
+        if let Some(lease) = self.lease(id).filter(|_| number().is_none()) {
+            let note = LeaseStep::Note(vec![(LeaseInstance { id, instance: lease.instance }, group)]);
+            self.apply(GroupId::META, &Command::LeaseStep(note).encode());
+            let copy = LeaseStep::Copy(vec![LeaseInstance { id, instance: number().unwrap() }]);
+            self.apply(group, &Command::LeaseStep(copy).encode());
+        }
+        let (value, lease) = (vec![b'v'; self.below(40) as usize].into(), number().map_or(LeaseId(0), |_| id));
+        self.stamp(group, &Command::Put(Put { key, value, lease, ..Put::default() }));
+    }
+
+    /// Compacts all partitions, and deletes their old versions.
+    pub(super) fn compact(&self, revision: Revision) {
+        for group in self.table.partitions() {
+            self.stamp(group, &Command::Compact(Compact { revision }));
+            let store = self.store(group);
+            store.write(mvcc::sweep(&*store.view(), usize::MAX).unwrap().batch).unwrap();
+        }
+    }
+
+    fn grant(&self, id: LeaseId) {
+        let alarm = Alarm { member: NodeId(9), kind: AlarmKind::NoSpace };
+        let set_alarm = |raise| self.apply(GroupId::META, &Command::Alarm(AlarmChange { alarm, raise }).encode());
+        set_alarm(false);
+        self.apply(GroupId::META, &Command::LeaseGrant(LeaseGrant { id, ttl_s: 60 }).encode());
+        // Some snapshots have an alarm, whose row precedes the keys.
+        set_alarm(self.below(2) == 0);
+    }
+
+    fn end_lease(&self, id: LeaseId) {
+        let Some(lease) = self.lease(id) else { return };
+        self.apply(GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id }).encode());
+        for (group, instance) in lease.noted {
+            self.stamp(group, &Command::LeaseStep(LeaseStep::End(vec![LeaseInstance { id, instance }])));
+        }
+        let remove = LeaseStep::Remove(vec![LeaseInstance { id, instance: lease.instance }]);
+        self.apply(GroupId::META, &Command::LeaseStep(remove).encode());
+    }
+
+    /// Commits the open transaction, or prepares one. No other write uses its key.
+    fn toggle_transaction(&self) {
+        if let Some((group, txn, revision)) = self.open.take() {
+            let outcome = txn::Outcome::Committed { revision, branch: choose_branches([]).unwrap().encode() };
+            return self.apply(group, &Command::Transaction(Box::new(Entry::Finish(txn, outcome))).encode());
+        }
+        let put = Put { key: format!("{}t", self.below(6)).into(), ..Put::default() };
+        let group = self.group_of(&put.key);
+        let whole = Command::Txn(Txn { success: vec![Op::Put(put)], ..Txn::default() });
+        let part = split(&whole, &|_, _| vec![group]).remove(&group).unwrap();
+        let id = TxnId { node: NodeId(1), number: self.revision.get().0 as u64 };
+        let txn = txn::Txn::new(id, self.revision.get(), [group], CommitProtocol::Parallel, &[group]).unwrap();
+        let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+        self.stamp(group, &Command::Transaction(Box::new(Entry::Prepare(prepare))));
+        self.open.replace(Some((group, txn, self.revision.get())));
+    }
+
+    fn lease(&self, id: LeaseId) -> Option<mvcc::Lease> {
+        mvcc::lease(&*self.store(GroupId::META).view(), id).unwrap()
+    }
+
+    fn group_of(&self, key: &[u8]) -> GroupId {
+        self.founded.map.partition_of(key).group()
+    }
+
+    fn store(&self, group: GroupId) -> GroupEngine<MemEngine> {
+        GroupEngine::new(Arc::clone(&self.engine), Space::of(group).unwrap())
+    }
+
+    /// Applies a command at the next revision.
+    pub(super) fn stamp(&self, group: GroupId, command: &Command) {
+        self.revision.set(Revision(self.revision.get().0 + 1));
+        self.apply(group, &mvcc::stamp(&command.encode(), self.revision.get()));
+    }
+
+    fn apply(&self, group: GroupId, payload: &Bytes) {
+        let (store, mut machines, mut mark) = (self.store(group), self.machines.borrow_mut(), Vec::new());
+        kernel::wire::encode_mark(&kernel::Mark::default(), &mut mark);
+        let mut apply = machines.get_mut(&group).unwrap().begin(store.view()).unwrap();
+        apply.command(payload, false).unwrap();
+        store.write(apply.finish(mark.into()).0).unwrap();
+    }
+}
+
+pub(super) struct Member<'a> {
+    cluster: &'a Cluster,
+    id: NodeId,
+    locator: RefCell<Locator>,
+}
+
+impl Caller for Member<'_> {
+    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
+        with(&mut self.locator.borrow_mut())
+    }
+
+    fn now(&self) -> Instant {
+        self.cluster.now.get()
+    }
+
+    fn retry_timeout(&self) -> Duration {
+        Duration::from_secs(7)
+    }
+
+    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
+        let cluster = self.cluster;
+        let fails = || cluster.below(200) < cluster.failure_percent.get();
+        if cluster.down.borrow().contains(&to) || fails() {
+            return Err(CallFailure::NotSent);
+        }
+        let result = match serve(&cluster.member(to.0), &call.partitions, call.body.clone()).await {
+            Ok(body) => Ok(cluster.tampering.get()(body)),
+            Err(Error::Rejected(reject)) => Err(HolderError::Rejected(reject)),
+            Err(error) => panic!("a holder fails with {error:?}"),
+        };
+        cluster.reply_bytes.set(cluster.reply_bytes.get() + result.as_ref().map_or(0, Bytes::len));
+        if fails() { Err(CallFailure::Lost) } else { Ok(Reply { leaders: Vec::new(), result }) }
+    }
+
+    async fn pause(&self, duration: Duration) {
+        self.cluster.wait(duration);
+    }
+}
+
+impl Host for Member<'_> {
+    type Error = ();
+    type Caller = Self;
+
+    fn caller(&self) -> &Self {
+        self
+    }
+
+    fn has_leader(&self) -> bool {
+        true
+    }
+
+    fn page_bytes(&self) -> usize {
+        self.cluster.page_bytes.get()
+    }
+
+    fn view(&self, group: GroupId) -> Result<Box<dyn View>, ()> {
+        let is_held = group == GroupId::META || self.cluster.table.holders(group).contains(&self.id);
+        assert!(is_held, "{} lacks {group:?}", self.id);
+        Ok(self.cluster.store(group).view())
+    }
+
+    fn pins<T>(&self, with: impl FnOnce(&mut Pins) -> T) -> T {
+        with(self.cluster.pins.borrow_mut().entry(self.id).or_default())
+    }
+
+    async fn catch_up(&self) -> Result<(), ()> {
+        Ok(())
+    }
+
+    async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, ()> {
+        let stale = if partitions.is_empty() { self.cluster.stale_revision.take() } else { None };
+        Ok(stale.unwrap_or_else(|| self.cluster.complete_to()))
+    }
+
+    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, ()> {
+        Ok(read())
+    }
+}
