@@ -16,7 +16,7 @@ use super::scatter::{current_revision, settle};
 /// Raises the floor of every partition. `payload` is the encoded compaction.
 pub(super) async fn compact<H: Host>(host: &H, floor: Revision, payload: Bytes) -> Result<Outcome, H::Error> {
     let partitions = host.routing().groups(Reach::All);
-    let revision = current_revision(host, partitions.clone()).await?;
+    let revision = current_revision(host, Vec::new()).await?;
     let rejected = |reject| Ok(Outcome { revision, result: OutcomeResult::Rejected(reject) });
     if floor > revision {
         return rejected(Reject::FutureRevision);
