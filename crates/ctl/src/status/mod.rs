@@ -98,15 +98,8 @@ impl Report {
         let (statuses, read, located) = tokio::join!(statuses, read, client.locate(Vec::new()));
         let placement = match located {
             Ok(located) => Ok(located.placement),
-            // Only a server without placement tables lacks the method, or restricts it to the root role.
-            Err(failure)
-                if matches!(
-                    failure.server_error(),
-                    Some(ServerError::Unimplemented | ServerError::PermissionDenied)
-                ) =>
-            {
-                Ok(Vec::new())
-            }
+            // A server that lacks the method has no placement table.
+            Err(failure) if failure.server_error() == Some(ServerError::Unimplemented) => Ok(Vec::new()),
             Err(failure) => Err(reason(failure)),
         };
         let members = members
