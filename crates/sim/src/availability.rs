@@ -29,6 +29,8 @@ const LASTS_US: u64 = 3_000_000;
 /// The same for spread leaders, which take longer to settle, and of which the fault hits some.
 const SPREAD_FAULT_US: u64 = 8_000_000;
 const SPREAD_LASTS_US: u64 = 5_000_000;
+/// Under a fixed placement, the fault must outlast the timeout of remote calls.
+const PLACED_LASTS_US: u64 = 7_000_000;
 /// Clients start this long before the fault. They continue as long after it, because a returning member may also
 /// disturb the others.
 const MARGIN_US: u64 = 1_000_000;
@@ -116,12 +118,13 @@ impl Scenario {
     /// The election timeout of the cluster.
     pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// Takes the seed, the size, the protocols, the defect and whether leaders are spread from `config`.
+    /// Takes the seed, the size, the protocols, the defect, the placement and whether leaders are spread from `config`.
     ///
     /// # Errors
     /// The run without a fault fails, or has no leader.
     pub fn new(config: Config) -> Result<Self, Failure> {
         let (leaders, fault) = match config.leaders {
+            _ if config.is_placed => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + PLACED_LASTS_US),
             LeaderPolicy::Manual | LeaderPolicy::Colocated => (LeaderPolicy::Colocated, FAULT_US..FAULT_US + LASTS_US),
             LeaderPolicy::Spread => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + SPREAD_LASTS_US),
         };

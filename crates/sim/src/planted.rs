@@ -266,6 +266,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::RuleNotAnnounced, By::Raft, On::Network, 40),
         hunt(D::LostWriteNotApplied, By::Raft, On::Network, 40),
         hunt(D::PartitionMissing, By::Raft, On::Network, 40),
+        hunt(D::FeedNewestWrite, By::Raft, On::Network, 40),
         hunt(D::AbsentPartitionEnded, By::Raft, On::Network, 40),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]

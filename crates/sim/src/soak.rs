@@ -15,6 +15,7 @@ use node::LeaderPolicy;
 use crate::config::{Config, Profile};
 use crate::counters::Counters;
 use crate::fault::FaultKind;
+use crate::plan::WARM_UP_US;
 use crate::random::stream;
 use crate::report::{Failure, Report, Verdict};
 use crate::run::run;
@@ -70,7 +71,10 @@ impl Config {
         }
         // With two partitions, some nodes hold none.
         let is_sparse = partitions == 4 && !config.mostly_transactions && placement.below(2) == 0;
-        if is_sparse { config.with_partitions(2) } else { config }.with_placement()
+        let config = if is_sparse { config.with_partitions(2) } else { config };
+        // Six nodes exchange more messages.
+        let saved = config.duration.saturating_sub(Duration::from_micros(WARM_UP_US)) / 4;
+        Self { duration: config.duration - saved, ..config }.with_placement()
     }
 }
 

@@ -36,9 +36,11 @@ fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
 #[test]
 fn under_a_fixed_placement_the_other_holders_take_over_from_a_faulty_member() {
     let scenario = scenario(Config::new(1).with_partitions(4).with_placement());
-    for outage in [Outage::Killed, Outage::PowerLoss] {
+    // A node without a replica notices a paused leader only when a call times out, after four election timeouts.
+    for (outage, timeouts) in [(Outage::Killed, 3), (Outage::Paused, 5)] {
         let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
-        assert!(recovery < 3 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
+        assert!(recovery < timeouts * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
+        assert!(!recovery.is_zero(), "the faulty member led no partition");
     }
 }
 

@@ -130,7 +130,13 @@ fn a_lease_that_is_removed_before_its_keys_is_found() {
 
 #[test]
 fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
-    hunted(Defect::AbsentPartitionEnded, &[FailureKind::History]);
+    // The key of a lock may outlive its lease, so that contenders wait forever.
+    hunted(Defect::AbsentPartitionEnded, &[FailureKind::History, FailureKind::Liveness]);
+}
+
+#[test]
+fn a_feed_that_passes_an_open_transaction_is_found_by_the_histories() {
+    hunted(Defect::FeedNewestWrite, &[FailureKind::History]);
 }
 
 #[test]

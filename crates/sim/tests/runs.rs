@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::NodeId;
-use sim::{Config, Counter, Counters, Fault, Plan, PlannedFault, Profile, Report, Verdict};
+use sim::{Config, Counter, Counters, Fault, JobWork, Plan, PlannedFault, Profile, Report, Verdict};
 
 fn config(seed: u64, profile: Profile, seconds: u64) -> Config {
     Config { duration: Duration::from_secs(seconds), ..Config::new(seed).with_profile(profile) }
@@ -209,6 +209,13 @@ fn nodes_serve_partitions_that_they_do_not_hold() {
     }
     met(&counters, &[Counter::RequestsWithoutReplicas, Counter::AbsentTransactions, Counter::AbsentLeaseEnds]);
     met(&counters, &[Counter::AbsentWatchEvents, Counter::AbsentLocks, Counter::AbsentBackups]);
+}
+
+#[test]
+fn each_task_counts_once_when_nodes_lack_the_partitions_of_its_job() {
+    let job = Some(JobWork { tasks: 30, ignores_tokens: false });
+    let config = Config { job, ..config(3, Profile::Crash, 5) }.with_partitions(2).with_placement();
+    met(&passes(&config).counters, &[Counter::TaskReports]);
 }
 
 #[test]

@@ -151,11 +151,20 @@ impl World<'_> {
                 continue;
             }
             let name = chosen.iter().fold(0, |name, node| name | 1 << node.0);
-            for key in served.map(|scope| (*scope, name)) {
+            for key in served.filter(|scope| self.reaches_oracle(**scope, &chosen)).map(|scope| (*scope, name)) {
                 quorums.insert(key, self.monitor.quorums.get(&key).copied().unwrap_or(self.now()));
             }
         }
         quorums
+    }
+
+    /// Whether a holder among these nodes is connected to the leader of group 0. Under a fixed placement, that leader
+    /// can keep its majority without any of them, and their partition then gets no revisions.
+    fn reaches_oracle(&self, scope: Scope, nodes: &[NodeId]) -> bool {
+        let Scope::Group(group) = scope else { return true };
+        let Some(leader) = self.leader(GroupId::META).filter(|_| group != GroupId::META) else { return true };
+        let mut holders = nodes.iter().filter(|node| self.machines[self.index_of(**node)].holds(group));
+        holders.any(|holder| self.are_connected(&[*holder, self.machines[leader].id]))
     }
 
     /// The quorum of a group that has been healthy for the longest time, and since when.

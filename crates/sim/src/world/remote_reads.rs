@@ -84,7 +84,10 @@ impl read::Host for ReadHost<'_> {
 
     fn complete_to(&self, partitions: &[GroupId]) -> Revision {
         let revision = self.host.reads.freshness.borrow().complete_to(partitions);
-        self.host.reads.trusted.borrow_mut().push((partitions.to_vec(), revision));
+        // Zero claims nothing, and is the result for absent replicas.
+        if revision > Revision(0) {
+            self.host.reads.trusted.borrow_mut().push((partitions.to_vec(), revision));
+        }
         revision
     }
 
