@@ -14,11 +14,10 @@ use bytes::Bytes;
 use mvcc::{Change, Span, State};
 
 use super::feed::{Feeds, Source};
-use super::interests::Interest;
 use super::questions::Questions;
 use super::stream::Stream;
 use super::watcher::{Mode, Watcher};
-use super::{Config, Create, NO_REVISION, NO_WATCH, Refused, Response, ResponseKind, StreamId, WatcherId};
+use super::{Config, Create, Interest, NO_REVISION, NO_WATCH, Refused, Response, ResponseKind, StreamId, WatcherId};
 
 /// Watches of some streams of one node.
 #[derive(Debug)]

@@ -4,30 +4,10 @@
 //! revision passed to [`Hub::supplied_after`], and only then uses the hub's recent changes.
 
 use base::Revision;
-use mvcc::Span;
 
-use super::feed::Source;
 use super::hub::Hub;
 use super::watcher::Mode;
-use super::{Config, WatcherId};
-
-/// A change of the keys that a hub needs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Interest {
-    /// A watch needs these keys. The host must call [`Hub::supplied_after`] before it uses the hub in any other way.
-    Added {
-        /// The watch.
-        watcher: WatcherId,
-        /// The partitions of its keys.
-        source: Source,
-        /// Its keys.
-        span: Span,
-        /// The revision at which it was created, or 0 if it replaces a watch that was rerouted.
-        created_at: Revision,
-    },
-    /// A watch has ended.
-    Removed(WatcherId),
-}
+use super::{Config, Interest, WatcherId};
 
 impl Hub {
     /// A hub over several partitions whose steps contain only the keys that it reports in [`Hub::take_interests`].

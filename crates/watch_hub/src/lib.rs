@@ -38,11 +38,10 @@ use std::time::Duration;
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject, View};
+use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject, Span, View};
 
 pub use feed::Source;
 pub use hub::{Counts, Hub};
-pub use interests::Interest;
 pub use questions::Question;
 pub use steps::{Step, StepQueue};
 
@@ -164,6 +163,24 @@ pub enum Next {
     Yield,
     /// Nothing, until the stream is woken.
     Wait,
+}
+
+/// A change of the keys that a hub needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Interest {
+    /// A watch needs these keys. The host must call [`Hub::supplied_after`] before it uses the hub in any other way.
+    Added {
+        /// The watch.
+        watcher: WatcherId,
+        /// The partitions of its keys.
+        source: Source,
+        /// Its keys.
+        span: Span,
+        /// The revision at which it was created, or 0 if it replaces a watch that was rerouted.
+        created_at: Revision,
+    },
+    /// A watch has ended.
+    Removed(WatcherId),
 }
 
 /// A page of history to be read.

@@ -199,6 +199,10 @@ impl Replicas for Feeds {
     fn newest_rule(&self) -> u32 {
         self.stores.newest_rule()
     }
+
+    fn checks_permissions(&self) -> bool {
+        self.access.state.is_enabled()
+    }
 }
 
 impl Caller for FeedHost {
@@ -232,7 +236,7 @@ impl Host for FeedHost {
     }
 
     fn checks_permissions(&self) -> bool {
-        self.member.access.state.is_enabled()
+        self.member.checks_permissions()
     }
 
     async fn catch_up(&self) -> bool {

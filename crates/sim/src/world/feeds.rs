@@ -122,6 +122,10 @@ impl Replicas for LocalReplicas<'_> {
     fn newest_rule(&self) -> u32 {
         self.process.groups.iter().map(|(_, group)| group.state.rules().count()).max().unwrap_or_default()
     }
+
+    fn checks_permissions(&self) -> bool {
+        false
+    }
 }
 
 impl World<'_> {

@@ -1,8 +1,9 @@
 //! The calls of a serving member: one fetch, and one page of history.
 //!
 //! Invariant: a response is returned only after the local replica of group 0 has every partition rule that the holder
-//! knows, and, if it has events, every change of permissions that preceded them. So a watch is rerouted before it can
-//! pass a change that went to another partition, and cancelled before it can receive one that it may not see.
+//! knows. If either member has authentication enabled, it must also have every change of permissions that preceded the
+//! events. So a watch is rerouted before it can pass a change that went to another partition, and cancelled before it
+//! can receive one that it may not see.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -154,12 +155,14 @@ async fn admit(host: &impl Host, body: Bytes, after: &[Revision]) -> Result<Vec<
     let invalid = |reason: &dyn std::fmt::Display| {
         CallError::Holder(HolderError::Internal(format!("invalid response to a feed call: {reason}")))
     };
-    let Response { rules, parts } = Response::decode(body).map_err(|error| invalid(&error))?;
+    let Response { rules, checks_permissions, parts } = Response::decode(body).map_err(|error| invalid(&error))?;
     if !parts.iter().map(|part| &part.after).eq(after) {
         return Err(invalid(&"it does not start at the requested revisions"));
     }
     let has_new_rule = host.feed(|feed| rules > feed.rules);
-    if has_new_rule || (host.checks_permissions() && parts.iter().any(Part::has_news)) {
+    // This member may be cut off from group 0, and not know that authentication was enabled.
+    let checks_permissions = checks_permissions || host.checks_permissions();
+    if has_new_rule || (checks_permissions && parts.iter().any(Part::has_news)) {
         if !host.catch_up().await {
             return Err(CallError::Holder(HolderError::Unavailable("etcdserver: no leader".to_owned())));
         }

@@ -9,7 +9,7 @@ use mvcc::{Span, end_of_prefix};
 
 /// The maximum number of ranges in a filter.
 const RANGES_MAX: usize = 64;
-/// A longer key is widened to a prefix of this length.
+/// The maximum length of the start or the end of a range.
 const BOUND_BYTES_MAX: usize = 128;
 
 /// The end of a range, which it does not include.
@@ -40,27 +40,40 @@ struct Range {
 }
 
 impl Range {
-    /// The smallest range with short bounds that covers a span, unless the span has no keys. It copies the bounds,
-    /// which may be slices of a large request.
-    fn covering(span: &Span) -> Option<Self> {
-        fn cut(key: &[u8]) -> &[u8] {
-            &key[..key.len().min(BOUND_BYTES_MAX)]
-        }
+    fn of(span: &Span) -> Self {
         let end = match span {
-            Span::Key(key) | Span::Range(_, key) if key.len() > BOUND_BYTES_MAX => End::new(end_of_prefix(cut(key))),
             Span::Key(key) => End::new([&key[..], &[0]].concat().into()),
-            Span::Range(_, end) => End::new(Bytes::copy_from_slice(end)),
+            Span::Range(_, end) => End::new(end.clone()),
             Span::From(_) => End::Unbounded,
         };
-        let start = Bytes::copy_from_slice(cut(span.start()));
-        end.is_after(&start).then_some(Self { start, end })
+        Self { start: span.start().clone(), end }
+    }
+
+    /// The smallest range that covers this one with bounds of at most `bytes_max`. It copies the bounds, which may be
+    /// slices of a large request.
+    fn widened(&self, bytes_max: usize) -> Self {
+        let cut = |key: &Bytes| Bytes::copy_from_slice(&key[..key.len().min(bytes_max)]);
+        let end = match &self.end {
+            End::Before(end) if end.len() > bytes_max => End::new(end_of_prefix(&end[..bytes_max])),
+            End::Before(end) => End::Before(cut(end)),
+            End::Unbounded => End::Unbounded,
+        };
+        Self { start: cut(&self.start), end }
     }
 }
 
 /// Disjoint ranges in ascending order.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Filter {
     ranges: Vec<Range>,
+    /// Longer keys are widened to prefixes of this length.
+    bound_bytes: usize,
+}
+
+impl Default for Filter {
+    fn default() -> Self {
+        Self { ranges: Vec::new(), bound_bytes: BOUND_BYTES_MAX }
+    }
 }
 
 impl Filter {
@@ -75,8 +88,11 @@ impl Filter {
 
     /// Adds the keys of a span. Returns whether the filter has grown.
     pub(super) fn insert(&mut self, span: &Span) -> bool {
-        let Some(range) = Range::covering(span).filter(|range| !self.covers_range(range)) else { return false };
-        self.join(range);
+        let range = Range::of(span);
+        if !range.end.is_after(&range.start) || self.covers_range(&range) {
+            return false;
+        }
+        self.join(range.widened(self.bound_bytes));
         if self.ranges.len() > RANGES_MAX {
             self.coarsen();
         }
@@ -102,15 +118,15 @@ impl Filter {
         self.ranges.insert(first, range);
     }
 
-    /// Adds the longest prefix that two ranges share. A whole prefix also covers later keys of the same kind, so the
-    /// filter soon stops growing.
+    /// Shortens all bounds until the filter is half full. Later keys are shortened too, so a steady stream of new keys
+    /// soon stops changing the filter. Every change costs the responses that are in flight.
     fn coarsen(&mut self) {
-        let shared = |pair: &[Range]| {
-            let length = pair[0].start.iter().zip(&pair[1].start).take_while(|(left, right)| left == right).count();
-            pair[0].start.slice(..length)
-        };
-        if let Some(start) = self.ranges.windows(2).map(shared).max_by_key(Bytes::len) {
-            self.join(Range { end: End::new(end_of_prefix(&start)), start });
+        while self.ranges.len() > RANGES_MAX / 2 {
+            // At length 0 there is only one range.
+            self.bound_bytes -= 1;
+            for range in std::mem::take(&mut self.ranges) {
+                self.join(range.widened(self.bound_bytes));
+            }
         }
     }
 
@@ -138,7 +154,7 @@ impl Filter {
             }
             ranges.push(Range { start, end });
         }
-        Ok(Self { ranges })
+        Ok(Self { ranges, ..Self::default() })
     }
 }
 
@@ -172,7 +188,7 @@ mod tests {
             assert!(keys.iter().all(|key| filter.contains(key)), "seed {seed}: {filter:?}");
             let mut encoded = Vec::new();
             filter.write(&mut encoded);
-            assert_eq!(Filter::read(&mut Reader::new(encoded.into())), Ok(filter));
+            assert_eq!(Filter::read(&mut Reader::new(encoded.into())).unwrap().ranges, filter.ranges);
         }
     }
 
@@ -180,7 +196,7 @@ mod tests {
     fn many_similar_keys_become_their_prefix() {
         let mut filter = Filter::default();
         let grown = (0..10_000).filter(|number| filter.insert(&Span::Key(format!("lock/{number:04}").into()))).count();
-        assert!(grown < 1000, "the filter has grown {grown} times");
+        assert!(grown < 200, "the filter has grown {grown} times");
         assert!(filter.contains(b"lock/9999") && !filter.contains(b"other"));
     }
 }

@@ -23,6 +23,9 @@ pub trait Replicas {
 
     /// The number of the newest partition rule that any local replica has applied.
     fn newest_rule(&self) -> u32;
+
+    /// Whether the local replica of group 0 has authentication enabled.
+    fn checks_permissions(&self) -> bool;
 }
 
 /// The last compaction that a replica has applied.

@@ -54,6 +54,8 @@ pub(super) struct History {
 pub(super) struct Response {
     /// The number of the newest partition rule that the holder has applied.
     pub(super) rules: u32,
+    /// Whether authentication is enabled, as far as the holder knows.
+    pub(super) checks_permissions: bool,
     pub(super) parts: Vec<Part>,
 }
 
@@ -127,6 +129,7 @@ impl Response {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(128);
         put_varint(&mut out, u64::from(self.rules));
+        out.push(u8::from(self.checks_permissions));
         put_varint(&mut out, self.parts.len() as u64);
         for part in &self.parts {
             put_varint_signed(&mut out, part.after.0);
@@ -143,9 +146,10 @@ impl Response {
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(input);
         let rules = u32::try_from(reader.varint("rule number")?).map_err(|_| reader.error("rule number"))?;
+        let [checks_permissions, false] = read_flags(&mut reader)? else { return Err(reader.error("flags")) };
         let parts = read_list(&mut reader, read_part)?;
         reader.finish("end of feed response")?;
-        Ok(Self { rules, parts })
+        Ok(Self { rules, checks_permissions, parts })
     }
 }
 
@@ -272,8 +276,8 @@ mod tests {
             Part { after: Revision(3), through: Revision(5), changes: Some(vec![change]), is_stalled: false },
             Part { after: NO_CURSOR, through: Revision(1), changes: None, is_stalled: true },
         ];
-        let bytes = b"\x01\x02\x06\x0a\0\x01\x08\x01\x03\x01k\0\x08\0\0\0\x01k\0\x04\0\0\x01v\0\x02\x03";
-        (Response { rules: 1, parts }, bytes)
+        let bytes = b"\x01\x01\x02\x06\x0a\0\x01\x08\x01\x03\x01k\0\x08\0\0\0\x01k\0\x04\0\0\x01v\0\x02\x03";
+        (Response { rules: 1, checks_permissions: true, parts }, bytes)
     }
 
     #[test]

@@ -169,8 +169,9 @@ impl Poll {
                 return Err(HolderError::Unavailable("sinew: a partition of the watch is unavailable".to_owned()));
             }
         };
-        // This is read last, so that it includes every rule that precedes the changes.
-        Ok(Response { rules: replicas.newest_rule(), parts }.encode())
+        // These are read last, so that they include everything that precedes the changes.
+        let (rules, checks_permissions) = (replicas.newest_rule(), replicas.checks_permissions());
+        Ok(Response { rules, checks_permissions, parts }.encode())
     }
 
     /// Whether a fetch has read something that its caller needs without delay.

@@ -13,7 +13,7 @@ use super::test_cluster::{Cluster, HOLDERS, PARTITIONS, partition_of};
 use super::{Fetch, Fetched, Poll, Settlement, history};
 use crate::remote::{CallError, CallFailure};
 
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 400;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// A watch on a stream of its own.
@@ -101,6 +101,11 @@ impl Walk {
     fn write(&mut self) {
         let keys = if self.below(5) == 0 { vec!["b", "c"] } else { vec![KEYS[self.below(4)]] };
         let revision = self.cluster.write(&keys);
+        if self.below(2) == 0 {
+            for holder in HOLDERS {
+                self.cluster.apply(holder, partition_of(keys[0]), usize::MAX);
+            }
+        }
         self.writes.extend(keys.into_iter().map(|key| (revision, key)));
     }
 
@@ -190,7 +195,10 @@ impl Walk {
                 Next::Read(read) => {
                     let partitions = self.cluster.feed.borrow().partitions_of(read.source);
                     let page = history(&self.cluster, &partitions, &read.query, read.until, read.budget);
-                    self.hub.page(stream, read.watcher, page.now_or_never().unwrap().unwrap());
+                    // If no holder can serve the page, the watch stalls.
+                    if let Some(page) = page.now_or_never() {
+                        self.hub.page(stream, read.watcher, page.unwrap());
+                    }
                 }
                 Next::Yield => {}
                 Next::Wait => return,

@@ -35,6 +35,7 @@ pub(super) struct Member {
     holder: RefCell<Holder>,
     pub(super) leaderless: RefCell<BTreeSet<GroupId>>,
     pub(super) newest_rule: Cell<u32>,
+    pub(super) has_users: Cell<bool>,
 }
 
 pub(super) struct Cluster {
@@ -57,8 +58,17 @@ impl Cluster {
                 let machine = Machine::open(&engine).unwrap();
                 (group, Replica { engine, machine, applied: 0, complete_to: Revision(0) })
             };
-            let (holder, leaderless, newest_rule) = Default::default();
-            (id, Member { replicas: RefCell::new(PARTITIONS.map(replica).into()), holder, leaderless, newest_rule })
+            let (holder, leaderless, newest_rule, has_users) = Default::default();
+            (
+                id,
+                Member {
+                    replicas: RefCell::new(PARTITIONS.map(replica).into()),
+                    holder,
+                    leaderless,
+                    newest_rule,
+                    has_users,
+                },
+            )
         };
         let mut locator = Locator::new(ME, true);
         let table = PARTITIONS.into_iter().map(|partition| (partition, HOLDERS.to_vec())).collect();
@@ -152,9 +162,13 @@ impl Replicas for Member {
     fn newest_rule(&self) -> u32 {
         self.newest_rule.get()
     }
+
+    fn checks_permissions(&self) -> bool {
+        self.has_users.get()
+    }
 }
 
-/// Every future is ready at once, so a call that would wait times out.
+/// Calls end at once, so one that would wait times out. A pause never ends.
 impl Caller for Cluster {
     fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
         with(&mut self.locator.borrow_mut())
@@ -174,8 +188,8 @@ impl Caller for Cluster {
         Ok(Reply { leaders: Vec::new(), result: poll.finish(&self.members[&to]) })
     }
 
-    async fn pause(&self, duration: Duration) {
-        self.now.set(self.now.get() + duration);
+    async fn pause(&self, _: Duration) {
+        std::future::pending::<()>().await;
     }
 }
 

@@ -113,8 +113,11 @@ fn a_new_rule_and_events_under_authentication_wait_for_group_0() {
     assert_eq!(catch_ups(&["a"]), 0);
     cluster.members[&FIRST].newest_rule.set(1);
     assert_eq!((catch_ups(&["b"]), catch_ups(&["b"])), (1, 0));
-    cluster.has_users.set(true);
-    assert_eq!((catch_ups(&["a"]), catch_ups(&["b"])), (1, 0));
+    for has_users in [&cluster.has_users, &cluster.members[&FIRST].has_users] {
+        has_users.set(true);
+        assert_eq!((catch_ups(&["a"]), catch_ups(&["b"])), (1, 0));
+        has_users.set(false);
+    }
 }
 
 #[test]
