@@ -235,14 +235,15 @@ impl Config {
         Self { profile, ..self }
     }
 
-    /// Sets the number of partitions. A single partition is on all nodes.
+    /// Sets the number of partitions. A single partition is on all nodes, and is never remote.
     ///
     /// # Panics
     /// If `count` is not a valid number of partitions.
     #[must_use]
     pub fn with_partitions(self, count: u16) -> Self {
         let partitions = PartitionCount::new(count).expect("the number of partitions is valid");
-        Self { partitions, is_placed: self.is_placed && count > 1, ..self }
+        let (is_placed, remote_calls) = (self.is_placed && count > 1, self.remote_calls && count > 1);
+        Self { partitions, is_placed, remote_calls, ..self }
     }
 
     /// Switches to six nodes with a fixed placement, in which each partition has three replicas. A node uses remote

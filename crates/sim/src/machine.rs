@@ -199,8 +199,8 @@ pub(crate) struct Machine {
     pub(crate) disk: MemDisk,
     /// The groups of which it has a replica, in ascending order.
     groups: Rc<[GroupId]>,
-    /// The rows of those groups.
-    pub(crate) engine: Arc<MemEngine>,
+    /// The rows of those groups. It is private, because it shows any other group as empty.
+    engine: Arc<MemEngine>,
     /// The engine's last checkpoint.
     pub(crate) checkpoints: Checkpoints,
     pub(crate) process: Option<Box<Process>>,
@@ -304,6 +304,18 @@ impl Machine {
         let held = |ledger: &Ledger, all| ledger.holds(group, index, key, of_group(all, group));
         held(&self.ledger, &self.checkpoints)
             || self.wiped.as_ref().is_some_and(|(ledger, checkpoints)| held(ledger, checkpoints))
+    }
+
+    /// Discards what the engine has not flushed.
+    pub(crate) fn crash_engine(&self) {
+        self.engine.crash();
+    }
+
+    /// Replaces the disk and the engine with empty ones.
+    pub(crate) fn wipe(&mut self, seed: u64) {
+        (self.disk, self.engine) = (MemDisk::new(seed), Arc::default());
+        self.wiped = Some((std::mem::take(&mut self.ledger), std::mem::take(&mut self.checkpoints)));
+        self.injected = InjectedFaults { wiped: true, removed: self.injected.removed, ..InjectedFaults::default() };
     }
 
     /// Copies the disk of a machine that is down.

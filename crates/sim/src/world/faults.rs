@@ -1,7 +1,5 @@
 //! Injects the planned faults and heals them.
 
-use std::sync::Arc;
-
 use base::{Fault as NodeFault, GroupId, NodeId};
 use node::{Event, Request, Ticket};
 use storage::disk::WriteFault;
@@ -12,7 +10,7 @@ use super::operator::Change;
 use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::{Fault, FaultKind};
-use crate::machine::{CrashInCommit, InjectedFaults, MachineStatus, StartError};
+use crate::machine::{CrashInCommit, MachineStatus, StartError};
 use crate::plan::WARM_UP_US;
 use crate::random::{between, percent, pick, stream};
 use crate::report::FailureKind;
@@ -240,7 +238,7 @@ impl World<'_> {
             // The crash came just after a flush of the engine.
             drop(state.flush());
         }
-        state.engine.crash();
+        state.crash_engine();
         match power {
             true if percent(&mut self.random.crash, 20) => state.disk.crash_hard(),
             true => state.disk.crash(self.random.crash.next_u64()),
@@ -293,12 +291,7 @@ impl World<'_> {
         self.had_effect(FaultKind::Wipe);
         self.crash(index, true, Some(down_us));
         let seed = self.random.crash.next_u64();
-        let machine = &mut self.machines[index];
-        machine.disk = MemDisk::new(seed);
-        machine.engine = Arc::default();
-        machine.wiped = Some((std::mem::take(&mut machine.ledger), std::mem::take(&mut machine.checkpoints)));
-        machine.injected =
-            InjectedFaults { wiped: true, removed: machine.injected.removed, ..InjectedFaults::default() };
+        self.machines[index].wipe(seed);
         self.met.retain(|(host, _), _| *host != node);
         self.lives_met.retain(|(host, _), _| *host != node);
     }
