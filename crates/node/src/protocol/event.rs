@@ -116,7 +116,7 @@ pub enum Condition {
     /// It can lead.
     #[default]
     Healthy,
-    /// It has no disk space for the log.
+    /// It has no disk space for writes.
     DiskFull,
     /// It is shutting down. No later condition replaces this one.
     Stopping,

@@ -2,7 +2,8 @@
 //!
 //! Such a member still follows the others' decisions, but applies nothing new, since an entry must be in its own log
 //! first. As the leader it could not respond to any write, even one that a majority has persisted. Colocated
-//! partitions follow group 0; spread ones are transferred by the node, which is told its condition.
+//! partitions follow group 0; spread ones are transferred by the node, which is told its condition. That happens
+//! earlier, as soon as the member refuses all writes, because other members send their writes to a partition's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::request::{NodeClient, RequestPath};
-use crate::shared::disk_space::DiskSpace;
+use crate::shared::disk_space::{DiskSpace, SpaceLevel};
 use crate::shared::mailbox::Mailbox;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
@@ -45,15 +46,16 @@ impl LeaderTransfer {
     /// Monitors the log's disk space until `stop` changes.
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
         let me = self.me;
-        let mut was_full = false;
+        let (mut was_full, mut reported) = (false, Condition::Healthy);
         loop {
             tokio::select! {
                 () = tokio::time::sleep(TRANSFER_DELAY) => {}
                 _ = stop.changed() => return,
             }
             let is_full = !self.disk.log_has_space();
-            if is_full != was_full {
-                let condition = if is_full { Condition::DiskFull } else { Condition::Healthy };
+            let refuses_writes = is_full || self.disk.room() == SpaceLevel::Short;
+            let condition = if refuses_writes { Condition::DiskFull } else { Condition::Healthy };
+            if std::mem::replace(&mut reported, condition) != condition {
                 self.mailbox.notify(Event::ConditionChanged(condition));
             }
             let is_leader =
