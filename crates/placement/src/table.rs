@@ -21,16 +21,11 @@ impl Table {
     ) -> Self {
         let mut members: Vec<NodeId> = members.into_iter().collect();
         members.sort_unstable();
-        let holders = |first| {
-            let mut holders: Vec<_> =
-                members.iter().copied().cycle().skip(first).take(replicas.min(members.len())).collect();
-            holders.sort_unstable();
-            holders
-        };
+        let holders = |first| members.iter().copied().cycle().skip(first).take(replicas.min(members.len())).collect();
         partitions.into_iter().enumerate().map(|(first, partition)| (partition, holders(first))).collect()
     }
 
-    /// The holders of a partition; none if the table does not list it.
+    /// The holders of a partition, the preferred leader first; none if the table does not list it.
     #[must_use]
     pub fn holders(&self, partition: GroupId) -> &[NodeId] {
         self.0.get(&partition).map_or(&[], Vec::as_slice)
@@ -65,13 +60,13 @@ mod tests {
     fn replicas_are_spread_evenly_whatever_the_order_of_the_members() {
         let table = fixed(&[7, 3, 9, 5], 8, 3);
         assert_eq!(table, fixed(&[3, 5, 7, 9], 8, 3));
-        assert_eq!(table.holders(GroupId(3)), [3, 7, 9].map(NodeId));
+        assert_eq!(table.holders(GroupId(3)), [7, 9, 3].map(NodeId));
         assert!([3, 5, 7, 9].iter().all(|member| table.held_by(NodeId(*member)).count() == 6));
     }
 
     #[test]
     fn a_member_holds_a_partition_at_most_once_and_may_hold_none() {
-        assert_eq!(fixed(&[1, 2], 2, 3).holders(GroupId(2)), [1, 2].map(NodeId));
+        assert_eq!(fixed(&[1, 2], 2, 3).holders(GroupId(2)), [2, 1].map(NodeId));
         assert_eq!(fixed(&[1, 2, 3, 4, 5, 6], 2, 3).held_by(NodeId(5)).count(), 0);
     }
 }

@@ -12,6 +12,7 @@ use crate::metrics::Metrics;
 use crate::shared::certificates::Certificates;
 use crate::shared::clients::Clients;
 use crate::shared::disk_space::DiskSpace;
+use crate::shared::feed::SharedFeed;
 use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::key_waits::KeyWaits;
 use crate::shared::locator::SharedLocator;
@@ -33,6 +34,8 @@ pub(crate) struct MemberState {
     pub(crate) disk: Arc<DiskSpace>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) access: Arc<Access>,
+    /// Present if a partition can be remote on this member.
+    pub(crate) feed: Option<Arc<SharedFeed>>,
     pub(crate) key_waits: Arc<KeyWaits>,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) clients: Arc<Clients>,

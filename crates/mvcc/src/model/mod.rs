@@ -9,7 +9,7 @@ pub(crate) mod command_codec;
 pub mod member;
 mod nospace_admission;
 pub mod outcome;
-pub(crate) mod outcome_codec;
+pub mod outcome_codec;
 pub mod reject;
 pub(crate) mod response_budget;
 pub mod rule_step;

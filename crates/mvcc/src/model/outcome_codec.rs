@@ -133,7 +133,8 @@ impl Outcome {
     }
 }
 
-pub(crate) fn write_kv(out: &mut Vec<u8>, kv: &KeyValue) {
+/// Appends an encoded pair.
+pub fn write_kv(out: &mut Vec<u8>, kv: &KeyValue) {
     put_bytes(out, &kv.key);
     put_varint_signed(out, kv.create_revision.0);
     put_varint_signed(out, kv.mod_revision.0);
@@ -142,7 +143,8 @@ pub(crate) fn write_kv(out: &mut Vec<u8>, kv: &KeyValue) {
     put_bytes(out, &kv.value);
 }
 
-pub(crate) fn read_kv(reader: &mut Reader) -> Result<KeyValue, DecodeError> {
+/// Reads a pair.
+pub fn read_kv(reader: &mut Reader) -> Result<KeyValue, DecodeError> {
     Ok(KeyValue {
         key: reader.bytes("key")?,
         create_revision: Revision(reader.varint_signed("create revision")?),

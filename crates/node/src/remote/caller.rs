@@ -78,7 +78,11 @@ pub trait Caller {
 /// # Errors
 /// If there is no reply, or the reply is an error.
 pub async fn call(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Bytes, CallError> {
-    let Reply { leaders, result } = caller.send(to, call).await.map_err(CallError::Failed)?;
+    let sent = caller.send(to, call).await;
+    if !matches!(sent, Err(CallFailure::NotSent)) {
+        caller.locator(|locator| locator.on_call_ended(to, sent.is_ok()));
+    }
+    let Reply { leaders, result } = sent.map_err(CallError::Failed)?;
     // Hints about other partitions are ignored, so that a peer cannot make the locator grow.
     let hints = leaders.into_iter().filter(|(partition, _)| call.partitions.contains(partition));
     caller.locator(|locator| hints.for_each(|(partition, leader)| locator.learn(partition, leader)));

@@ -32,13 +32,13 @@ pub enum Service {
     Inspect,
     /// The rows of partitions, for a backup.
     Snapshot,
-    /// The copies of leases in partitions.
-    Leases,
+    /// A repeatable step of a multi-step request; see [`crate::procedure::serve_query`].
+    Procedure,
 }
 
 impl Service {
     /// All services, in the order of their declaration.
-    pub const ALL: [Self; 6] = [Self::Write, Self::Read, Self::Feed, Self::Inspect, Self::Snapshot, Self::Leases];
+    pub const ALL: [Self; 6] = [Self::Write, Self::Read, Self::Feed, Self::Inspect, Self::Snapshot, Self::Procedure];
 
     /// The name in metrics and traces.
     #[must_use]
@@ -49,7 +49,7 @@ impl Service {
             Self::Feed => "feed",
             Self::Inspect => "inspect",
             Self::Snapshot => "snapshot",
-            Self::Leases => "leases",
+            Self::Procedure => "procedure",
         }
     }
 
@@ -57,7 +57,7 @@ impl Service {
     pub(super) const fn is_repeatable(self) -> bool {
         match self {
             Self::Write => false,
-            Self::Read | Self::Feed | Self::Inspect | Self::Snapshot | Self::Leases => true,
+            Self::Read | Self::Feed | Self::Inspect | Self::Snapshot | Self::Procedure => true,
         }
     }
 
@@ -68,7 +68,7 @@ impl Service {
             Self::Feed => 3,
             Self::Inspect => 4,
             Self::Snapshot => 5,
-            Self::Leases => 6,
+            Self::Procedure => 6,
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: a hint only orders the holders. Any holder can serve any call, so a wrong hint costs time and nothing
 //! else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Ballot, ClusterVersion, GroupId, NodeId};
 use placement::Table;
@@ -56,14 +56,16 @@ pub struct Locator {
     hints: BTreeMap<GroupId, Hint>,
     /// The leader that each local replica follows or is.
     observed: BTreeMap<GroupId, NodeId>,
+    /// The members whose last call got no reply. Without a local replica, this is the only sign of a failed leader.
+    silent: BTreeSet<NodeId>,
 }
 
 impl Locator {
     /// A member that holds everything and knows no other, until [`Self::update`] is called.
     #[must_use]
     pub fn new(me: NodeId, is_spread: bool) -> Self {
-        let (hints, observed) = Default::default();
-        Self { me, is_spread, version: ClusterVersion::FIRST, holders: Holders::All(vec![me]), hints, observed }
+        let (hints, observed, silent) = Default::default();
+        Self { me, is_spread, version: ClusterVersion::FIRST, holders: Holders::All(vec![me]), hints, observed, silent }
     }
 
     pub(super) const fn me(&self) -> NodeId {
@@ -93,8 +95,21 @@ impl Locator {
 
     /// Records a leader that another member has reported. The highest ballot wins.
     pub fn learn(&mut self, partition: GroupId, leader: Leader) {
-        if self.hints.get(&partition).is_none_or(|hint| hint.leader.ballot < leader.ballot) {
-            self.hints.insert(partition, Hint { leader, is_lost: false });
+        let hint = self.hints.entry(partition).or_insert(Hint { leader, is_lost: false });
+        if hint.leader.ballot < leader.ballot {
+            *hint = Hint { leader, is_lost: false };
+        }
+        if hint.leader == leader {
+            self.silent.remove(&leader.node);
+        }
+    }
+
+    /// Records whether a member replied to a call that was sent to it.
+    pub(super) fn on_call_ended(&mut self, holder: NodeId, has_replied: bool) {
+        if has_replied {
+            self.silent.remove(&holder);
+        } else {
+            self.silent.insert(holder);
         }
     }
 
@@ -120,7 +135,8 @@ impl Locator {
 
     /// The members that can serve a partition, best first. This member is the only one if the partition is not remote.
     /// Otherwise the last known leader is first, and the local replica follows the other holders. A leader that has
-    /// been lost is last: it may accept a write and never reply, which makes the outcome unknown.
+    /// been lost or a member that is silent is last: it may accept a write and never reply, which makes the outcome
+    /// unknown.
     #[must_use]
     pub fn candidates(&self, partition: GroupId) -> Vec<NodeId> {
         if !self.is_remote(partition) {
@@ -134,6 +150,7 @@ impl Locator {
         candidates.sort_by_key(|node| {
             let rank = match hint.filter(|hint| hint.leader.node == *node) {
                 _ if *node == self.me => 2,
+                _ if self.silent.contains(node) => 3,
                 Some(Hint { is_lost: false, .. }) => 0,
                 Some(Hint { is_lost: true, .. }) => 3,
                 None => 1,
@@ -211,6 +228,21 @@ mod tests {
         locator.learn(PARTITION, leader(2, 2));
         check(&locator, &[3, 1]);
         assert_eq!(locator.candidates(GroupId(3)), []);
+    }
+
+    #[test]
+    fn a_silent_holder_is_last_until_it_replies_or_is_reported_to_lead() {
+        let table = Table::from_iter([(PARTITION, vec![NodeId(1), NodeId(3)])]);
+        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        locator.learn(PARTITION, leader(1, 2));
+        locator.on_call_ended(NodeId(1), false);
+        locator.learn(PARTITION, leader(1, 1));
+        check(locator, &[3, 1]);
+        locator.learn(PARTITION, leader(1, 2));
+        check(locator, &[1, 3]);
+        locator.on_call_ended(NodeId(1), false);
+        locator.on_call_ended(NodeId(1), true);
+        check(locator, &[1, 3]);
     }
 
     #[test]

@@ -10,15 +10,21 @@
 //! | `caller` | one attempt at a call, and the ways in which it fails |
 //! | `retry` | attempts at several holders, with a backoff and a deadline |
 //! | [`read`] | ranges and read-only transactions over the partitions of several holders |
+//! | [`feed`] | the changes of remote partitions, for watches and for requests that wait for a key |
+//! | [`inspect`] | hashes, samples and revision counts of the whole store |
+//! | [`snapshot`] | the rows of all partitions, for a backup |
 //!
 //! Invariant: a write goes to another holder only after an error that proves it was not applied. A holder serves a
 //! call from its own replica and never calls onward, so calls cannot form a cycle.
 
 mod caller;
 mod envelope;
+pub mod feed;
+pub mod inspect;
 mod locator;
 pub mod read;
 mod retry;
+pub mod snapshot;
 
 #[cfg(test)]
 pub(crate) mod scripted;

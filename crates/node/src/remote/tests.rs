@@ -1,6 +1,5 @@
 //! The retry rules of remote calls, with the call broken at each point.
 
-use std::collections::BTreeMap;
 
 use base::{Ballot, GroupId, Instant, NodeId};
 use bytes::Bytes;

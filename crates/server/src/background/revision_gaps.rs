@@ -36,8 +36,8 @@ pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: wa
     }
 }
 
-/// Waits until the local partitions have applied everything acknowledged before the call; returns false if that times out. It
-/// bypasses the node client, which rejects a learner's reads.
+/// Waits until the local partitions have applied everything acknowledged before the call; returns false if that
+/// times out. It bypasses the node client, which rejects a learner's reads.
 pub(super) async fn pass(stores: &Stores, mailbox: &Arc<Mailbox>) -> bool {
     let groups = stores.held();
     mailbox.read_partitions(groups.clone()).await.map(|revision| stores.completed(&groups, revision)).is_ok()

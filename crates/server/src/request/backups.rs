@@ -21,6 +21,7 @@ use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 use crate::store::{Layout, Parts, StoreError, Stores};
 
@@ -63,6 +64,7 @@ pub(crate) struct Backups {
     pinned_views: Arc<PinnedViews>,
     stores: Arc<Stores>,
     node_status: Arc<NodeStatus>,
+    quota: Arc<StorageQuota>,
 }
 
 /// The host of one snapshot, or of one call.
@@ -80,13 +82,16 @@ impl Backups {
             pinned_views: Arc::clone(&shared.pinned_views),
             stores: Arc::clone(&state.stores),
             node_status: Arc::clone(&state.node_status),
+            quota: Arc::clone(&state.quota),
         }
     }
 
     /// Opens a snapshot. With several partitions and a leader, it has everything that was acknowledged before the call.
     /// Otherwise it has the local state.
     pub(crate) async fn open(self: &Arc<Self>) -> Result<Contents, Error> {
-        if self.has_leader() && self.has_remote_partitions() {
+        // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
+        let saves_own = self.quota.is_corrupt() && self.stores.holds_all();
+        if self.has_leader() && self.has_remote_partitions() && !saves_own {
             // Not a permit for a large read: the pages of the local replicas need those.
             let permit = self.blocking.merge_permit().await?;
             let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Reject };

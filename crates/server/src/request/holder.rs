@@ -9,7 +9,7 @@ use base::{GroupId, NodeId};
 use bytes::Bytes;
 use node::remote::{Call, HolderError, Reply, Service};
 
-use super::{Partitioned, RemoteReads};
+use super::{Backups, Feeds, Inspection, Partitioned, RemoteReads};
 use crate::metrics::Metrics;
 use crate::peer::remote::Handler;
 use crate::shared::locator::SharedLocator;
@@ -21,6 +21,9 @@ use crate::store::Stores;
 pub(crate) struct Holder {
     partitioned: Arc<Partitioned>,
     reads: Arc<RemoteReads>,
+    feeds: Arc<Feeds>,
+    inspection: Arc<Inspection>,
+    backups: Arc<Backups>,
     locator: Arc<SharedLocator>,
     member_list: Arc<MemberList>,
     stores: Arc<Stores>,
@@ -28,10 +31,20 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    pub(super) fn new(state: &MemberState, partitioned: &Arc<Partitioned>, reads: &Arc<RemoteReads>) -> Self {
+    pub(super) fn new(
+        state: &MemberState,
+        partitioned: &Arc<Partitioned>,
+        reads: &Arc<RemoteReads>,
+        feeds: &Arc<Feeds>,
+        inspection: &Arc<Inspection>,
+        backups: &Arc<Backups>,
+    ) -> Self {
         Self {
             partitioned: Arc::clone(partitioned),
             reads: Arc::clone(reads),
+            feeds: Arc::clone(feeds),
+            inspection: Arc::clone(inspection),
+            backups: Arc::clone(backups),
             locator: Arc::clone(&state.locator),
             member_list: Arc::clone(&state.member_list),
             stores: Arc::clone(&state.stores),
@@ -55,10 +68,15 @@ impl Holder {
         if !call.partitions.iter().all(|partition| self.holds(*partition)) {
             return Err(HolderError::NotHere);
         }
+        let (partitions, body) = (&call.partitions[..], call.body.clone());
         let result = match call.service {
-            Service::Write => self.partitioned.serve_write(&call.partitions, call.body.clone()).await,
-            Service::Read => self.reads.serve(&call.partitions, call.body.clone()).await,
-            Service::Feed | Service::Inspect | Service::Snapshot | Service::Leases => return Err(HolderError::NotHere),
+            Service::Write => self.partitioned.serve_write(partitions, body).await,
+            Service::Read => self.reads.serve(partitions, body).await,
+            // Boxed, so that the other calls do not enlarge the task of every write and read.
+            Service::Feed => return Box::pin(self.feeds.serve(from, partitions, body)).await,
+            Service::Inspect => Box::pin(self.inspection.serve(partitions, body)).await,
+            Service::Snapshot => Box::pin(self.backups.serve(partitions, body)).await,
+            Service::Procedure => Box::pin(self.partitioned.serve_query(partitions, body)).await,
         };
         result.map_err(HolderError::from)
     }

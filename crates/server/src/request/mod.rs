@@ -10,10 +10,13 @@
 //! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
 //! | [`Writer`] | a write, from validation to acknowledgement |
 //! | [`Reader`] | a read, from validation to its result |
-//! | [`Partitioned`] | writes that take several steps in a partitioned cluster |
 //! | [`Acks`] | confirmation of a write by all members |
 //! | [`Authorizer`] | permission checks and the audit log |
+//! | [`Partitioned`] | requests that take several steps in a partitioned cluster |
+//! | [`Backups`] | the contents of a snapshot file, as the serving member and as a holder |
+//! | [`Inspection`] | hashes, samples and revision counts of the whole store, likewise |
 //! | [`Views`] | a view of the state that is as recent as a read requires |
+//! | [`Feeds`] | changes and history for watches of remote partitions, likewise |
 //! | [`RemoteReads`] | reads of remote partitions, as the serving member and as a holder |
 //! | [`BlockingReads`] | large reads and large responses, a few at a time |
 //! | [`Remote`] | calls to the holders of remote partitions |
@@ -24,10 +27,13 @@ mod ack;
 mod admission;
 mod authenticator;
 mod authorizer;
+mod backups;
 mod context;
+mod feeds;
 mod fence;
 mod holder;
 mod insight;
+mod inspection;
 mod kv;
 mod lease_ids;
 mod leases;
@@ -48,10 +54,13 @@ pub(crate) use accesses::{AccessKind, KeyAccess, of_command as accesses_of};
 pub(crate) use ack::{Acks, CATCH_UP};
 pub(crate) use authenticator::Authenticator;
 pub(crate) use authorizer::Authorizer;
+pub(crate) use backups::{Backups, Contents, RemoteBackup};
 pub(crate) use context::Context;
+pub(crate) use feeds::Feeds;
 pub(crate) use fence::Fences;
 pub(crate) use holder::Holder;
 pub(crate) use insight::{Insight, Inspector};
+pub(crate) use inspection::Inspection;
 pub(crate) use kv::Kv;
 pub(crate) use leases::Leases;
 pub(crate) use members::Members;
@@ -82,6 +91,7 @@ use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 use ack::AckLinks;
 use admission::Admission;
+use backups::PinnedViews;
 use insight::LastStored;
 use lease_ids::LeaseIds;
 
@@ -98,6 +108,7 @@ pub(crate) struct Shared {
     last_stored: Arc<LastStored>,
     ack_links: Arc<AckLinks>,
     connections: Arc<Connections>,
+    pinned_views: Arc<PinnedViews>,
 }
 
 impl Shared {
@@ -110,6 +121,7 @@ impl Shared {
             last_stored: Arc::default(),
             ack_links: Arc::default(),
             connections: Arc::clone(connections),
+            pinned_views: Arc::default(),
         }
     }
 }
@@ -119,7 +131,6 @@ pub(crate) struct RequestPath {
     pub(crate) node: Arc<NodeClient>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) authenticator: Arc<Authenticator>,
-    pub(crate) views: Arc<Views>,
     pub(crate) blocking: Arc<BlockingReads>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) writer: Arc<Writer>,
@@ -130,6 +141,9 @@ pub(crate) struct RequestPath {
     pub(crate) peers: Arc<Peers>,
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) partitioned: Arc<Partitioned>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) inspection: Arc<Inspection>,
+    pub(crate) feeds: Arc<Feeds>,
     pub(crate) holder: Arc<Holder>,
 }
 
@@ -141,23 +155,25 @@ impl RequestPath {
         let remote = Arc::new(Remote::new(config, state, shared));
         let peers = Arc::new(Peers::new(state));
         let remote_reads = Arc::new(RemoteReads::new(state, shared, &node, &remote));
+        let feeds = Arc::new(Feeds::new(state, &node, &remote, &blocking));
         let views = Arc::new(Views::new(state, &node, &remote_reads));
-        let authorizer = Arc::new(Authorizer::new(state, &node));
-        let acks = Arc::new(Acks::new(state, shared, &views, &peers));
+        let inspection = Arc::new(Inspection::new(state, shared, &node, &remote, &views));
+        let backups = Arc::new(Backups::new(state, shared, &node, &remote));
         let partitioned = Arc::new(Partitioned::new(config, state, shared, &node, &remote));
-        let reader = Arc::new(Reader::new(config, state, shared, &views, &remote_reads, &authorizer, &heat));
+        let authorizer = Arc::new(Authorizer::new(state, &node, &partitioned));
+        let acks = Arc::new(Acks::new(state, shared, &views, &peers));
+        let reader = Arc::new(Reader::new(config, state, shared, (&views, &remote_reads, &feeds), &authorizer, &heat));
         let writer = Arc::new(Writer::new(config, state, &node, &authorizer, &acks, &partitioned, &heat));
         let kv = Arc::new(Kv::new(config, &reader, &writer));
-        let leases = Arc::new(Leases::new(config, state, shared, &node, &views, &authorizer, &writer));
+        let leases = Arc::new(Leases::new(config, state, shared, &node, &partitioned, &authorizer, &writer));
         let members = Arc::new(Members::new(config, state, &node, &writer));
         let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
-        let inspector = Arc::new(Inspector::new(state, shared, &views));
-        let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads));
+        let inspector = Arc::new(Inspector::new(state, shared, &inspection));
+        let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads, &feeds, &inspection, &backups));
         Self {
             node,
             authorizer,
             authenticator,
-            views,
             blocking,
             reader,
             writer,
@@ -168,6 +184,9 @@ impl RequestPath {
             peers,
             inspector,
             partitioned,
+            backups,
+            inspection,
+            feeds,
             holder,
         }
     }

@@ -3,8 +3,8 @@
 //! For a read that names a consistency level, [`node::consistency`] decides whether the local state suffices. If it
 //! does not, the read waits for replication or passes a read barrier.
 //!
-//! Only [`Views::open`] and [`Views::catch_up`] consider remote partitions. The other methods serve hashes, snapshots,
-//! statistics, health checks and the keys of leases, and need a local replica of every partition.
+//! Only [`Views::open`] and [`Views::catch_up`] consider remote partitions. The other methods serve hashes,
+//! statistics and health checks, and fail unless this member holds every partition.
 //!
 //! Invariant: a linearizable read sees everything that any member acknowledged before it arrived. A read of several
 //! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted.

@@ -53,6 +53,11 @@ impl WriteLimits {
         Ok(())
     }
 
+    /// Checks the quota alone, as a holder of a partition of a transaction that may store this many bytes.
+    pub(super) fn check_quota(&self, bytes: u64) -> Result<(), Error> {
+        self.quota.admit_bytes(bytes, self.reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
+    }
+
     fn check_size(&self, payload_bytes: usize) -> Result<(), Error> {
         let is_supported =
             payload_bytes <= ENTRY_BYTES_FIRST || self.member_list.level() >= ClusterVersion::LARGE_ENTRIES;

@@ -6,6 +6,7 @@ pub(crate) mod certificates;
 pub(crate) mod clients;
 pub(crate) mod disk_space;
 pub(crate) mod failure;
+pub(crate) mod feed;
 pub(crate) mod hot_prefixes;
 pub(crate) mod key_waits;
 pub(crate) mod leadership;

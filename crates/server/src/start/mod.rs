@@ -36,13 +36,15 @@ use crate::request::{RequestPath, Shared};
 use crate::shared::certificates::Certificates;
 use crate::shared::disk_space::DiskSpace;
 use crate::shared::failure::Failure;
+use crate::shared::feed::SharedFeed;
+use crate::shared::key_waits::KeyWaits;
 use crate::shared::locator::SharedLocator;
 use crate::shared::mailbox::{AnswerBatch, Mailbox};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::{StorageQuota, quota_bytes};
 use crate::shared::readiness::Readiness;
 use crate::state::MemberState;
-use crate::watch::{CountLimit, HeldPartitions, LocalHub, Publisher};
+use crate::watch::{ClusterPartitions, CountLimit, LocalHub, Publisher};
 use client_thread::{ClientThread, RemoteCalls};
 use host_threads::HostThreads;
 use identity::identify;
@@ -114,8 +116,10 @@ impl Server {
             .unzip();
         let senders: Vec<_> = mailboxes.iter().map(|(_, sender)| sender.clone()).collect();
         let (watches, streams) = (CountLimit::new(limits::WATCHES_MAX), CountLimit::new(limits::WATCH_STREAMS_MAX));
+        let feed = config.spread_partitions.then(|| SharedFeed::for_partitions(&opened.stores)).flatten();
         let new_hub = |mailbox: &Arc<Mailbox>| {
-            let partitions = Arc::new(HeldPartitions::new(Arc::clone(&opened.stores), Arc::clone(mailbox)));
+            let partitions =
+                Arc::new(ClusterPartitions::new(Arc::clone(&opened.stores), Arc::clone(mailbox), feed.clone()));
             let (watches, streams) = (Arc::clone(&watches), Arc::clone(&streams));
             LocalHub::new(partitions, config.watch_progress_interval, random(), watches, streams)
         };
@@ -134,8 +138,9 @@ impl Server {
             )),
             disk,
             access: Arc::new(Access::new(&config.access)),
-            key_waits: Arc::default(),
-            publisher: Publisher::new(hubs.clone()),
+            key_waits: Arc::new(KeyWaits::new(feed.clone())),
+            publisher: Publisher::new(hubs.clone(), feed.clone()),
+            feed,
             maintenance: Arc::clone(&maintenance),
             clients: Arc::default(),
             hot_prefixes: Arc::default(),

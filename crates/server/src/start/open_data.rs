@@ -66,7 +66,8 @@ pub(super) fn open(
     if !data.identity().replicas.iter().map(|(group, ..)| group).eq(&held) {
         return Err(StartError::Config(format!(
             "data directory {} holds other partitions than this member is configured for: use the value of \
-             --partition-replicas that the cluster was created with, or omit the flag if it had none",
+             --partition-replicas that the cluster was created with, or omit the flag if it had none or was \
+             restored from a snapshot",
             config.data_dir.display()
         )));
     }

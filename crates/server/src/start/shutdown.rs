@@ -42,14 +42,16 @@ impl Server {
             return;
         }
         self.transfer([GroupId::META], None, until);
-        let MemberState { stores, member_list, node_status, .. } = &*self.control.state;
+        let MemberState { stores, member_list, node_status, locator, .. } = &*self.control.state;
         if let Layout::Partitioned(_) = stores.layout() {
             // The leader of the meta group runs the revision oracle, so it can lead every partition at once. If leaders
             // are spread, it passes them on later.
             let (me, leaders) = (member_list.me().id, node_status.leaders());
             let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
             let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
-            self.transfer(led.map(|(group, _)| *group), next.filter(|next| *next != me), until);
+            // Under a placement table it may lack the partition, so each goes to its best follower.
+            let next = next.filter(|next| *next != me && locator.placement().is_none());
+            self.transfer(led.map(|(group, _)| *group), next, until);
         }
     }
 
