@@ -284,26 +284,39 @@ fn described() -> BTreeSet<String> {
         .collect()
 }
 
-/// A node that serves clients with certificates at a port of their own, which is returned.
-async fn start(certificates: &Certificates) -> (Cluster, String) {
-    let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4", "--client-cert-auth"]);
+/// Starts a cluster. Its first member serves clients with certificates at a port of their own, which is returned.
+async fn start(certificates: &Certificates, size: usize, flags: &[&str]) -> (Cluster, String) {
+    let mut cluster = Cluster::prepare(size, &[&["--bcrypt-cost=4"], flags].concat());
     let (node, secure) = (&mut cluster.nodes[0], format!("127.0.0.1:{}", free_port()));
     let listened = node.flags.iter().position(|flag| flag == "--listen-client-urls").expect("a flag") + 1;
     node.flags[listened] = format!("http://{},https://{secure}", node.endpoint());
+    node.flags.push("--client-cert-auth".to_owned());
     node.flags.extend(certificates.flags(""));
-    cluster.restart(0);
+    (0..size).for_each(|at| cluster.restart(at));
     cluster.wait_ready().await;
     (cluster, secure)
 }
 
 #[test]
 fn every_call_lets_in_whom_its_row_names() {
+    check_rows(1, &[]);
+}
+
+/// Every key is hashed on its own, so most requests need a partition that the serving member lacks.
+#[test]
+fn permissions_are_the_same_on_a_member_that_lacks_partitions() {
+    if !is_reference() {
+        check_rows(3, &["--partitions=4", "--partition-rule==keys", "--partition-replicas=1"]);
+    }
+}
+
+fn check_rows(size: usize, flags: &[&str]) {
     let rows: Vec<Row> = [of_keys(), of_members(), of_users()].into_iter().flatten().collect();
     assert_eq!(rows.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), described(), "each call has a row");
     run(async {
         let certificates = Certificates::new();
         certificates.issue(CALLERS[CERTIFIED], 1);
-        let (cluster, secure) = start(&certificates).await;
+        let (cluster, secure) = start(&certificates, size, flags).await;
         let channel = cluster.client(0).channel();
         let mut admin = Admin::new(channel.clone());
         admin.add_user("newcomer", None).await;

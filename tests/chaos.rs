@@ -45,25 +45,30 @@ async fn a_moment(prng: &mut base::Prng) {
 
 #[test]
 fn nodes_killed_and_frozen_at_random_tell_no_lie() {
-    kill_and_freeze(Duration::ZERO);
+    kill_and_freeze(Duration::ZERO, 3, &[]);
+}
+
+#[test]
+fn members_that_lack_partitions_stay_consistent_when_killed_and_frozen() {
+    kill_and_freeze(Duration::ZERO, 4, &["--partition-replicas=3"]);
 }
 
 #[test]
 #[ignore = "takes three minutes"]
 fn transfers_survive_minutes_of_killed_and_frozen_nodes() {
-    kill_and_freeze(Duration::from_secs(180));
+    kill_and_freeze(Duration::from_secs(180), 3, &[]);
 }
 
 /// Four rounds of faults, and more until this time has passed. Each member coordinates by another commit protocol.
-fn kill_and_freeze(at_least: Duration) {
+fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
     if is_reference() {
         return;
     }
     run(async {
         let mut prng = seed(31);
         // Here keys lie in several partitions, and most of the load are transactions over them.
-        let mut cluster = Cluster::prepare(3, &["--partitions", "16"]);
-        for (at, protocol) in ["parallel", "two-phase", "three-phase"].into_iter().enumerate() {
+        let mut cluster = Cluster::prepare(size, &[&["--partitions", "16"], flags].concat());
+        for (at, protocol) in (0..size).zip(["parallel", "two-phase", "three-phase"].into_iter().cycle()) {
             cluster.nodes[at].flags.push(format!("--commit-protocol={protocol}"));
             cluster.restart(at);
         }
@@ -72,11 +77,11 @@ fn kill_and_freeze(at_least: Duration) {
         let begun = Instant::now();
         for _ in (0..).take_while(|round| *round < 4 || begun.elapsed() < at_least) {
             a_moment(&mut prng).await;
-            let (killed, frozen) = (prng.below(3) as usize, prng.below(3) as usize);
+            let (killed, frozen) = (prng.below(size as u64) as usize, prng.below(size as u64) as usize);
             if killed == frozen {
                 // All at once.
-                (0..3).for_each(|at| cluster.kill(at));
-                (0..3).for_each(|at| cluster.restart(at));
+                (0..size).for_each(|at| cluster.kill(at));
+                (0..size).for_each(|at| cluster.restart(at));
             } else {
                 cluster.pause(frozen);
                 a_moment(&mut prng).await;

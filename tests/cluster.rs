@@ -182,7 +182,11 @@ impl Cluster {
             ];
             let own = pairs.iter().flat_map(|(flag, value)| [(*flag).to_owned(), (*value).to_owned()]);
             let more = std::env::var("SINEW_TEST_FLAGS").unwrap_or_default();
-            let more = more.split_whitespace().chain(flags.iter().copied());
+            // A scenario's own number of partitions takes precedence.
+            // The added flags come last, because some scenarios read the others in pairs.
+            let is_count = |flag: &&str| flag.starts_with("--partitions");
+            let more = more.split_whitespace().filter(|flag| !is_count(flag) || !flags.iter().any(is_count));
+            let more = flags.iter().copied().chain(more);
             let flags = own.chain(more.map(ToOwned::to_owned)).collect();
             let log = folder.path().join(format!("n{at}.log"));
             let (host, program, wrapper) = ("127.0.0.1".to_owned(), None, Vec::new());

@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Ended, binary, is_reference, run_to_end};
+use crate::cluster::{Cluster, Ended, binary, has_partitions, is_reference, run_to_end};
 use crate::load::{Load, within};
 use crate::{between, eventually, seed};
 
@@ -183,6 +183,9 @@ fn a_node_that_missed_more_than_the_log_keeps_catches_up_by_snapshot() {
     /// Written while the node is down, in values of [`VALUE`] bytes: well beyond what the log keeps.
     const MISSED: usize = 150;
     const VALUE: usize = 1_400_000;
+    if has_partitions() {
+        return crate::skip("it waits for the log of group 0, which has no keys with several partitions");
+    }
     within(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;

@@ -5,7 +5,7 @@
 //! requests) and `history` (checks the recording).
 //!
 //! `SINEW_TEST_BINARY` selects another program to test, such as etcd: a scenario that the reference implementation
-//! fails is wrong. `SINEW_TEST_FLAGS` adds flags to every member, such as `--partitions 4`. `SINEW_TEST_SEED` sets the
+//! fails is wrong. `SINEW_TEST_FLAGS` adds flags to every member, such as `--partitions=4`. `SINEW_TEST_SEED` sets the
 //! seed for random timing.
 
 mod admin;
@@ -33,6 +33,7 @@ mod handover;
 mod history;
 mod house;
 mod http;
+mod inspection;
 mod interactive;
 mod jobs;
 mod jobs_commands;
@@ -57,7 +58,11 @@ mod ready;
 mod recovery;
 mod refused_certificates;
 mod regressions;
+mod remote_procedures;
 mod remote_reads;
+mod remote_snapshots;
+mod remote_waits;
+mod remote_watches;
 mod remote_writes;
 mod restarts;
 mod restored_layout;

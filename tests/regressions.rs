@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use crate::client::{Client, get_request, put_op, revision};
-use crate::cluster::{Cluster, is_reference};
+use crate::client::{Client, assert_next, get_request, put_op, revision};
+use crate::cluster::{Cluster, has_partitions, is_reference};
 use crate::load::{Load, within};
 use crate::members::listed;
 use crate::watch::{Stream, compact, from, prefix, put, revisions, shorts};
@@ -145,6 +145,9 @@ fn watches_of_a_member_that_gets_a_snapshot_go_neither_back_nor_ahead() {
     /// Written while the member is stopped, in values of [`VALUE`] bytes: well beyond what the log keeps.
     const MISSED: usize = 120;
     const VALUE: usize = 1_400_000;
+    if has_partitions() {
+        return crate::skip("it predicts revisions, which have gaps with several partitions");
+    }
     run(async {
         let flag = "--experimental-watch-progress-notify-interval=100ms";
         let mut cluster = Cluster::start_with(3, &[flag]).await;
@@ -285,9 +288,10 @@ fn a_delete_at_the_floor_outlives_compaction_and_kill_9() {
             cluster.wait_ready().await;
             let client = cluster.client(0);
             let now = client.get("t/a").await.expect("a read");
-            assert_eq!((revision(now.header.as_ref()), now.count), (deleted, 0), "the revision went back");
+            assert_next(revision(now.header.as_ref()), deleted);
+            assert_eq!(now.count, 0);
             sees_delete(&client, deleted).await;
-            assert_eq!(put(&client, "t/next", "x").await, deleted + 1);
+            assert_next(put(&client, "t/next", "x").await, deleted + 1);
         }
     });
 }
@@ -329,7 +333,7 @@ fn a_transaction_that_cannot_read_is_refused_by_all_members_alike() {
                 }
             }
         }
-        assert_eq!(all_agree(&cluster).await, last, "something was written");
+        assert_next(all_agree(&cluster).await, last);
         for client in cluster.clients() {
             let request = RangeRequest { serializable: true, ..get_request("w") };
             assert_eq!(client.range(request).await.expect("a read").count, 0);

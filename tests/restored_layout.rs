@@ -7,7 +7,7 @@ use api::etcdserverpb::TxnRequest;
 use serde_json::{Value, json};
 
 use crate::client::{prefix_request, put_op, revision};
-use crate::cluster::{Cluster, binary, is_reference, run_to_end};
+use crate::cluster::{Cluster, binary, has_partitions, is_reference, run_to_end};
 use crate::run;
 use crate::snapshot::{restore_words, sinew};
 
@@ -62,6 +62,9 @@ async fn check(cluster: &mut Cluster, expected: &[Value], seen: i64) {
 fn partitions_rules_and_revisions_survive_a_restore() {
     if is_reference() {
         return; // It has one partition.
+    }
+    if has_partitions() {
+        return crate::skip("it starts members without partition flags");
     }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");

@@ -9,7 +9,7 @@ use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
 
 use crate::auth::{DENIED, ctl, says, sign_in};
 use crate::client::{Client, get_request, prefix_request, revision};
-use crate::cluster::{Cluster, binary, is_reference, run_to_end};
+use crate::cluster::{Cluster, binary, has_partitions, is_reference, run_to_end};
 use crate::{eventually, jobs, run};
 
 /// The member that wrote `tests/data/NAME-release`.
@@ -78,6 +78,9 @@ fn a_directory_of_the_first_release_opens_whole() {
     if is_reference() {
         return;
     }
+    if has_partitions() {
+        return crate::skip("the stored data has one partition");
+    }
     run(async {
         let mut cluster = FIRST.open();
         cluster.wait_ready().await;
@@ -110,6 +113,9 @@ fn a_directory_of_the_first_release_opens_whole() {
 fn a_snapshot_of_the_first_release_is_restored_whole() {
     if is_reference() {
         return;
+    }
+    if has_partitions() {
+        return crate::skip("the stored data has one partition");
     }
     run(async {
         let mut cluster = FIRST.restore(&[]);

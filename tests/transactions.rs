@@ -236,7 +236,7 @@ fn every_member_lists_who_waits() {
 #[test]
 fn applications_read_think_and_write_as_if_they_were_alone() {
     run(async {
-        let cluster = Cluster::start_with(3, &SIXTEEN).await;
+        let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--spread-partitions"]].concat()).await;
         let connect = async |endpoint: String| client::Client::connect(&format!("http://{endpoint}")).await;
         let clients = futures(cluster.endpoints().into_iter().map(connect)).await;
         let mut open = clients[0].begin().await.expect("a transaction");

@@ -54,6 +54,8 @@ const PROTOCOLS: [[&str; 3]; 2] = [[SECURED, PARTITIONED, "raft"], [SECURED, PAR
 const SECURED: &str = "multi-paxos";
 /// The protocol that is tested with partitions.
 const PARTITIONED: &str = "zab";
+/// The clients whose partitions are served through other members.
+const SPREAD: [&str; 4] = ["etcdctl-3.5", "node", "clientv3", "etcd-client"];
 /// Where Debian's package has the Go toolchain.
 const GO_ROOT: &str = "usr/lib/go-1.19";
 
@@ -140,10 +142,11 @@ fn run_script(
     binary: &Path,
     protocol: Option<&str>,
 ) -> Result<String, String> {
-    let how = match protocol {
-        Some(SECURED) => " over TLS, with a user",
-        Some(PARTITIONED) => " with 16 partitions",
-        _ => "",
+    let (how, flags): (_, &[&str]) = match protocol {
+        Some(SECURED) => (" over TLS, with a user", &[]),
+        Some(PARTITIONED) if SPREAD.contains(&client.name) => (" with 16 remote partitions", &["--spread-partitions"]),
+        Some(PARTITIONED) => (" with 16 partitions", &[]),
+        _ => ("", &[]),
     };
     say(&format!("==> {} {}{how}", client.name, protocol.unwrap_or("etcd")));
     let transcript = work.join(format!("{}.{}.answers", client.name, protocol.unwrap_or("etcd")));
@@ -152,7 +155,7 @@ fn run_script(
         Some(SECURED) => Some(Security::make(binary, &work.join("certificates"))?),
         _ => None,
     };
-    let cluster = Cluster::start(binary, &work.join("cluster"), protocol, security.as_ref())?;
+    let cluster = Cluster::start(binary, &work.join("cluster"), protocol, flags, security.as_ref())?;
     let mut command = (client.drive)(&work.join(client.name), scripts);
     command.envs(security.iter().flat_map(Security::environment));
     command.arg(cluster.endpoints()).env("ANSWERS", &transcript).env("UNUSED_PORTS", cluster.unused_ports());
@@ -188,7 +191,7 @@ fn compare_tools(
         say(&format!("==> {OWN_TOOL}: {} on etcd", tool.display()));
         let transcript = work.join(format!("{OWN_TOOL}.{}.answers", printed.len()));
         fs::write(&transcript, "").map_err(|cause| format!("writing {}: {cause}", transcript.display()))?;
-        let cluster = Cluster::start(reference, &work.join("cluster"), None, None)?;
+        let cluster = Cluster::start(reference, &work.join("cluster"), None, &[], None)?;
         let mut command = Command::new("bash");
         command.arg(scripts.join("etcdctl.sh")).arg(cluster.endpoints()).env("UNUSED_PORTS", cluster.unused_ports());
         command.env("ETCDCTL", tool).env("ANSWERS", &transcript).env("WORDS_DIFFER", "yes");

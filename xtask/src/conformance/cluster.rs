@@ -28,12 +28,13 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts three fresh nodes of `binary` with their data below `folder` and the consensus protocol `protocol` (none
-    /// for the reference implementation, which has one), and waits until each is healthy. With `security` they speak
-    /// TLS alone, and serve only its user.
+    /// for the reference implementation, which has one) and further `flags`, and waits until each is healthy. With
+    /// `security` they speak TLS alone, and serve only its user.
     pub(super) fn start(
         binary: &Path,
         folder: &Path,
         protocol: Option<&str>,
+        flags: &[&str],
         security: Option<&Security>,
     ) -> Result<Self, String> {
         if folder.exists() {
@@ -58,7 +59,7 @@ impl Cluster {
             let mut command = Command::new(binary);
             // The reference implementation takes the same flags without the subcommand.
             if let Some(protocol) = protocol {
-                command.args(["serve", "--consensus", protocol]);
+                command.args(["serve", "--consensus", protocol]).args(flags);
                 if protocol == super::PARTITIONED {
                     command.args(["--partitions", "16", "--partition-rule", "=keys"]);
                 }

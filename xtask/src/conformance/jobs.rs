@@ -38,7 +38,7 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     run_command(generate.args(files.map(|file| format!("{file}.proto"))))?;
 
     say("==> jobs, with workers in Python");
-    let cluster = Cluster::start(binary, &work.join("cluster"), Some("raft"), None)?;
+    let cluster = Cluster::start(binary, &work.join("cluster"), Some("raft"), &[], None)?;
     let endpoints = cluster.endpoints();
     let tasks = folder.join("tasks.txt");
     let lines: String = (0..TASKS).map(|at| format!("{}\n", "word ".repeat(at % 7 + 1))).collect();
