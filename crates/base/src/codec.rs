@@ -121,6 +121,11 @@ impl Reader {
         }
     }
 
+    /// A count and that many items. Each item must consume input, so that the input bounds the length of the list.
+    pub fn list<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
+        (0..self.varint("length of a list")?).map(|_| item(self)).collect()
+    }
+
     /// Exactly `len` bytes.
     pub fn take(&mut self, len: usize, what: &'static str) -> Result<Bytes, DecodeError> {
         if len > self.rest.len() {

@@ -123,7 +123,7 @@ impl Query {
             2 => Self::CountKeys(reader.bytes("prefix")?),
             3 => Self::Prepare { space_bytes: read_u32(reader, "size")?.into(), copies: read_copies(reader)? },
             4 => Self::RenewCopies(read_copies(reader)?),
-            5 => Self::Authorize { identity: read_identity(reader)?, needs: read_list(reader, LeaseNeed::read)? },
+            5 => Self::Authorize { identity: read_identity(reader)?, needs: reader.list(LeaseNeed::read)? },
             6 => Self::Attached { lease: read_lease(reader)?, bytes_max: read_u32(reader, "size limit")? as usize },
             _ => return Err(reader.error("query kind")),
         };
@@ -168,7 +168,7 @@ impl Response {
             2 => Self::Floor(Revision(reader.varint_signed("floor")?)),
             3 => Self::KeyCount(Revision(reader.varint_signed("revision")?), reader.varint_signed("number of keys")?),
             4 => Self::Renewed(read_u32(reader, "number of copies")? as usize),
-            5 => Self::Attached(Some(read_list(reader, |reader| reader.bytes("key"))?)),
+            5 => Self::Attached(Some(reader.list(|reader| reader.bytes("key"))?)),
             6 => Self::Attached(None),
             _ => return Err(reader.error("response kind")),
         };
@@ -186,7 +186,7 @@ fn write_copies(out: &mut Vec<u8>, copies: &LeaseCopies) {
 }
 
 fn read_copies(reader: &mut Reader) -> Result<LeaseCopies, DecodeError> {
-    let copies = read_list(reader, |reader| Ok((read_lease(reader)?, GroupId(reader.varint("partition")?))))?;
+    let copies = reader.list(|reader| Ok((read_lease(reader)?, GroupId(reader.varint("partition")?))))?;
     Ok(LeaseCopies(copies.into_iter().collect()))
 }
 
@@ -202,13 +202,6 @@ fn read_lease(reader: &mut Reader) -> Result<LeaseId, DecodeError> {
 /// Reads a number that is small enough for sums of it not to overflow.
 fn read_u32(reader: &mut Reader, what: &'static str) -> Result<u32, DecodeError> {
     u32::try_from(reader.varint(what)?).map_err(|_| reader.error(what))
-}
-
-fn read_list<T>(
-    reader: &mut Reader,
-    read: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    (0..reader.varint("length of a list")?).map(|_| read(reader)).collect()
 }
 
 #[cfg(test)]

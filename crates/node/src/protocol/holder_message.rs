@@ -111,18 +111,18 @@ impl Message {
             FIND_LEADERS => Self::FindLeaders,
             LEADERS => Self::Leaders {
                 newest: revision(reader)?,
-                led: list(reader, |reader| Ok((group(reader)?, reader.varint("round of a ballot")?)))?,
+                led: reader.list(|reader| Ok((group(reader)?, reader.varint("round of a ballot")?)))?,
             },
             QUERY_FINISHED => Self::QueryFinished {
                 group: group(reader)?,
-                txns: list(reader, |reader| Ok((txn(reader)?, revision(reader)?)))?,
+                txns: reader.list(|reader| Ok((txn(reader)?, revision(reader)?)))?,
             },
             FINISHED => {
-                Self::Finished { group: group(reader)?, finished: list(reader, txn)?, unfinished: list(reader, txn)? }
+                Self::Finished { group: group(reader)?, finished: reader.list(txn)?, unfinished: reader.list(txn)? }
             }
             ABANDONED => Self::Abandoned(txn(reader)?),
-            QUERY_ENDED => Self::QueryEnded { group: group(reader)?, copies: list(reader, copy)? },
-            ENDED => Self::Ended { group: group(reader)?, copies: list(reader, copy)? },
+            QUERY_ENDED => Self::QueryEnded { group: group(reader)?, copies: reader.list(copy)? },
+            ENDED => Self::Ended { group: group(reader)?, copies: reader.list(copy)? },
             _ => return Err(reader.error("holder message kind")),
         })
     }
@@ -141,11 +141,6 @@ fn put_txn(out: &mut Vec<u8>, id: TxnId) {
 fn put_copy(out: &mut Vec<u8>, copy: LeaseInstance) {
     put_varint_signed(out, copy.id.0);
     put_varint(out, copy.instance);
-}
-
-/// Each item consumes input, so a wrong count fails at the end of the message.
-fn list<T>(reader: &mut Reader, item: impl Fn(&mut Reader) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
-    (0..reader.varint("length of a list")?).map(|_| item(reader)).collect()
 }
 
 fn group(reader: &mut Reader) -> Result<GroupId, DecodeError> {

@@ -1,11 +1,10 @@
 //! The retry rules of remote calls, with the call broken at each point.
 
-
 use base::{Ballot, GroupId, Instant, NodeId};
 use bytes::Bytes;
-use placement::Table;
 use futures_util::FutureExt;
 use mvcc::Reject;
+use placement::Table;
 
 use super::scripted::{ScriptedCaller, ending_with};
 use super::*;

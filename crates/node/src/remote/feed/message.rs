@@ -116,7 +116,7 @@ impl Request {
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(input);
         let request = match reader.u8("feed request kind")? {
-            FETCH => Self::Fetch(Filter::read(&mut reader)?, read_list(&mut reader, read_cursor)?),
+            FETCH => Self::Fetch(Filter::read(&mut reader)?, reader.list(read_cursor)?),
             HISTORY => Self::History(read_history(&mut reader)?),
             _ => return Err(reader.error("feed request kind")),
         };
@@ -147,18 +147,10 @@ impl Response {
         let mut reader = Reader::new(input);
         let rules = u32::try_from(reader.varint("rule number")?).map_err(|_| reader.error("rule number"))?;
         let [checks_permissions, false] = read_flags(&mut reader)? else { return Err(reader.error("flags")) };
-        let parts = read_list(&mut reader, read_part)?;
+        let parts = reader.list(read_part)?;
         reader.finish("end of feed response")?;
         Ok(Self { rules, checks_permissions, parts })
     }
-}
-
-/// Every item takes at least one byte, so the input bounds the length.
-fn read_list<T>(
-    reader: &mut Reader,
-    read: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    (0..reader.varint("length of a list")?).map(|_| read(reader)).collect()
 }
 
 fn read_revision(reader: &mut Reader) -> Result<Revision, DecodeError> {
@@ -216,7 +208,7 @@ fn read_history(reader: &mut Reader) -> Result<History, DecodeError> {
 fn read_part(reader: &mut Reader) -> Result<Part, DecodeError> {
     let (after, through) = (read_revision(reader)?, read_revision(reader)?);
     let [is_gap, is_stalled] = read_flags(reader)?;
-    let changes = if is_gap { None } else { Some(read_list(reader, read_change)?) };
+    let changes = if is_gap { None } else { Some(reader.list(read_change)?) };
     let mut last = after;
     let mut revisions = changes.iter().flatten().map(|change| change.revision);
     if !revisions.all(|revision| std::mem::replace(&mut last, revision) < revision) || last > through {
@@ -238,7 +230,7 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
 }
 
 fn read_change(reader: &mut Reader) -> Result<Change, DecodeError> {
-    let (revision, events) = (read_revision(reader)?, read_list(reader, read_event)?);
+    let (revision, events) = (read_revision(reader)?, reader.list(read_event)?);
     if events.is_empty() || events.iter().any(|event| event.kv.mod_revision != revision) {
         return Err(reader.error("events of a revision"));
     }

@@ -87,7 +87,7 @@ impl Query {
             REVISIONS => Self::Revisions { through: read_revision(&mut reader)?, limit: read_size(&mut reader)? },
             SAMPLE => Self::Sample {
                 parts: read_size(&mut reader)?,
-                candidates: read_list(&mut reader, |reader| reader.bytes("candidate key"))?,
+                candidates: reader.list(|reader| reader.bytes("candidate key"))?,
             },
             _ => return Err(reader.error("inspection kind")),
         };
@@ -104,7 +104,7 @@ pub(super) fn encode_findings(findings: &[Finding]) -> Bytes {
 
 pub(super) fn decode_findings(input: Bytes) -> Result<Vec<Finding>, DecodeError> {
     let mut reader = Reader::new(input);
-    let findings = read_list(&mut reader, read_finding)?;
+    let findings = reader.list(read_finding)?;
     reader.finish("end of findings")?;
     Ok(findings)
 }
@@ -139,10 +139,10 @@ fn read_finding(reader: &mut Reader) -> Result<Finding, DecodeError> {
         HASH => u32::try_from(reader.varint("hash")?).map(Finding::Hash).map_err(|_| reader.error("hash")),
         FLOOR => read_revision(reader).map(Finding::Floor),
         REVISIONS => match reader.u8("page flags")? {
-            more @ (0 | 1) => Ok(Finding::Revisions { more: more == 1, revisions: read_list(reader, read_revision)? }),
+            more @ (0 | 1) => Ok(Finding::Revisions { more: more == 1, revisions: reader.list(read_revision)? }),
             _ => Err(reader.error("page flags")),
         },
-        SAMPLE => read_list(reader, read_sampled).map(Finding::Sample),
+        SAMPLE => reader.list(read_sampled).map(Finding::Sample),
         _ => Err(reader.error("finding kind")),
     }
 }
@@ -166,11 +166,6 @@ fn read_size(reader: &mut Reader) -> Result<usize, DecodeError> {
 fn write_list<T>(out: &mut Vec<u8>, items: &[T], write: fn(&mut Vec<u8>, &T)) {
     put_varint(out, items.len() as u64);
     items.iter().for_each(|item| write(out, item));
-}
-
-/// Each item takes at least one byte, so the input bounds the list.
-fn read_list<T>(reader: &mut Reader, read: fn(&mut Reader) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
-    (0..reader.varint("length of a list")?).map(|_| read(reader)).collect()
 }
 
 #[cfg(test)]
