@@ -10,14 +10,12 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use connect::flags::go_duration;
 use connect::{Failure, Settings};
+use node::backup::BUMP_REVISION;
 use tonic::Status;
 
 use crate::partition_flags::PartitionFlags;
 use crate::print::{Output, SnapshotSummary};
 use crate::streams::Streams;
-
-/// The default of `--bump-revision`, as recommended by etcd.
-const BUMP_REVISION: i64 = 1_000_000_000;
 
 const SAVE_HELP: &str = "With several --endpoints, the snapshot is taken from an up-to-date member, preferably not the
 leader. If that member fails, the next one is tried. A member that lags or has no leader is

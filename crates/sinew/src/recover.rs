@@ -5,10 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use connect::{Failure, private_files};
+use node::backup::BUMP_REVISION;
 use server::Recovered;
-
-/// Default revision increase, the same as for `snapshot restore`.
-const BUMP_REVISION: i64 = 1_000_000_000;
 
 /// Instructions printed after a recovery.
 const NEXT_STEPS: &str = "

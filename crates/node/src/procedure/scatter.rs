@@ -3,8 +3,7 @@
 //! Invariant: the responses cover every partition exactly once, or the query fails. A query never changes a key, so its
 //! failure is never reported as an unknown outcome.
 
-use base::{GroupId, NodeId, Revision};
-use futures_util::future::join_all;
+use base::{GroupId, Revision};
 use mvcc::State;
 
 use super::holder::respond;
@@ -22,7 +21,10 @@ pub(super) async fn scatter<H: Host, T>(
 ) -> Result<Vec<T>, H::Error> {
     let responses = match host.caller() {
         _ if partitions.is_empty() => Vec::new(),
-        Some(caller) => call_holders(host, caller, partitions, query).await?,
+        Some(caller) => {
+            let attempt = |target, partitions| attempt(host, caller, target, partitions, query);
+            remote::scatter(caller, Service::Procedure, partitions, attempt).await?
+        }
         None => vec![respond(host, partitions, query).await?],
     };
     let results: Option<Vec<T>> = responses.into_iter().map(expect).collect();
@@ -54,62 +56,19 @@ pub(super) async fn current_revision<H: Host>(host: &H, mut partitions: Vec<Grou
     Ok(host.read_barrier(partitions).await?.max(State::FRESH.revision))
 }
 
-/// Why an attempt failed.
-enum AttemptError<E> {
-    Local(E),
-    Remote(NodeId, CallError),
-}
-
-async fn call_holders<H: Host>(
-    host: &H,
-    caller: &H::Caller,
-    partitions: &[GroupId],
-    query: &Query,
-) -> Result<Vec<Response>, H::Error> {
-    let mut retry = Retry::new(caller, Service::Procedure);
-    let (mut missing, mut responses) = (partitions.to_vec(), Vec::new());
-    while !missing.is_empty() {
-        let targets = retry.assign(caller, &missing).await.map_err(not_applied)?;
-        let mut attempts = Vec::new();
-        for (target, partitions) in &targets {
-            attempts.push(attempt(host, caller, *target, partitions, query));
-        }
-        for (result, partitions) in join_all(attempts).await.into_iter().zip(targets.values()) {
-            match result {
-                Ok(response) => {
-                    missing.retain(|partition| !partitions.contains(partition));
-                    responses.push(response);
-                }
-                Err(AttemptError::Remote(holder, error)) => retry.failed(holder, error)?,
-                Err(AttemptError::Local(error)) => return Err(error),
-            }
-        }
-    }
-    Ok(responses)
-}
-
 async fn attempt<H: Host>(
     host: &H,
     caller: &H::Caller,
     target: Target,
-    partitions: &[GroupId],
+    partitions: Vec<GroupId>,
     query: &Query,
-) -> Result<Response, AttemptError<H::Error>> {
+) -> Result<Result<Response, CallError>, H::Error> {
     let Target::Remote(holder) = target else {
-        return respond(host, partitions, query).await.map_err(AttemptError::Local);
+        return respond(host, &partitions, query).await.map(Ok);
     };
-    let call = Call { service: Service::Procedure, partitions: partitions.to_vec(), body: query.encode() };
+    let call = Call { service: Service::Procedure, partitions, body: query.encode() };
     let malformed = |error| internal(format!("cannot decode the response of a holder: {error}"));
-    let response = remote::call(caller, holder, &call).await.and_then(|body| Response::decode(body).map_err(malformed));
-    response.map_err(|error| AttemptError::Remote(holder, error))
-}
-
-/// The client's request has not been applied, whatever became of the last call.
-fn not_applied(error: CallError) -> CallError {
-    if !error.is_unknown() {
-        return error;
-    }
-    CallError::Holder(HolderError::Unavailable("sinew: no member that holds the partition has responded".to_owned()))
+    Ok(remote::call(caller, holder, &call).await.and_then(|body| Response::decode(body).map_err(malformed)))
 }
 
 const fn internal(message: String) -> CallError {

@@ -9,6 +9,7 @@
 //! | `envelope` | calls and replies, and their encoding |
 //! | `caller` | one attempt at a call, and the ways in which it fails |
 //! | `retry` | attempts at several holders, with a backoff and a deadline |
+//! | `scatter` | concurrent attempts that together cover several partitions |
 //! | [`read`] | ranges and read-only transactions over the partitions of several holders |
 //! | [`feed`] | the changes of remote partitions, for watches and for requests that wait for a key |
 //! | [`inspect`] | hashes, samples and revision counts of the whole store |
@@ -24,6 +25,7 @@ pub mod inspect;
 mod locator;
 pub mod read;
 mod retry;
+mod scatter;
 pub mod snapshot;
 
 #[cfg(test)]
@@ -35,3 +37,4 @@ pub use caller::{CallError, CallFailure, Caller, call};
 pub use envelope::{CALL_BYTES_MAX, Call, HolderError, REPLY_BYTES_MAX, Reply, Service};
 pub use locator::{Holders, Leader, Locator};
 pub use retry::{Retry, Served, Target, call_holder};
+pub(crate) use scatter::scatter;

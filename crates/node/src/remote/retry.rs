@@ -27,6 +27,15 @@ pub enum Target {
     Remote(NodeId),
 }
 
+impl Target {
+    pub(super) fn member(self, caller: &impl Caller) -> NodeId {
+        match self {
+            Self::Local => caller.locator(|locator| locator.me()),
+            Self::Remote(holder) => holder,
+        }
+    }
+}
+
 /// The result of [`call_holder`].
 #[derive(PartialEq, Eq, Debug)]
 pub enum Served {

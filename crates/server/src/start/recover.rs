@@ -12,7 +12,7 @@ use std::time::Duration;
 use base::{ClusterId, Fault, GroupId, NodeId, ReplicaId, Revision, limits};
 use kernel::{Membership, Remains};
 use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, Space};
-use node::backup::Backup;
+use node::backup::{BUMP_REVISION, Backup};
 use node::revision_oracle::WINDOW;
 use placement::Partitioning;
 use storage::disk::{SyncMode, UnchangedDisk};
@@ -26,9 +26,6 @@ use super::seed_data::InitialMember;
 use crate::clock::random;
 use crate::config::{Config, INITIAL_CLUSTER_TOKEN};
 use crate::store::{Layout, Stores, groups};
-
-/// The revision increment of a start with `--force-new-cluster`; `sinew recover` uses the same value.
-const BUMP_REVISION: i64 = 1_000_000_000;
 
 /// What a recovery found, and what it did.
 #[derive(Debug, Clone, PartialEq, Eq)]

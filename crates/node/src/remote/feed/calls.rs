@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select};
 use mvcc::{Change, EventBudget, EventPage, EventQuery};
 
 use super::member::{Feed, Fetch};
 use super::message::{History, Part, Request, Response, size_of_change};
 use super::poll::POLL_TIMEOUT;
-use crate::remote::{self, Call, CallError, CallFailure, Caller, HolderError, Retry, Service, Target};
+use crate::remote::{self, Call, CallError, CallFailure, Caller, HolderError, Service, Target};
 
 /// How much longer than [`POLL_TIMEOUT`] a fetch may take, before another holder is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,33 +108,11 @@ async fn scatter(
     request: &History,
 ) -> Result<BTreeMap<GroupId, Part>, CallError> {
     let (body, after) = (Request::History(request.clone()).encode(), Revision(request.query.from.0 - 1));
-    let mut retry = Retry::new(host, Service::Feed);
-    let (mut missing, mut parts) = (partitions.to_vec(), BTreeMap::new());
-    while !missing.is_empty() {
-        let mut attempts = Vec::new();
-        for (target, partitions) in retry.assign(host, &missing).await? {
-            let holder = match target {
-                Target::Local => host.locator(|locator| locator.me()),
-                Target::Remote(holder) => holder,
-            };
-            attempts.push(attempt(
-                host,
-                holder,
-                Call { service: Service::Feed, partitions, body: body.clone() },
-                after,
-            ));
-        }
-        for (holder, call, result) in join_all(attempts).await {
-            match result {
-                Ok(found) => {
-                    missing.retain(|partition| !call.partitions.contains(partition));
-                    parts.extend(call.partitions.into_iter().zip(found));
-                }
-                Err(error) => retry.failed(holder, error)?,
-            }
-        }
-    }
-    Ok(parts)
+    let attempt = |target: Target, partitions| {
+        let call = Call { service: Service::Feed, partitions, body: body.clone() };
+        async move { Ok::<_, CallError>(attempt(host, target.member(host), call, after).await) }
+    };
+    Ok(remote::scatter(host, Service::Feed, partitions, attempt).await?.into_iter().flatten().collect())
 }
 
 async fn attempt(
@@ -142,12 +120,10 @@ async fn attempt(
     holder: NodeId,
     call: Call,
     after: Revision,
-) -> (NodeId, Call, Result<Vec<Part>, CallError>) {
-    let result = match remote::call(host, holder, &call).await {
-        Ok(body) => admit(host, body, &vec![after; call.partitions.len()]).await,
-        Err(error) => Err(error),
-    };
-    (holder, call, result)
+) -> Result<Vec<(GroupId, Part)>, CallError> {
+    let body = remote::call(host, holder, &call).await?;
+    let parts = admit(host, body, &vec![after; call.partitions.len()]).await?;
+    Ok(call.partitions.into_iter().zip(parts).collect())
 }
 
 /// Decodes a response whose parts must start after these revisions, and waits until this member may use it.

@@ -1,18 +1,17 @@
 //! Runs a query on one replica of each partition: concurrently, with one call per member.
 //!
-//! Invariant: the result has exactly one finding for each requested partition. After a failure, only the partitions
-//! that are still missing are requested again.
+//! Invariant: the result has exactly one finding for each requested partition.
 
 use std::collections::BTreeMap;
 
 use base::GroupId;
-use futures_util::future::join_all;
+use futures_util::future::join;
 
 use super::holder;
 use super::host::Host;
 use super::message::{Finding, Query, decode_findings};
 use crate::remote::read::Error;
-use crate::remote::{self, Call, Caller as _, Retry, Service, Target};
+use crate::remote::{self, Call, Caller as _, Service, Target};
 
 pub(super) type Findings = BTreeMap<GroupId, Finding>;
 
@@ -22,31 +21,18 @@ pub(super) async fn gather<H: Host>(
     partitions: &[GroupId],
     query: &Query,
 ) -> Result<Findings, Error<H::Error>> {
-    let mut retry = Retry::new(host.caller(), Service::Inspect);
-    let mut findings = Findings::new();
-    loop {
-        let missing = partitions.iter().copied().filter(|partition| !findings.contains_key(partition));
-        let (held, absent): (Vec<_>, Vec<_>) =
-            host.caller().locator(|locator| missing.partition(|partition| locator.holds(*partition)));
-        if held.is_empty() && absent.is_empty() {
-            return Ok(findings);
+    let (held, absent): (Vec<GroupId>, Vec<GroupId>) =
+        host.caller().locator(|locator| partitions.iter().partition(|partition| locator.holds(**partition)));
+    let local =
+        async { if held.is_empty() { Ok(Findings::new()) } else { attempt(host, Target::Local, &held, query).await } };
+    let remote = remote::scatter(host.caller(), Service::Inspect, &absent, |target, partitions| async move {
+        match attempt(host, target, &partitions, query).await {
+            Err(Error::Call(error)) => Ok(Err(error)),
+            findings => findings.map(Ok),
         }
-        let mut targets = retry.assign(host.caller(), &absent).await?;
-        if !held.is_empty() {
-            targets.insert(Target::Local, held);
-        }
-        let mut attempts = Vec::new();
-        for (target, partitions) in &targets {
-            attempts.push(attempt(host, *target, partitions, query));
-        }
-        for (result, target) in join_all(attempts).await.into_iter().zip(targets.keys()) {
-            match (result, target) {
-                (Ok(found), _) => findings.extend(found),
-                (Err(Error::Call(error)), Target::Remote(holder)) => retry.failed(*holder, error)?,
-                (Err(error), _) => return Err(error),
-            }
-        }
-    }
+    });
+    let (local, remote) = join(local, remote).await;
+    Ok(local?.into_iter().chain(remote?.into_iter().flatten()).collect())
 }
 
 /// Runs a query on the replicas of one member.
