@@ -134,7 +134,7 @@ fn one_floor_for_all_partitions() {
 fn members_that_disagree_about_partitions_refuse_each_other_by_name() {
     run(async {
         let mut cluster = Cluster::prepare(3, &FOUR);
-        let at = cluster.nodes[2].flags.len() - 1;
+        let at = cluster.nodes[2].flags.iter().position(|flag| flag == "--partitions").expect("the flag") + 1;
         cluster.nodes[2].flags[at] = "8".to_owned();
         (0..3).for_each(|at| cluster.restart(at));
         eventually("a complaint", || async {

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use crate::client::{Client, prefix_request};
 use crate::cluster::{Cluster, is_reference};
 use crate::overload::resident_bytes;
-use crate::run;
 use crate::watch::{Stream, key, prefix, put, revisions};
+use crate::{eventually, run};
 
 /// Watches that share a stream, as those of one program do.
 const WATCHES_PER_STREAM: usize = 100;
@@ -186,9 +186,13 @@ async fn leases(all: usize, ending: usize) {
         puts.text()
     ));
     assert!(first >= Duration::from_millis(TTL_S as u64 * 990), "ended after {first:?}");
-    let mut lister = client.leases().max_decoding_message_size(usize::MAX);
-    let left = lister.lease_leases(LeaseLeasesRequest {}).await;
-    assert_eq!(left.expect("a list").into_inner().leases.len(), all - ending);
+    // With several partitions, a lease is removed after its keys.
+    eventually("only the long leases are left", || async {
+        let mut lister = client.leases().max_decoding_message_size(usize::MAX);
+        let left = lister.lease_leases(LeaseLeasesRequest {}).await.expect("a list").into_inner().leases.len();
+        if left == all - ending { Ok(()) } else { Err(format!("{left} leases")) }
+    })
+    .await;
 }
 
 /// Grants `count` leases through all nodes at once, each with a key if there is a prefix for it.

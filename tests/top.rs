@@ -7,13 +7,16 @@ use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
-use crate::cluster::{Cluster, is_reference};
+use crate::cluster::{Cluster, has_partitions, is_reference};
 use crate::command_line::prints;
 use crate::{eventually, http, run};
 
 /// The others are frozen while a client writes, so that the leader has to wait for them.
 #[test]
 fn a_slow_request_leaves_a_line_that_says_what_it_waited_for() {
+    if has_partitions() {
+        return crate::skip("the write may wait on another member, which leads its partition");
+    }
     run(async {
         let cluster = Cluster::start_with(3, &["--warning-unary-request-duration=100ms"]).await;
         let leader = cluster.leader().await;
