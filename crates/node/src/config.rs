@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::{ClusterVersion, GroupId, NodeId, Revision};
+use placement::Table;
 
 /// The identity and the limits of a node.
 #[derive(Clone, Debug)]
@@ -22,12 +23,20 @@ pub struct NodeConfig {
     pub version_max: ClusterVersion,
     /// Set if the groups from 1 on are partitions of one store. Otherwise each group is a store of its own.
     pub partitions: Option<PartitionConfig>,
+    /// Set if nodes hold only some partitions. The members of all groups are then fixed.
+    pub placement: Option<Table>,
 }
 
 impl NodeConfig {
+    /// The policy in effect. Under a placement table no node needs to hold all partitions, so they cannot be colocated.
+    pub(crate) fn leader_policy(&self) -> Option<LeaderPolicy> {
+        let policy = self.partitions?.leaders;
+        Some(if policy == LeaderPolicy::Colocated && self.placement.is_some() { LeaderPolicy::Spread } else { policy })
+    }
+
     /// Clears the leader priority of partitions if their leaders are spread, because it would undo the spreading.
     pub(crate) fn restrict_leader_priority(&self, groups: &mut [GroupStart]) {
-        if self.partitions.is_some_and(|partitions| partitions.leaders == LeaderPolicy::Spread) {
+        if self.leader_policy() == Some(LeaderPolicy::Spread) {
             for start in groups.iter_mut().filter(|start| start.config.group != GroupId::META) {
                 start.config.leader_priority = 0;
             }

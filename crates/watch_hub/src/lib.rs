@@ -17,12 +17,14 @@
 //! The host calls [`Hub::applied`] with what its state machine applied, [`Hub::next`] when a stream's client can
 //! receive, and [`Hub::page`] with history that `next` asked for. [`Hub::take_woken`] names the streams for which
 //! `next` has something new. Several hubs may share the changes of one group, each with streams of its own. Where there
-//! are several partitions the hub also queries the cluster; see `partitions`.
+//! are several partitions the hub also queries the cluster; see `partitions`. A host that fetches changes from
+//! other members learns which keys to fetch from [`Hub::take_interests`].
 
 mod catch_up;
 mod feed;
 mod hub;
 mod index;
+mod interests;
 mod merge;
 mod partitions;
 mod progress;
@@ -36,7 +38,7 @@ use std::time::Duration;
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject, View};
+use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject, Span, View};
 
 pub use feed::Source;
 pub use hub::{Counts, Hub};
@@ -163,6 +165,24 @@ pub enum Next {
     Wait,
 }
 
+/// A change of the keys that a hub needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Interest {
+    /// A watch needs these keys. The host must call [`Hub::supplied_after`] before it uses the hub in any other way.
+    Added {
+        /// The watch.
+        watcher: WatcherId,
+        /// The partitions of its keys.
+        source: Source,
+        /// Its keys.
+        span: Span,
+        /// The revision at which it was created, or 0 if it replaces a watch that was rerouted.
+        created_at: Revision,
+    },
+    /// A watch has ended.
+    Removed(WatcherId),
+}
+
 /// A page of history to be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageRead {
@@ -170,8 +190,9 @@ pub struct PageRead {
     pub watcher: WatcherId,
     /// The source of its keys.
     pub source: Source,
-    /// For [`Source::All`]: the revision up to which all partitions are settled.
-    until: Revision,
+    /// The last revision that the watcher needs from history. The revision oracle has reached it, and unless the hub
+    /// reports [`Interest`]s, the local replicas of the source are complete up to it.
+    pub until: Revision,
     /// The revisions and keys to read.
     pub query: EventQuery,
     /// The size of the page.

@@ -6,31 +6,21 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::AlarmType;
 use api::etcdserverpb::downgrade_request::DowngradeAction;
-use base::{NodeId, Revision, limits};
+use base::{NodeId, Revision};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
-use node::backup::Backup;
-use node::revision_oracle::WINDOW;
-use storage::{SnapshotFrames, SnapshotReader};
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio_stream::Stream;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::Headers;
+use super::snapshot::{STORAGE_VERSION, Snapshots};
 use crate::config::API_VERSION;
 use crate::errors::{self, Error};
 use crate::host::maintenance::Maintenance;
-use crate::request::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Reader, RequestPath, Views, Writer};
+use crate::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, Writer};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 use crate::store::Stores;
-
-/// The storage version of the etcd release whose API is served.
-const STORAGE_VERSION: &str = "3.7.0";
-/// Chunks of a snapshot read ahead of the client.
-const SNAPSHOT_AHEAD: usize = 2;
 
 const fn wire(kind: AlarmKind) -> AlarmType {
     match kind {
@@ -50,16 +40,17 @@ fn is_version(text: &str) -> bool {
     matches!(parts.len(), 2 | 3) && parts.iter().all(is_number)
 }
 
-/// Lists the partitions that lack a leader or a replica. A problem that also affects group 0 concerns a whole member or
-/// the cluster, and is reported as such.
-fn partition_problems(status: &NodeStatus) -> Vec<String> {
+/// Lists the partitions held here that lack a leader or a replica. A problem that also affects group 0 concerns a whole
+/// member or the cluster, and is reported as such.
+fn partition_problems(status: &NodeStatus, holds_all: bool) -> Vec<String> {
     const NAMED_MAX: usize = 8;
     let (is_led, all) = (status.look(|status| status.leader.is_some()), status.leaders().len().saturating_sub(1));
+    let scope = if holds_all { "" } else { " held here" };
     let problems = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
     let messages = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
         let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
         let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
-        format!("{what} in {} of {all} partitions: {}{more}", groups.len(), named.join(", "))
+        format!("{what} in {} of {all} partitions{scope}: {}{more}", groups.len(), named.join(", "))
     });
     messages.collect()
 }
@@ -75,10 +66,9 @@ pub(crate) struct MaintenanceService {
     me: NodeId,
     authorizer: Arc<Authorizer>,
     node: Arc<NodeClient>,
-    reader: Arc<Reader>,
+    inspection: Arc<Inspection>,
     writer: Arc<Writer>,
-    views: Arc<Views>,
-    blocking: Arc<BlockingReads>,
+    snapshots: Snapshots,
     stores: Arc<Stores>,
     quota: Arc<StorageQuota>,
     node_status: Arc<NodeStatus>,
@@ -92,10 +82,9 @@ impl MaintenanceService {
             me: state.member_list.me().id,
             authorizer: Arc::clone(&path.authorizer),
             node: Arc::clone(&path.node),
-            reader: Arc::clone(&path.reader),
+            inspection: Arc::clone(&path.inspection),
             writer: Arc::clone(&path.writer),
-            views: Arc::clone(&path.views),
-            blocking: Arc::clone(&path.blocking),
+            snapshots: Snapshots::new(state, path),
             stores: Arc::clone(&state.stores),
             quota: Arc::clone(&state.quota),
             node_status: Arc::clone(&state.node_status),
@@ -128,12 +117,13 @@ impl MaintenanceService {
 #[tonic::async_trait]
 impl pb::maintenance_server::Maintenance for MaintenanceService {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        let header = self.headers.current()?;
+        let header = self.headers.at(self.inspection.revision().await?);
         let size = self.stores.stored_bytes();
         let leaderless = self.node_status.look(|status| status.leader.is_none());
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = self.quota.alarms().into_iter().map(alarm_text);
-        let errors = no_leader.into_iter().chain(partition_problems(&self.node_status)).chain(alarms).collect();
+        let problems = partition_problems(&self.node_status, self.stores.holds_all());
+        let errors = no_leader.into_iter().chain(problems).chain(alarms).collect();
         let is_learner = self.node_status.is_learner();
         Ok(Response::new(self.node_status.look(|status| pb::StatusResponse {
             header,
@@ -196,12 +186,12 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
     /// A hash of the latest state. etcd hashes the bytes of its database file, which is useless for comparing members,
     /// so no client can depend on the value.
     async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
-        let hash = self.reader.hash(Revision(0)).await?;
+        let hash = self.inspection.hash(Revision(0)).await?;
         Ok(Response::new(pb::HashResponse { header: self.headers.at(hash.current), hash: hash.hash }))
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
-        let hash = self.reader.hash(Revision(request.into_inner().revision)).await?;
+        let hash = self.inspection.hash(Revision(request.into_inner().revision)).await?;
         Ok(Response::new(pb::HashKvResponse {
             header: self.headers.at(hash.current),
             hash: hash.hash,
@@ -214,48 +204,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
 
     /// Streams the member's state in the format of `sinew snapshot save`. Several partitions are merged into one store.
     async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let permit = self.blocking.read_permit().await?;
-        let (cluster, partitions) = self.views.snapshot().await?;
-        let (stores, sizes) = (Arc::clone(&self.stores), Arc::clone(&self.maintenance.sizes));
-        let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
-        let runtime = tokio::runtime::Handle::current();
-        tokio::task::spawn_blocking(move || {
-            let rows = match Backup::new(cluster, partitions, &stores.partitioning(), WINDOW) {
-                Ok(backup) => backup.rows,
-                Err(fault) => return drop(sender.blocking_send(Err(Error::from(fault).into()))),
-            };
-            // Omit the token secret: it would let any holder of the file authenticate as any user.
-            let mut reader = SnapshotReader::new(rows).without(mvcc::is_secret);
-            let mut frames = SnapshotFrames::default();
-            let mut left = sizes.taken();
-            loop {
-                let piece = match reader.next_chunk() {
-                    Ok(None) => break,
-                    Ok(Some(chunk)) => {
-                        let blob = frames.frame(&chunk);
-                        left = left.saturating_sub(blob.len() as u64).max(1);
-                        // An estimate; only the zero at the end is exact.
-                        let remaining_bytes = if chunk.last { 0 } else { left };
-                        let version = if chunk.sequence == 0 { STORAGE_VERSION.into() } else { String::new() };
-                        Ok(pb::SnapshotResponse { header: None, remaining_bytes, blob, version })
-                    }
-                    Err(fault) => Err(Error::from(fault).into()),
-                };
-                let failed = piece.is_err();
-                // Sends at the client's pace. A client that stops reading loses its permit to others.
-                match runtime.block_on(sender.send_timeout(piece, limits::SNAPSHOT_STALL_MAX)) {
-                    Ok(()) if !failed => {}
-                    Ok(()) | Err(SendTimeoutError::Closed(_)) => break,
-                    Err(SendTimeoutError::Timeout(_)) => {
-                        // The error is sent by a separate task, so that the permit is released immediately.
-                        runtime.spawn(async move { drop(sender.send(Err(errors::snapshot_stalled())).await) });
-                        break;
-                    }
-                }
-            }
-            drop(permit);
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(pieces))))
+        Ok(Response::new(Box::pin(self.snapshots.stream().await?)))
     }
 
     /// Always fails, with etcd's messages: no older version could read the stored data.

@@ -1,7 +1,5 @@
 //! Injects the planned faults and heals them.
 
-use std::sync::Arc;
-
 use base::{Fault as NodeFault, GroupId, NodeId};
 use node::{Event, Request, Ticket};
 use storage::disk::WriteFault;
@@ -12,7 +10,7 @@ use super::operator::Change;
 use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::{Fault, FaultKind};
-use crate::machine::{CrashInCommit, InjectedFaults, MachineStatus, StartError};
+use crate::machine::{CrashInCommit, MachineStatus, StartError};
 use crate::plan::WARM_UP_US;
 use crate::random::{between, percent, pick, stream};
 use crate::report::FailureKind;
@@ -238,9 +236,9 @@ impl World<'_> {
         drop(process);
         if percent(&mut self.random.crash, 20) {
             // The crash came just after a flush of the engine.
-            drop(state.flush(self.config));
+            drop(state.flush());
         }
-        state.engine.crash();
+        state.crash_engine();
         match power {
             true if percent(&mut self.random.crash, 20) => state.disk.crash_hard(),
             true => state.disk.crash(self.random.crash.next_u64()),
@@ -293,12 +291,7 @@ impl World<'_> {
         self.had_effect(FaultKind::Wipe);
         self.crash(index, true, Some(down_us));
         let seed = self.random.crash.next_u64();
-        let machine = &mut self.machines[index];
-        machine.disk = MemDisk::new(seed);
-        machine.engine = Arc::default();
-        machine.wiped = Some((std::mem::take(&mut machine.ledger), std::mem::take(&mut machine.checkpoints)));
-        machine.injected =
-            InjectedFaults { wiped: true, removed: machine.injected.removed, ..InjectedFaults::default() };
+        self.machines[index].wipe(seed);
         self.met.retain(|(host, _), _| *host != node);
         self.lives_met.retain(|(host, _), _| *host != node);
     }
@@ -406,7 +399,7 @@ impl World<'_> {
     pub(super) fn leader(&self, group: GroupId) -> Option<usize> {
         let now = self.now();
         self.machines.iter().position(|machine| {
-            let process = machine.process.as_ref().filter(|_| machine.is_working(now));
+            let process = machine.process.as_ref().filter(|_| machine.is_working(now) && machine.holds(group));
             process.is_some_and(|process| process.groups[group].led != base::Ballot::ZERO)
         })
     }
@@ -426,6 +419,7 @@ impl World<'_> {
     }
 
     fn request_transfer(&mut self, group: GroupId, to: Option<NodeId>) {
+        let to = to.map(|node| self.holder_in_place_of(node, group));
         let leader = self.leader(group);
         let Some(machine) = leader.filter(|leader| Some(self.machines[*leader].id) != to) else { return };
         self.had_effect(FaultKind::Transfer);
@@ -434,6 +428,12 @@ impl World<'_> {
         self.clients.calls.insert(ticket, Call { caller: Caller::Operator, machine, life, group, read: None });
         let request = Request::TransferLeadership { group, to };
         self.notify(machine, Event::Request(Ticket(ticket), request));
+    }
+
+    /// `node` if it has a replica of the group, and otherwise a node that has one.
+    fn holder_in_place_of(&self, node: NodeId, group: GroupId) -> NodeId {
+        let holders = self.config.founders(group);
+        if self.machines[self.index_of(node)].holds(group) { node } else { holders[node.0 as usize % holders.len()] }
     }
 
     /// Ends all faults that are not permanent.
