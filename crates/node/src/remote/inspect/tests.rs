@@ -16,7 +16,7 @@ use super::revisions::count_back;
 use super::{Finding, Host, Query, hash, hash_replicas, revision_before_last, sample, serve};
 use crate::remote::read::Error;
 use crate::remote::scripted::ending_with;
-use crate::remote::{Call, CallError, CallFailure, Caller, Holders, Locator, Reply};
+use crate::remote::{Call, CallError, CallFailure, Caller, HolderError, Holders, Locator, Reply};
 
 const PARTITIONS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
 const WRITES: usize = 60;
@@ -226,10 +226,14 @@ fn an_inspection_needs_one_holder_of_every_partition() {
     assert_eq!(run(hash(&member, Revision(0))).map(|found| found.hash), Ok(expected));
     assert_eq!(compare(&cluster), [(1, 2), (1, 1), (1, 1)]);
     cluster.down.borrow_mut().insert(NodeId(5));
-    let lost = || Some(Error::Call(CallError::Failed(CallFailure::Lost)));
-    assert_eq!(run(hash(&member, Revision(0))).err(), lost());
-    assert_eq!(run(sample(&member, Vec::new())).err(), lost());
-    assert_eq!(run(revision_before_last(&member, 1)).err(), lost());
+    let errors = [
+        run(hash(&member, Revision(0))).err(),
+        run(sample(&member, Vec::new())).err(),
+        run(revision_before_last(&member, 1)).err(),
+    ];
+    for error in errors {
+        assert!(matches!(error, Some(Error::Call(CallError::Holder(HolderError::Unavailable(_))))), "{error:?}");
+    }
 }
 
 #[test]
