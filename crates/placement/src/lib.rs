@@ -13,17 +13,36 @@
 //! - `map`: the lookup of keys and ranges.
 //! - `partitioning`: the settings that all members agree on.
 //! - `table`: which members hold each partition.
+//!
+//! The rest of the crate decides which nodes hold a partition. That changes at run time:
+//!
+//! - `topology`: the replicated state, and `founding`: its first value.
+//! - `report`: what each node reports about itself.
+//! - `layout`: where replicas and votes should be.
+//! - `planner`: the steps that get them there.
+//! - [`admin`]: the operator's changes.
 
+pub mod admin;
+mod founding;
 mod lane;
+mod layout;
 mod map;
 mod partition;
 mod partitioning;
+mod planner;
+mod report;
 mod rule;
 mod table;
+mod topology;
 
 pub use lane::lane_beside;
 pub use map::{BadRules, PartitionMap, Reach};
 pub use partition::{BadPartitionCount, PARTITIONS_MAX, PartitionCount, PartitionId};
 pub use partitioning::{BadPartitioning, Partitioning};
+pub use planner::{Planner, Timing};
+pub use report::{LeaderReport, ReplicaReport, Report};
 pub use rule::{BadRule, Rule, Split};
 pub use table::Table;
+pub use topology::{
+    BadFactor, Factor, GRACE_PERIOD, Intent, JoinToken, NodeRecord, Recovery, Replica, Row, Topology, WEIGHT,
+};

@@ -1,0 +1,27 @@
+//! The operator's changes to the topology, and what an operator can ask about it.
+//!
+//! Any member may run these functions on the reports that it has gathered. A change returns the topology to propose, and
+//! the compare-and-swap on its version ensures that the checks were made against the topology that it replaces.
+//!
+//! - `changes`: nodes that join, drain and leave, and the settings.
+//! - `tokens`: the tokens that admit nodes.
+//! - `forecast`: the moves that a topology implies, the health of a partition, and why the planner waits.
+//! - `recovery`: a partition that has lost its majority.
+
+mod changes;
+mod cluster;
+mod forecast;
+mod recovery;
+mod refusal;
+mod tokens;
+
+pub use crate::layout::is_drained;
+pub use changes::{check_weight, check_zone, node_of};
+pub use cluster::Cluster;
+pub use forecast::{Forecast, Health, Move, Waiting, health};
+pub use recovery::Loss;
+pub use refusal::{
+    GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, RefusalKind, TOKEN_TTL_MAX, TOKENS_MAX, WEIGHT_MAX,
+    ZONE_BYTES_MAX,
+};
+pub use tokens::check_token;

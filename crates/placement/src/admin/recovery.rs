@@ -1,0 +1,86 @@
+//! Founds a partition again after it has lost its majority, which may lose acknowledged writes.
+//!
+//! Invariant: every replica of the old group is on a live node, which deletes it, or on a node that has left the cluster.
+//! So the old group can never form a majority again.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use base::{GroupId, Index, NodeId, ReplicaId, Revision};
+
+use super::cluster::Cluster;
+use super::refusal::Refusal;
+use crate::layout::{Observed, is_removed, is_serving, memberships, voters_of};
+use crate::topology::{Recovery, Row, Topology};
+
+/// How far the new log starts beyond the longest known one. The lost replicas may have been ahead by any number of
+/// entries that a cluster can write.
+const INDEX_GAP: u64 = 1 << 40;
+
+/// What the recovery of a partition keeps and gives up.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Loss {
+    /// The node with the most advanced remaining replica; `None` if all data of the partition is lost.
+    pub survivor: Option<NodeId>,
+    /// The end of the survivor's log. Later writes are lost.
+    pub last_index: Index,
+    /// The size of the survivor's replica.
+    pub bytes: u64,
+    /// The removed nodes that had a voter.
+    pub lost: Vec<NodeId>,
+    /// The other nodes with a replica, which is deleted.
+    pub discarded: Vec<NodeId>,
+    /// The node of the only voter of the new group.
+    pub node: NodeId,
+}
+
+impl Cluster {
+    /// Founds a partition again from its most advanced remaining replica. `revision` must be fresh from the oracle.
+    pub fn recover_partition(&self, partition: GroupId, revision: Revision) -> Result<(Topology, Loss), Refusal> {
+        let topology = &self.topology;
+        let row = topology.rows.get(&partition).ok_or(Refusal::UnknownPartition(partition))?;
+        let observed = self.observed();
+        if !is_lost(partition, row, &observed) {
+            return Err(Refusal::HasMajority(partition));
+        }
+        let listed = row.listed().filter(|replica| topology.nodes.contains_key(&replica.node));
+        let remaining: BTreeMap<NodeId, ReplicaId> = listed.map(|replica| (replica.node, replica.id)).collect();
+        if let Some(node) = remaining.keys().find(|node| !observed.is_live(**node) || is_removed(topology, **node)) {
+            return Err(Refusal::NotRemoved { partition, node: *node });
+        }
+
+        let states = remaining.iter().filter_map(|(node, id)| {
+            let replicas = &observed.report(*node)?.replicas;
+            Some((*node, replicas.iter().find(|replica| replica.partition == partition && replica.id == *id)?))
+        });
+        // A learner that has never been filled has no state to continue from.
+        let is_filled = |node: NodeId, last: Index| last > Index(0) || row.voters().any(|voter| voter == node);
+        let filled = states.filter(|(node, replica)| is_filled(*node, replica.last.1));
+        let best = filled.max_by_key(|(node, replica)| (replica.last, Reverse(*node)));
+        let survivor = best.map(|(node, _)| node);
+        let node = survivor.or_else(|| emptiest_node(topology, &observed)).ok_or(Refusal::NoLiveNode)?;
+        let (last_index, bytes) = best.map_or((Index(0), 0), |(_, replica)| (replica.last.1, replica.bytes));
+
+        let mut next = topology.next();
+        let index = Index(row.index().max(last_index).0.saturating_add(INDEX_GAP));
+        let recovery = Recovery { survivor: best.map(|(_, replica)| replica.id), revision };
+        let recovered = Row::recovered(index, next.new_replica(node), node, recovery);
+        next.rows.insert(partition, recovered);
+        let lost = row.voters().filter(|voter| !remaining.contains_key(voter)).collect();
+        let discarded = remaining.into_keys().filter(|other| Some(*other) != survivor).collect();
+        Ok((next, Loss { survivor, last_index, bytes, lost, discarded, node }))
+    }
+}
+
+fn is_lost(partition: GroupId, row: &Row, observed: &Observed) -> bool {
+    // A replaced order may have taken effect, with any of the learners as voters.
+    let silent = row.members().iter().filter(|member| !observed.is_live(member.node)).count();
+    let may_be_stuck = row.order().is_some() && 2 * silent > row.voters().count();
+    observed.leader(partition).is_none()
+        && (may_be_stuck || memberships(row).any(|members| !observed.has_majority(voters_of(members))))
+}
+
+fn emptiest_node(topology: &Topology, observed: &Observed) -> Option<NodeId> {
+    let ready = topology.nodes.iter().filter(|(node, record)| is_serving(record) && observed.is_ready(**node, record));
+    ready.map(|(node, _)| *node).min_by_key(|node| topology.replicas_on(*node).count())
+}

@@ -1,0 +1,194 @@
+//! The limits of administrative changes, and the reasons for refusing one.
+
+use std::fmt;
+use std::time::Duration;
+
+use base::{GroupId, NodeId};
+
+/// The most nodes in a cluster.
+pub const NODES_MAX: usize = 100;
+/// The most join tokens that are valid at once.
+pub const TOKENS_MAX: usize = 64;
+/// The longest lifetime of a join token.
+pub const TOKEN_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The longest name of a zone.
+pub const ZONE_BYTES_MAX: usize = 63;
+/// The highest weight of a node.
+pub const WEIGHT_MAX: u32 = 10_000;
+/// The shortest grace period.
+pub const GRACE_PERIOD_MIN: Duration = Duration::from_secs(1);
+/// The longest grace period.
+pub const GRACE_PERIOD_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Why a change is refused.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Refusal {
+    /// No member has this ID.
+    #[error("node {:x} is not a member of the cluster: see `sinew node list`", .0.0)]
+    UnknownNode(NodeId),
+    /// A member has this ID already.
+    #[error("node {:x} is already a member of the cluster", .0.0)]
+    NodeExists(NodeId),
+    /// The cluster has [`NODES_MAX`] nodes.
+    #[error("the cluster has reached the limit of {NODES_MAX} nodes: remove a node first")]
+    TooManyNodes,
+    /// The name of a zone is invalid.
+    #[error("invalid zone {0:?}: use at most {ZONE_BYTES_MAX} letters, digits and the characters - _ . : /")]
+    BadZone(String),
+    /// A weight is out of range.
+    #[error("invalid weight {0}: use 1 to {WEIGHT_MAX}")]
+    BadWeight(u32),
+    /// A grace period is out of range.
+    #[error("invalid grace period {0:?}: use 1 second to 30 days")]
+    BadGracePeriod(Duration),
+    /// A new token has expired already, or outlives [`TOKEN_TTL_MAX`].
+    #[error("invalid lifetime of a join token: use more than 0 seconds and at most 365 days")]
+    BadTokenTtl,
+    /// A token is unknown or has expired.
+    #[error("the join token is invalid or has expired: create one with `sinew node token`")]
+    BadToken,
+    /// There are [`TOKENS_MAX`] valid tokens.
+    #[error("the limit of {TOKENS_MAX} valid join tokens is reached: reuse one, or wait until one expires")]
+    TooManyTokens,
+    /// Only a learner can be promoted.
+    #[error("node {:x} is not a learner", .0.0)]
+    NotLearner(NodeId),
+    /// A learner cannot be drained.
+    #[error("node {:x} is a learner and has no vote to hand over: remove it instead", .0.0)]
+    IsLearner(NodeId),
+    /// The learner is silent or has not caught up.
+    #[error("learner {:x} has not caught up: start it, and retry", .0.0)]
+    LearnerNotReady(NodeId),
+    /// There is no drain to cancel.
+    #[error("node {:x} is not being drained", .0.0)]
+    NotDraining(NodeId),
+    /// The removal of the node cannot be undone.
+    #[error("node {:x} is being removed, which cannot be undone: join it again with an empty data directory", .0.0)]
+    BeingRemoved(NodeId),
+    /// No serving node would remain.
+    #[error("node {:x} is the last serving node: add another node first", .0.0)]
+    LastNode(NodeId),
+    /// A group would have no live majority without the node.
+    #[error(
+        "{} would have no live majority without node {:x}: start or remove the nodes that are down, or move the \
+         replicas first with `sinew node drain`", Group(*.group), .node.0
+    )]
+    LosesMajority {
+        /// The group.
+        group: GroupId,
+        /// The node that was to go.
+        node: NodeId,
+    },
+    /// A group cannot change its members.
+    #[error("{}", NoMajority(*.0))]
+    NoMajority(GroupId),
+    /// The replication factor needs more nodes.
+    #[error(
+        "replication factor {factor} needs {factor} serving nodes, but the cluster would have {nodes}: add a node \
+         first, or choose a lower factor with `sinew node set --replication-factor`"
+    )]
+    TooFewNodes {
+        /// The serving nodes after the change.
+        nodes: usize,
+        /// The replication factor.
+        factor: usize,
+    },
+    /// A replica would fit on no node.
+    #[error(
+        "a replica of partition {} ({bytes} bytes) would fit into no node's storage quota: add a node, raise \
+         --quota-backend-bytes or delete data", .partition.0
+    )]
+    QuotaExceeded {
+        /// The partition.
+        partition: GroupId,
+        /// Its size.
+        bytes: u64,
+    },
+    /// The topology has no row for this partition.
+    #[error(
+        "the cluster does not place a partition {}: see `sinew partition list`; if the whole cluster has lost its \
+         majority, use `sinew recover`", .0.0
+    )]
+    UnknownPartition(GroupId),
+    /// The partition can repair itself.
+    #[error("partition {} has a live majority and needs no recovery", .0.0)]
+    HasMajority(GroupId),
+    /// A lost replica could still return.
+    #[error(
+        "node {:x} has a replica of partition {} and could return: start it, or remove it with `sinew node remove` \
+         and wait until it is gone", .node.0, .partition.0
+    )]
+    NotRemoved {
+        /// The partition.
+        partition: GroupId,
+        /// The silent node.
+        node: NodeId,
+    },
+    /// No node can take a recovered partition.
+    #[error("no serving node can take the partition: start or add a node first")]
+    NoLiveNode,
+}
+
+/// The classes of refusals, for status codes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RefusalKind {
+    /// An argument is invalid in any state.
+    Invalid,
+    /// The node or the partition does not exist.
+    NotFound,
+    /// The caller is not admitted.
+    Denied,
+    /// The state of the cluster does not allow the change.
+    Precondition,
+}
+
+impl Refusal {
+    /// The class of this refusal.
+    #[must_use]
+    pub const fn kind(&self) -> RefusalKind {
+        match self {
+            Self::BadZone(_) | Self::BadWeight(_) | Self::BadGracePeriod(_) | Self::BadTokenTtl => RefusalKind::Invalid,
+            Self::UnknownNode(_) | Self::UnknownPartition(_) => RefusalKind::NotFound,
+            Self::BadToken => RefusalKind::Denied,
+            Self::NodeExists(_)
+            | Self::TooManyNodes
+            | Self::TooManyTokens
+            | Self::NotLearner(_)
+            | Self::IsLearner(_)
+            | Self::LearnerNotReady(_)
+            | Self::NotDraining(_)
+            | Self::BeingRemoved(_)
+            | Self::LastNode(_)
+            | Self::LosesMajority { .. }
+            | Self::NoMajority(_)
+            | Self::TooFewNodes { .. }
+            | Self::QuotaExceeded { .. }
+            | Self::HasMajority(_)
+            | Self::NotRemoved { .. }
+            | Self::NoLiveNode => RefusalKind::Precondition,
+        }
+    }
+}
+
+/// The name of a group in messages.
+struct Group(GroupId);
+
+impl fmt::Display for Group {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0 == GroupId::META { out.write_str("group 0") } else { write!(out, "partition {}", self.0.0) }
+    }
+}
+
+/// The message for a partition that has lost its majority.
+pub(super) struct NoMajority(pub(super) GroupId);
+
+impl fmt::Display for NoMajority {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "partition {0} has no live majority: start its nodes, or remove them and run `sinew partition recover {0} \
+             --unsafe`",
+            self.0.0
+        )
+    }
+}

@@ -1,0 +1,218 @@
+//! A working copy of the targets, and the optional moves that even it out.
+//!
+//! Invariant: a move for balance lowers the sum of count² ÷ weight, or saves a copy without raising that sum. It never
+//! crowds a zone. Bytes are a limit and not a goal.
+
+use std::cmp::Reverse;
+
+use base::{GroupId, NodeId};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::marginal_cost;
+
+/// No move for balance takes a node above this part of its quota.
+pub(super) const QUOTA_PERCENT_BALANCE: u8 = 70;
+/// A node above this part of its quota gives replicas away.
+const QUOTA_PERCENT_SHED: u8 = 80;
+
+/// The targets of all partitions. Nodes and partitions are identified by their positions.
+pub(super) struct Layout {
+    /// The nodes that may vote, in ascending order.
+    pub(super) nodes: Vec<Node>,
+    pub(super) partitions: Vec<Partition>,
+    /// The number of voters that a partition should have.
+    pub(super) replicas: usize,
+    pub(super) zone_replicas_max: usize,
+}
+
+pub(super) struct Node {
+    pub(super) id: NodeId,
+    pub(super) zone: Option<usize>,
+    pub(super) weight: u32,
+    pub(super) is_live: bool,
+    /// Whether it may keep its replicas.
+    pub(super) keeps: bool,
+    /// Whether it may get more.
+    pub(super) gains: bool,
+    /// 0 if it has no quota.
+    pub(super) quota_bytes: u64,
+    /// What it will use once the targets are reached.
+    pub(super) bytes: i128,
+    /// The partitions whose targets name it.
+    pub(super) partitions: Vec<usize>,
+}
+
+pub(super) struct Partition {
+    pub(super) id: GroupId,
+    pub(super) bytes: u64,
+    pub(super) live_voters: usize,
+    pub(super) has_majority: bool,
+    pub(super) target: Vec<usize>,
+    pub(super) voters: Vec<usize>,
+    /// The nodes that have a replica or are receiving one.
+    pub(super) listed: Vec<usize>,
+}
+
+impl Node {
+    fn is_within(&self, more_bytes: u64, percent: u8) -> bool {
+        let limit = i128::from(self.quota_bytes) * i128::from(percent);
+        self.quota_bytes == 0 || (self.bytes + i128::from(more_bytes)) * 100 <= limit
+    }
+
+    fn cost_of_last(&self) -> u64 {
+        marginal_cost(self.partitions.len(), self.weight)
+    }
+
+    fn cost_of_next(&self) -> u64 {
+        marginal_cost(self.partitions.len() + 1, self.weight)
+    }
+}
+
+impl Layout {
+    pub(super) fn add(&mut self, partition: usize, node: usize) {
+        self.partitions[partition].target.push(node);
+        self.nodes[node].partitions.push(partition);
+        self.nodes[node].bytes += i128::from(self.partitions[partition].bytes);
+    }
+
+    pub(super) fn remove(&mut self, partition: usize, node: usize) {
+        self.partitions[partition].target.retain(|other| *other != node);
+        self.nodes[node].partitions.retain(|other| *other != partition);
+        self.nodes[node].bytes -= i128::from(self.partitions[partition].bytes);
+    }
+
+    pub(super) fn transfer(&mut self, partition: usize, from: usize, to: usize) {
+        self.remove(partition, from);
+        self.add(partition, to);
+    }
+
+    /// Whether a node stays within `percent` of its quota with a replica of the partition.
+    pub(super) fn fits(&self, partition: usize, node: usize, percent: u8) -> bool {
+        self.nodes[node].is_within(self.partitions[partition].bytes, percent)
+    }
+
+    /// How many nodes of the partition's target are in the zone of `node`.
+    pub(super) fn neighbours(&self, partition: usize, node: usize) -> usize {
+        let zone = self.nodes[node].zone;
+        self.partitions[partition].target.iter().filter(|other| self.nodes[**other].zone == zone).count()
+    }
+
+    /// Whether the zone of `to` may take a replica, which `from` gives up.
+    pub(super) fn has_zone_capacity(&self, partition: usize, from: Option<usize>, to: usize) -> bool {
+        let is_same_zone = from.is_some_and(|from| self.nodes[from].zone == self.nodes[to].zone);
+        self.neighbours(partition, to) - usize::from(is_same_zone) < self.zone_replicas_max
+    }
+
+    /// The weighted rendezvous distance, −log₂(hash) ÷ weight for a hash between 0 and 1. A node is the nearest with a
+    /// probability proportional to its weight. Integer arithmetic gives the same result on every platform.
+    pub(super) fn distance(&self, partition: usize, node: usize) -> u64 {
+        const FRACTION_BITS: u32 = 20;
+        let node = &self.nodes[node];
+        let hash = xxh3_64_with_seed(&node.id.0.to_le_bytes(), self.partitions[partition].id.0) | 1;
+        let mut logarithm = u64::from(hash.ilog2());
+        // The mantissa has 31 fractional bits. Squaring it yields the next bit of its logarithm.
+        let mut mantissa = (hash << hash.leading_zeros()) >> 32;
+        for _ in 0..FRACTION_BITS {
+            mantissa = (mantissa * mantissa) >> 31;
+            let bit = mantissa >> 32;
+            logarithm = logarithm << 1 | bit;
+            mantissa >>= bit;
+        }
+        (((64 << FRACTION_BITS) - logarithm) << 16) / u64::from(node.weight.max(1))
+    }
+
+    /// Relieves the nodes that are nearly full, and then evens out the numbers of replicas.
+    pub(super) fn balance(&mut self) {
+        loop {
+            // Redirecting a copy that has not started is free, so that comes before any further copy.
+            if !(self.shed() || self.even_out(0) || self.even_out(1) || self.cancel_needless_copies()) {
+                return;
+            }
+        }
+    }
+
+    fn may_move(&self, partition: usize, from: usize, to: usize) -> bool {
+        let Partition { target, has_majority, .. } = &self.partitions[partition];
+        *has_majority
+            && self.nodes[from].is_live
+            && self.nodes[to].gains
+            && !target.contains(&to)
+            && self.has_zone_capacity(partition, Some(from), to)
+            && self.fits(partition, to, QUOTA_PERCENT_BALANCE)
+    }
+
+    /// By how much a move changes the number of copies that have yet to start.
+    fn added_copies(&self, partition: usize, from: usize, to: usize) -> i8 {
+        let listed = &self.partitions[partition].listed;
+        i8::from(listed.contains(&from)) - i8::from(listed.contains(&to))
+    }
+
+    /// Moves the largest replica that fits elsewhere from one node that is nearly full. Returns whether it did.
+    fn shed(&mut self) -> bool {
+        let full = (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_within(0, QUOTA_PERCENT_SHED));
+        let held = full.flat_map(|from| self.nodes[from].partitions.iter().map(move |partition| (*partition, from)));
+        let best = held
+            .filter(|(partition, _)| self.partitions[*partition].bytes > 0)
+            .flat_map(|(partition, from)| (0..self.nodes.len()).map(move |to| (partition, from, to)))
+            .filter(|(partition, from, to)| self.may_move(*partition, *from, *to))
+            .min_by_key(|(partition, _, to)| {
+                (Reverse(self.partitions[*partition].bytes), self.nodes[*to].cost_of_next())
+            });
+        best.map(|(partition, from, to)| self.transfer(partition, from, to)).is_some()
+    }
+
+    /// Moves replicas from the fullest nodes to the emptiest, with at most `copies_max` more copies for each move.
+    /// Returns whether it moved any.
+    fn even_out(&mut self, copies_max: i8) -> bool {
+        let mut is_exhausted = vec![vec![false; self.nodes.len()]; self.nodes.len()];
+        let mut has_moved = false;
+        while let Some((partition, from, to)) = self.next_move(copies_max, &mut is_exhausted) {
+            self.transfer(partition, from, to);
+            has_moved = true;
+        }
+        has_moved
+    }
+
+    /// `is_exhausted` remembers the pairs of nodes between which no partition could move.
+    fn next_move(&self, copies_max: i8, is_exhausted: &mut [Vec<bool>]) -> Option<(usize, usize, usize)> {
+        let nodes = || self.nodes.iter().enumerate();
+        let mut sources: Vec<_> = nodes().map(|(nth, node)| (Reverse(node.cost_of_last()), nth)).collect();
+        let mut destinations: Vec<_> = nodes().map(|(nth, node)| (node.cost_of_next(), nth)).collect();
+        sources.sort_unstable();
+        destinations.sort_unstable();
+        for (Reverse(saving), from) in sources {
+            for &(_, to) in destinations.iter().take_while(|(cost, _)| *cost < saving) {
+                if is_exhausted[from][to] {
+                    continue;
+                }
+                let movable = self.nodes[from].partitions.iter().copied().filter(|partition| {
+                    self.added_copies(*partition, from, to) <= copies_max && self.may_move(*partition, from, to)
+                });
+                let rank = |partition: &usize| (self.added_copies(*partition, from, to), self.distance(*partition, to));
+                match movable.min_by_key(rank) {
+                    Some(partition) => return Some((partition, from, to)),
+                    None => is_exhausted[from][to] = true,
+                }
+            }
+        }
+        None
+    }
+
+    /// Leaves a replica where it is if its copy has not started and no longer improves the balance.
+    fn cancel_needless_copies(&mut self) -> bool {
+        let mut has_cancelled = false;
+        for partition in 0..self.partitions.len() {
+            let Partition { target, voters, listed, .. } = &self.partitions[partition];
+            let unstarted = target.iter().filter(|node| !listed.contains(node));
+            let needless = unstarted.flat_map(|from| voters.iter().map(move |to| (*from, *to))).find(|(from, to)| {
+                self.may_move(partition, *from, *to)
+                    && self.nodes[*to].cost_of_next() <= self.nodes[*from].cost_of_last()
+            });
+            if let Some((from, to)) = needless {
+                self.transfer(partition, from, to);
+                has_cancelled = true;
+            }
+        }
+        has_cancelled
+    }
+}

@@ -1,0 +1,60 @@
+//! Where replicas, leaders and the votes of group 0 should be. The planner acts on these results, and `admin` predicts
+//! them with the same code.
+//!
+//! Invariant: each function starts from the present assignment, and changes nothing when applied to its own result.
+
+mod balance;
+mod observed;
+mod targets;
+mod voters;
+mod zones;
+
+use base::NodeId;
+
+use crate::topology::{Intent, NodeRecord, Replica, Row, Topology};
+pub(crate) use observed::{Leader, Observed, is_majority};
+pub(crate) use targets::retarget;
+pub(crate) use voters::choose_voters;
+
+/// What the `count`th item of a node adds to the sum of count² ÷ weight, in fixed point. An even spread minimizes that
+/// sum, so an item moves only to a node where it costs less, and no sequence of such moves returns to its start.
+pub(crate) fn marginal_cost(count: usize, weight: u32) -> u64 {
+    ((2 * count as u64).saturating_sub(1) << 32) / u64::from(weight.max(1))
+}
+
+/// Whether a node has left the cluster or is about to, so that nothing may depend on it.
+pub(crate) fn is_removed(topology: &Topology, node: NodeId) -> bool {
+    topology.nodes.get(&node).is_none_or(|record| record.intent == Intent::Remove)
+}
+
+/// Whether a node may keep its replicas and its vote.
+pub(crate) fn is_serving(record: &NodeRecord) -> bool {
+    record.intent == Intent::Serve && !record.is_dead
+}
+
+/// The number of voters that each partition should have; `None` for one on every node.
+pub(crate) fn replica_count(topology: &Topology) -> Option<usize> {
+    topology.factor.and_then(|factor| factor.count())
+}
+
+/// The nodes that should have a learner of every partition.
+pub(crate) fn permanent_learners(topology: &Topology) -> Vec<NodeId> {
+    let learns = |record: &NodeRecord| record.intent == Intent::Learn && replica_count(topology).is_none();
+    topology.nodes.iter().filter(|(_, record)| learns(record)).map(|(node, _)| *node).collect()
+}
+
+/// The nodes of the voters among `members`.
+pub(crate) fn voters_of(members: &[Replica]) -> impl Iterator<Item = NodeId> {
+    members.iter().filter(|member| member.is_voter).map(|member| member.node)
+}
+
+/// The memberships that a partition may have: the reported one, and the ordered one, which may be in effect already.
+pub(crate) fn memberships(row: &Row) -> impl Iterator<Item = &[Replica]> {
+    std::iter::once(row.members()).chain(row.order())
+}
+
+/// Whether a node has no replica of a partition and no vote in group 0, whose members are `members`.
+#[must_use]
+pub fn is_drained(topology: &Topology, members: &[Replica], node: NodeId) -> bool {
+    topology.replicas_on(node).next().is_none() && voters_of(members).all(|voter| voter != node)
+}

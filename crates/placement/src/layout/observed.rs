@@ -1,0 +1,103 @@
+//! The reports of the live nodes, indexed by partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{GroupId, Index, NodeId};
+
+use crate::report::{LeaderReport, Report};
+use crate::topology::{Intent, NodeRecord, Topology};
+
+/// What the live nodes report. Every other node is silent.
+#[derive(Debug)]
+pub(crate) struct Observed<'a> {
+    reports: BTreeMap<NodeId, &'a Report>,
+    partitions: BTreeMap<GroupId, Partition<'a>>,
+}
+
+/// The leader of a partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Leader<'a> {
+    pub(crate) node: NodeId,
+    pub(crate) report: &'a LeaderReport,
+    last: (u64, Index),
+}
+
+#[derive(Default, Debug)]
+struct Partition<'a> {
+    bytes: u64,
+    leader: Option<Leader<'a>>,
+}
+
+impl<'a> Observed<'a> {
+    pub(crate) fn new(reports: impl IntoIterator<Item = (NodeId, &'a Report)>) -> Self {
+        let reports: BTreeMap<NodeId, &Report> = reports.into_iter().collect();
+        let mut partitions: BTreeMap<GroupId, Partition> = BTreeMap::new();
+        for (node, report) in &reports {
+            for replica in &report.replicas {
+                let partition = partitions.entry(replica.partition).or_default();
+                partition.bytes = partition.bytes.max(replica.bytes);
+                // A deposed leader may not have noticed yet, but its successor's log is more advanced.
+                if let Some(report) = &replica.leadership
+                    && partition.leader.is_none_or(|other| other.last < replica.last)
+                {
+                    partition.leader = Some(Leader { node: *node, report, last: replica.last });
+                }
+            }
+        }
+        Self { reports, partitions }
+    }
+
+    pub(crate) fn report(&self, node: NodeId) -> Option<&'a Report> {
+        self.reports.get(&node).copied()
+    }
+
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        self.reports.contains_key(&node)
+    }
+
+    /// Whether a node can be given a replica, a vote or a leadership now.
+    pub(crate) fn is_ready(&self, node: NodeId, record: &NodeRecord) -> bool {
+        record.has_started && self.report(node).is_some_and(|report| report.is_healthy)
+    }
+
+    /// The groups of which some node reports a replica.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.partitions.keys().copied()
+    }
+
+    /// The size of the largest replica of a partition.
+    pub(crate) fn bytes(&self, partition: GroupId) -> u64 {
+        self.partitions.get(&partition).map_or(0, |partition| partition.bytes)
+    }
+
+    pub(crate) fn leader(&self, partition: GroupId) -> Option<Leader<'a>> {
+        self.partitions.get(&partition)?.leader
+    }
+
+    pub(crate) fn has_majority(&self, voters: impl IntoIterator<Item = NodeId>) -> bool {
+        is_majority(voters, |node| self.is_live(node))
+    }
+
+    /// The numbers of silent and of all nodes, if so many are silent that a network fault is the likelier cause: more
+    /// than a third, and not just in one of at least three zones. Nodes that are given up already do not count.
+    pub(crate) fn mass_silence(&self, topology: &Topology) -> Option<(usize, usize)> {
+        let counts = |record: &NodeRecord| {
+            record.has_started && !record.is_dead && !matches!(record.intent, Intent::Leave | Intent::Remove)
+        };
+        let nodes = || topology.nodes.iter().filter(|(_, record)| counts(record));
+        let silent = || nodes().filter(|(node, _)| !self.is_live(**node));
+        let (silent_count, count) = (silent().count(), nodes().count());
+        if 3 * silent_count <= count {
+            return None;
+        }
+        let zones: BTreeSet<&str> = nodes().map(|(_, record)| record.zone.as_str()).collect();
+        let silent_zones: BTreeSet<&str> = silent().map(|(_, record)| record.zone.as_str()).collect();
+        let is_one_zone = zones.len() >= 3 && silent_zones.len() == 1 && !silent_zones.contains("");
+        (!is_one_zone).then_some((silent_count, count))
+    }
+}
+
+/// Whether more than half of `voters` are live.
+pub(crate) fn is_majority(voters: impl IntoIterator<Item = NodeId>, is_live: impl Fn(NodeId) -> bool) -> bool {
+    voters.into_iter().map(|voter| if is_live(voter) { 1 } else { -1 }).sum::<i64>() > 0
+}

@@ -1,0 +1,64 @@
+//! The steps by which the membership of group 0 follows the topology. There a replica has the ID of its node.
+//!
+//! Learners and voters change in separate steps, because the kernel refuses a promotion while the learner lags, and
+//! that must not delay a node that joins.
+
+use base::{NodeId, ReplicaId};
+
+use crate::layout::{Observed, choose_voters, is_majority, is_removed, memberships, voters_of};
+use crate::topology::{Intent, Replica, Topology};
+
+/// Adds the nodes that are not members yet.
+pub(super) fn add_learners(topology: &Topology, members: &[Replica]) -> Option<Vec<Replica>> {
+    let is_new = |node: &NodeId| !is_removed(topology, *node) && members.iter().all(|member| member.node != *node);
+    let learner = |node: NodeId| Replica { id: ReplicaId(node.0), node, is_voter: false };
+    let mut next: Vec<Replica> = topology.nodes.keys().copied().filter(is_new).map(learner).collect();
+    next.extend(members);
+    next.sort_unstable();
+    (next.len() > members.len()).then_some(next)
+}
+
+/// Takes out the learners that are being removed.
+pub(super) fn remove_learners(topology: &Topology, members: &[Replica], observed: &Observed) -> Option<Vec<Replica>> {
+    let leaves = |member: &Replica| {
+        !member.is_voter && is_being_removed(topology, member.node) && !is_needed(topology, observed, member.node)
+    };
+    let next: Vec<Replica> = members.iter().copied().filter(|member| !leaves(member)).collect();
+    (next.len() < members.len()).then_some(next)
+}
+
+/// Promotes and demotes members, if the new voters have a live majority.
+pub(super) fn change_voters(
+    topology: &Topology,
+    members: &[Replica],
+    observed: &Observed,
+    leader: NodeId,
+) -> Option<Vec<Replica>> {
+    let is_recorded = |member: &Replica| {
+        let zone = observed.report(member.node).map(|report| &report.zone);
+        topology.nodes.get(&member.node).is_some_and(|record| zone.is_none_or(|zone| *zone == record.zone))
+    };
+    let is_paused = topology.is_paused && !voters_of(members).any(|voter| is_being_removed(topology, voter));
+    if is_paused || !members.iter().all(is_recorded) {
+        return None;
+    }
+    let voters = choose_voters(topology, members, observed, Some(leader));
+    let next: Vec<Replica> = members.iter().map(|it| Replica { is_voter: voters.contains(&it.node), ..*it }).collect();
+    (next != members && observed.has_majority(voters)).then_some(next)
+}
+
+fn is_being_removed(topology: &Topology, node: NodeId) -> bool {
+    topology.nodes.get(&node).is_some_and(|record| record.intent == Intent::Remove)
+}
+
+/// Whether a partition has a majority only with the help of removed nodes such as `node`. One of two voters, for
+/// example, must take part in its own removal.
+fn is_needed(topology: &Topology, observed: &Observed, node: NodeId) -> bool {
+    let stays = |voter: NodeId| observed.is_live(voter) && !is_removed(topology, voter);
+    observed.is_live(node)
+        && topology.rows.values().flat_map(memberships).any(|members| {
+            voters_of(members).any(|voter| voter == node)
+                && observed.has_majority(voters_of(members))
+                && !is_majority(voters_of(members), stays)
+        })
+}

@@ -1,0 +1,144 @@
+//! The planner, which runs on the leader of group 0 and turns the nodes' reports into the next topology.
+//!
+//! Invariant: all that safety depends on is in the topology. The planner remembers only reports and the times at which it
+//! first saw something, so a new planner waits longer but decides nothing else. A proposal may be lost: it is made again.
+//!
+//! - `nodes`: the life cycle of a node's record.
+//! - `orders`: the steps from a partition's members to its target, and their throttle.
+//! - `leaders`, `load`: the preferred leaders, by count and by load.
+//! - `members`: the membership of group 0.
+
+mod leaders;
+mod load;
+mod members;
+mod nodes;
+mod orders;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::{Instant, NodeId};
+
+use crate::layout::{Observed, retarget};
+use crate::report::Report;
+use crate::topology::{Replica, Topology};
+use load::Load;
+use orders::Orders;
+
+/// A node is silent after this time without a report, or after two election timeouts if that is longer.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+
+/// The durations that the planner takes from its node.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// The election timeout.
+    pub election_timeout: Duration,
+    /// How long a demoted replica stays a learner, so that it learns the outcomes of its clients' writes.
+    pub request_timeout: Duration,
+}
+
+/// Decides the next topology. It lives as long as its node leads group 0.
+#[derive(Debug)]
+pub struct Planner {
+    leader: NodeId,
+    inbox: Inbox,
+    /// For each node that has not started, the first version that this planner saw with its record.
+    admitted: BTreeMap<NodeId, u64>,
+    orders: Orders,
+    load: Load,
+}
+
+/// The last report of each node, with the time of its arrival.
+#[derive(Debug)]
+struct Inbox {
+    started: Instant,
+    silence: Duration,
+    reports: BTreeMap<NodeId, (Instant, Report)>,
+}
+
+impl Planner {
+    /// A planner on the node `leader`, which has no reports yet.
+    #[must_use]
+    pub fn new(leader: NodeId, timing: Timing, now: Instant) -> Self {
+        let silence = SILENCE_MIN.max(2 * timing.election_timeout);
+        Self {
+            leader,
+            inbox: Inbox { started: now, silence, reports: BTreeMap::new() },
+            admitted: BTreeMap::new(),
+            orders: Orders::new(timing.request_timeout),
+            load: Load::new(now),
+        }
+    }
+
+    /// Records the report of a node. The planner's own node reports too.
+    pub fn on_report(&mut self, now: Instant, from: NodeId, report: Report) {
+        self.inbox.reports.insert(from, (now, report));
+    }
+
+    /// The next topology, if anything is to change.
+    ///
+    /// `members` is the committed membership of group 0, and no change of it may be in progress. With several
+    /// partitions, the topology must have its rows.
+    pub fn plan(&mut self, now: Instant, topology: &Topology, members: &[Replica]) -> Option<Topology> {
+        if !topology.is_managed {
+            return None;
+        }
+        self.inbox.reports.retain(|node, _| topology.nodes.contains_key(node));
+        let observed = self.inbox.observe(now);
+        let mut next = topology.clone();
+        record_memberships(&mut next, &observed);
+        nodes::record_reports(&mut next, members, &observed, &mut self.admitted);
+        self.orders.observe(now, topology);
+        self.load.observe(now, topology, &observed);
+        if self.inbox.is_complete(now, topology) {
+            nodes::mark_dead(&mut next, &observed, |node| self.inbox.is_overdue(now, node, topology.grace_period));
+            retarget(&mut next, &observed);
+            self.orders.give(now, &mut next, &observed);
+            leaders::choose(now, &mut next, &observed, self.leader, &self.load);
+            nodes::complete_removals(&mut next, members, &observed);
+        }
+        (next != *topology).then(|| {
+            next.version += 1;
+            next
+        })
+    }
+
+    /// The next membership of group 0, if it is to change. It may demote this node, which then hands over first.
+    pub fn next_members(&mut self, now: Instant, topology: &Topology, members: &[Replica]) -> Option<Vec<Replica>> {
+        if !topology.is_managed {
+            return None;
+        }
+        members::add_learners(topology, members).or_else(|| {
+            let observed = self.inbox.is_complete(now, topology).then(|| self.inbox.observe(now))?;
+            members::remove_learners(topology, members, &observed)
+                .or_else(|| members::change_voters(topology, members, &observed, self.leader))
+        })
+    }
+}
+
+impl Inbox {
+    fn observe(&self, now: Instant) -> Observed<'_> {
+        let recent = self.reports.iter().filter(|(_, (received, _))| now.since(*received) < self.silence);
+        Observed::new(recent.map(|(node, (_, report))| (*node, report)))
+    }
+
+    /// Whether every node has reported or has had the time to. Until then, zones, sizes and silence are unknown.
+    fn is_complete(&self, now: Instant, topology: &Topology) -> bool {
+        let mut expected = topology.nodes.iter().filter(|(_, record)| record.has_started && !record.is_dead);
+        now.since(self.started) >= self.silence || expected.all(|(node, _)| self.reports.contains_key(node))
+    }
+
+    /// Whether this planner has had no report from a node for `period`.
+    fn is_overdue(&self, now: Instant, node: NodeId, period: Duration) -> bool {
+        let last = self.reports.get(&node).map_or(self.started, |(received, _)| *received);
+        now.since(last) >= period.max(self.silence)
+    }
+}
+
+fn record_memberships(topology: &mut Topology, observed: &Observed) {
+    for (partition, row) in &mut topology.rows {
+        if let Some((index, members)) = observed.leader(*partition).and_then(|it| it.report.membership.as_ref()) {
+            row.on_report(*index, members);
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The topology: the nodes of a cluster, the replicas of each partition, and the operator's settings for both.
+//!
+//! Group 0 stores it as one value, which is replaced by compare-and-swap on [`Topology::version`]. So every decision is
+//! checked against the state that it changes, and a deposed planner changes nothing.
+//!
+//! Invariant: the topology decides which replicas exist. The log of each partition decides which of them vote.
+
+mod codec;
+mod factor;
+mod row;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::planted::{Defect, planted};
+use base::{GroupId, NodeId, ReplicaId};
+
+use crate::table::Table;
+pub(crate) use codec::{put_replicas, read_replicas};
+pub use factor::{BadFactor, Factor};
+pub use row::{Recovery, Replica, Row};
+
+/// How long a node may be silent before its replicas are rebuilt elsewhere, unless the operator sets another period.
+pub const GRACE_PERIOD: Duration = Duration::from_secs(600);
+/// The weight of a node that was started without one.
+pub const WEIGHT: u32 = 100;
+/// The first replica ID that the planner assigns. Founding replicas have the IDs of their nodes.
+const FIRST_REPLICA: u64 = 1 << 20;
+
+/// The replicated state of placement. The default is that of a cluster that has never stored one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Topology {
+    /// Increases by one with each change.
+    pub version: u64,
+    /// Whether the planner chooses the members of all groups. Until then, `nodes` and `rows` are empty, every member
+    /// holds every partition, and the partitions follow the members of group 0. It never becomes false again.
+    pub is_managed: bool,
+    /// `None` until it is chosen; that behaves like [`Factor::All`].
+    pub factor: Option<Factor>,
+    /// Whether the planner starts no more changes of members.
+    pub is_paused: bool,
+    /// How long a node may be silent before its replicas are rebuilt elsewhere.
+    pub grace_period: Duration,
+    /// The members of the cluster.
+    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    /// The replicas of each partition. Empty with one partition, and until the leader of group 0 has recorded them.
+    pub rows: BTreeMap<GroupId, Row>,
+    /// The tokens that admit new nodes.
+    pub tokens: Vec<JoinToken>,
+    next_replica: u64,
+}
+
+/// A member of a managed cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NodeRecord {
+    /// Its failure domain; empty if it has none.
+    pub zone: String,
+    /// Its share of the replicas, relative to the other nodes.
+    pub weight: u32,
+    /// What the operator wants of it.
+    pub intent: Intent,
+    /// Whether it has ever caught up with group 0. Until then it gets no replica and no vote, and clients see a learner.
+    pub has_started: bool,
+    /// Whether it has been silent for the grace period. This is cleared if it returns.
+    pub is_dead: bool,
+    /// The data directory with which it joined, so that a repeated request finds the same node.
+    pub incarnation: Option<u64>,
+}
+
+/// What the operator wants of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Intent {
+    /// It holds its share of the replicas, and may vote in group 0.
+    Serve,
+    /// It is a learner in etcd's sense: it votes nowhere, and has replicas only under [`Factor::All`].
+    Learn,
+    /// It gives up its replicas and its vote, and remains a member.
+    Drain,
+    /// It is drained and then removed.
+    Leave,
+    /// It leaves group 0 now, and the planner then deletes its record. Its replicas are rebuilt without its help.
+    Remove,
+}
+
+/// A token that admits any number of nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JoinToken {
+    /// The SHA-256 hash of the token.
+    pub hash: [u8; 32],
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub expires_unix_ms: u64,
+}
+
+impl Default for Topology {
+    fn default() -> Self {
+        Self {
+            version: 0,
+            is_managed: false,
+            factor: None,
+            is_paused: false,
+            grace_period: GRACE_PERIOD,
+            nodes: BTreeMap::new(),
+            rows: BTreeMap::new(),
+            tokens: Vec::new(),
+            next_replica: FIRST_REPLICA,
+        }
+    }
+}
+
+impl Default for NodeRecord {
+    /// A serving node that has started.
+    fn default() -> Self {
+        let zone = String::new();
+        Self { zone, weight: WEIGHT, intent: Intent::Serve, has_started: true, is_dead: false, incarnation: None }
+    }
+}
+
+impl NodeRecord {
+    /// The record of a member that was added to group 0 while the cluster was unmanaged.
+    pub(crate) fn of_member(member: &Replica) -> Self {
+        let intent = if member.is_voter { Intent::Serve } else { Intent::Learn };
+        Self { intent, has_started: member.is_voter, ..Self::default() }
+    }
+}
+
+impl Topology {
+    /// The first topology of a cluster whose founders hold the partitions as `table` says.
+    pub fn of_table(founders: impl IntoIterator<Item = NodeId>, table: &Table, factor: Factor) -> Self {
+        Self {
+            version: 1,
+            is_managed: true,
+            factor: Some(factor),
+            nodes: founders.into_iter().map(|node| (node, NodeRecord::default())).collect(),
+            rows: table.partitions().map(|partition| (partition, Row::founding(table.holders(partition)))).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// A copy with the next version, to be changed and proposed.
+    #[must_use]
+    pub fn next(&self) -> Self {
+        Self { version: self.version + 1, ..self.clone() }
+    }
+
+    /// The members that serve each partition; `None` if there are no rows.
+    #[must_use]
+    pub fn table(&self) -> Option<Table> {
+        let holders = |(partition, row): (&GroupId, &Row)| (*partition, row.holders());
+        (!self.rows.is_empty()).then(|| self.rows.iter().map(holders).collect())
+    }
+
+    /// The replicas that must exist on a node, in ascending order of partitions.
+    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (GroupId, ReplicaId)> {
+        self.rows.iter().filter_map(move |(partition, row)| Some((*partition, row.replica_on(node)?)))
+    }
+
+    /// An ID for a new replica on `node`. It is never used twice, because a replica that returned under its old ID
+    /// would have forgotten its votes.
+    pub fn new_replica(&mut self, node: NodeId) -> ReplicaId {
+        if planted(Defect::ReplicaIdIsNodeId) {
+            return ReplicaId(node.0);
+        }
+        while self.nodes.contains_key(&NodeId(self.next_replica)) {
+            self.next_replica += 1;
+        }
+        self.next_replica += 1;
+        ReplicaId(self.next_replica - 1)
+    }
+}
