@@ -39,6 +39,8 @@ impl ClusterVersion {
     pub const REMOTE_CALLS: Self = Self(3);
     /// Members ping each other, so that a partition can be idle under any leader.
     pub const PINGS: Self = Self(3);
+    /// Group 0 stores a topology, and replicas move between members.
+    pub const TOPOLOGY: Self = Self(3);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(3);
 }

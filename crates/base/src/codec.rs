@@ -34,6 +34,16 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Appends the number of items and then each item. An `Option` is a list of at most one.
+pub fn put_list<I>(out: &mut Vec<u8>, items: I, put: impl Fn(&mut Vec<u8>, I::Item))
+where
+    I: IntoIterator<IntoIter: ExactSizeIterator>,
+{
+    let items = items.into_iter();
+    put_varint(out, items.len() as u64);
+    items.for_each(|item| put(out, item));
+}
+
 /// Reads fields off a shared buffer; byte strings are slices of it, not copies.
 #[derive(Debug, Clone)]
 pub struct Reader {
@@ -124,6 +134,24 @@ impl Reader {
     /// A count and that many items. Each item must consume input, so that the input bounds the length of the list.
     pub fn list<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, DecodeError>) -> Result<Vec<T>, DecodeError> {
         (0..self.varint("length of a list")?).map(|_| item(self)).collect()
+    }
+
+    /// A list of at most one item.
+    pub fn option<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, DecodeError>) -> Result<Option<T>, DecodeError> {
+        self.flag("presence of an optional field")?.then(|| item(self)).transpose()
+    }
+
+    /// One byte that is 0 or 1.
+    pub fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
+        match self.u8(what)? {
+            byte @ (0 | 1) => Ok(byte == 1),
+            _ => Err(self.error(what)),
+        }
+    }
+
+    /// A length-prefixed UTF-8 string.
+    pub fn text(&mut self, what: &'static str) -> Result<String, DecodeError> {
+        String::from_utf8(self.bytes(what)?.to_vec()).map_err(|_| self.error(what))
     }
 
     /// Exactly `len` bytes.

@@ -13,7 +13,7 @@ macro_rules! defects {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
         /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers, V remote
-        /// calls, F the feeds of remote watches.
+        /// calls, F the feeds of remote watches, E moves of replicas.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -167,6 +167,26 @@ defects! {
     FeedKeepsRecent = "F6",
     /// The cursor of an idle partition counts as compacted when it is below the floor.
     FeedIdleCompacted = "F7",
+    /// A leader carries out an order whatever membership it was based on.
+    OrderWithoutBase = "E1",
+    /// An order is withdrawn by deleting it from its row.
+    OrderWithdrawn = "E2",
+    /// A replica leaves its row when the order that names it is replaced.
+    UnlistedWhenReplaced = "E3",
+    /// A replica leaves its row when its removal is ordered.
+    UnlistedWhenOrdered = "E4",
+    /// A leader reports a membership before it is committed.
+    ReportedWhenAppended = "E5",
+    /// A node follows an old topology while it replays group 0 after a restart.
+    OldTopologyFollowed = "E6",
+    /// A new replica gets the ID of its node.
+    ReplicaIdIsNodeId = "E7",
+    /// A snapshot that was meant for a deleted replica is given to its successor on the same node.
+    SnapshotForNode = "E8",
+    /// A new replica serves reads before it has been complete at a fresh revision.
+    NewReplicaServes = "E9",
+    /// The planner moves a leader for any difference in load.
+    LeadersChaseLoad = "E10",
     /// A deposed leader continues to expire leases by its own clock.
     StaleExpiry = "K1",
     /// A new leader keeps the lease deadlines that it tracked earlier, ignoring renewals at the previous leader.
