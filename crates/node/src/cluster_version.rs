@@ -45,6 +45,8 @@ impl PeerVersions {
     /// Raises each group that this node leads to the highest version that all its members support.
     pub(crate) fn raise(&self, turn: &mut Turn) {
         let (now, me, version_max) = (turn.now, turn.config.id, turn.config.version_max);
+        // Older releases cannot be members under a managed topology.
+        let known = if turn.config.topology.is_managed { ClusterVersion::TOPOLOGY } else { ClusterVersion::FIRST };
         turn.groups.update_awake(|group| {
             let is_raising = group.version_proposed_at.is_some_and(|index| index > group.applied);
             if group.version >= version_max || group.leading().is_none() || is_raising {
@@ -56,7 +58,7 @@ impl PeerVersions {
                 return false;
             }
             let others = membership.nodes.values().filter(|node| **node != me);
-            let silent = if planted(Defect::SilentMembersAgree) { version_max } else { ClusterVersion::FIRST };
+            let silent = if planted(Defect::SilentMembersAgree) { version_max } else { known };
             let supported = others.map(|node| self.of(now, *node).unwrap_or(silent)).fold(version_max, Ord::min);
             if supported <= group.version {
                 return false;

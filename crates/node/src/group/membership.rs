@@ -55,13 +55,14 @@ impl Group {
         self.replica.change_membership(now, base, &placed(voters), &placed(learners)).map(drop)
     }
 
-    /// On the leader: the nodes whose replicas are unreachable or far behind.
+    /// On the leader: the nodes whose replicas are unreachable, far behind, or learners that have no data yet.
     pub(crate) fn missing_replicas(&self, is_connected: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let status = self.replica.status();
         let missing = status.peers.iter().filter_map(|(replica, matched, is_alive)| {
             let node = self.replica.node_of(*replica)?;
             // A new leader initially considers every peer alive, so the connection counts too.
-            (!is_alive || !is_connected(node) || matched.0 + MISSING_LAG < status.commit.0).then_some(node)
+            let is_empty = matched.0 == 0 && !status.membership.is_voter(*replica);
+            (!is_alive || !is_connected(node) || is_empty || matched.0 + MISSING_LAG < status.commit.0).then_some(node)
         });
         missing.collect()
     }

@@ -1,8 +1,9 @@
 //! Spreads the leaders of the partitions over the voters, without a coordinator.
 //!
-//! Each partition ranks its voters in a fixed order. Each node has a *reach*: the number of voters of group 0 that
-//! respond to it, or 0 if it must not lead. Pongs carry the reach. A leader transfers its partition to the voter with
-//! the highest reach, and among those to the first in the order, once that voter has kept up for a while.
+//! Each partition ranks its voters in an order that follows from its number, or from its row in the topology. Each node
+//! has a *reach*: the number of voters of group 0 that respond to it, or 0 if it must not lead. Pongs carry the reach.
+//! A leader transfers its partition to the voter with the highest reach, and among those to the first in the order,
+//! once that voter has kept up for a while.
 //!
 //! Invariant: a partition moves only to a voter that is strictly better by a measure that all nodes share. So it never
 //! moves in a circle, even if the nodes disagree about who is alive. A node that does not spread leaders reports a
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Ballot, GroupId, Index, Instant, NodeId};
 use kernel::Membership;
-use placement::Table;
+use placement::{Intent, Row, Topology};
 
 use crate::group::Group;
 use crate::peer_liveness::Peers;
@@ -60,8 +61,8 @@ struct Tenure {
 }
 
 impl Balance {
-    pub(super) fn new(table: Option<&Table>) -> Self {
-        Self { placed: table.map(placed_preferences).unwrap_or_default(), ..Self::default() }
+    pub(super) fn on_topology(&mut self, topology: &Topology) {
+        self.placed = placed_preferences(topology);
     }
 
     /// The voters of a partition, from the best leader to the worst.
@@ -69,11 +70,8 @@ impl Balance {
         self.placed.get(&group).cloned().unwrap_or_else(|| preference(group, members))
     }
 
-    /// A node that is stopping remains so, whatever else the host reports.
     pub(crate) fn on_condition(&mut self, condition: Condition) {
-        if self.condition != Condition::Stopping {
-            self.condition = condition;
-        }
+        self.condition = self.condition.followed_by(condition);
     }
 
     pub(crate) fn on_pong(&mut self, turn: &Turn, from: NodeId, reach: u64) {
@@ -97,8 +95,9 @@ impl Balance {
     pub(super) fn reach(&self, turn: &Turn) -> u64 {
         let Some(meta) = turn.groups.get(GroupId::META).map(|meta| &meta.replica) else { return 0 };
         let responds = |node: NodeId| node == turn.config.id || turn.peers.is_responsive(turn.now, node);
-        let may_lead =
-            self.condition == Condition::Healthy && !meta.is_removed() && meta.leader().is_some_and(responds);
+        let record = turn.config.topology.nodes.get(&turn.config.id);
+        let is_removed = meta.is_removed() || record.is_some_and(|record| record.intent == Intent::Remove);
+        let may_lead = self.condition == Condition::Healthy && !is_removed && meta.leader().is_some_and(responds);
         if may_lead { voters(meta.membership()).filter(|node| responds(*node)).count() as u64 } else { 0 }
     }
 
@@ -178,21 +177,22 @@ fn preference(group: GroupId, members: &Membership) -> Vec<NodeId> {
     order
 }
 
-/// The order of the holders of each partition. It starts with the table's first holder, and continues with the one that
-/// is second to that holder in the fewest partitions so far, so that a failure burdens the others equally.
-fn placed_preferences(table: &Table) -> BTreeMap<GroupId, Vec<NodeId>> {
+/// The order of the holders of each partition. It starts with the preferred leader, and continues with the holder that
+/// is second to that one in the fewest partitions so far, so that a failure burdens the others equally. Holders that
+/// are giving up the partition are last.
+fn placed_preferences(topology: &Topology) -> BTreeMap<GroupId, Vec<NodeId>> {
     let mut seconds: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
-    let order = |partition| {
-        let mut order = table.holders(partition).to_vec();
-        if let Some((first, rest)) = order.split_first_mut() {
-            rest.sort_by_key(|node| seconds.get(&(*first, *node)).copied());
-            if let Some(second) = rest.first() {
-                *seconds.entry((*first, *second)).or_default() += 1;
-            }
+    let order = |(partition, row): (&GroupId, &Row)| {
+        let mut order = row.holders();
+        order.sort_by_key(|node| {
+            (!row.target.contains(node), *node != row.leader, seconds.get(&(row.leader, *node)).copied())
+        });
+        if let Some(second) = order.iter().find(|node| **node != row.leader) {
+            *seconds.entry((row.leader, *second)).or_default() += 1;
         }
-        (partition, order)
+        (*partition, order)
     };
-    table.partitions().map(order).collect()
+    topology.rows.iter().map(order).collect()
 }
 
 fn voters(members: &Membership) -> impl Iterator<Item = NodeId> {
@@ -203,14 +203,16 @@ fn voters(members: &Membership) -> impl Iterator<Item = NodeId> {
 mod tests {
     use base::ReplicaId;
     use kernel::Member;
+    use placement::{Factor, Table};
 
     use super::*;
 
     #[test]
     fn the_partitions_of_a_holder_have_different_successors() {
-        let orders = placed_preferences(&Table::fixed((1..=4).map(NodeId), (1..=8).map(GroupId), 3));
-        assert_eq!(orders[&GroupId(3)], [3, 4, 1].map(NodeId));
-        assert_eq!(orders[&GroupId(7)], [3, 1, 4].map(NodeId));
+        let table = Table::fixed((1..=4).map(NodeId), (1..=8).map(GroupId), 3);
+        let orders = placed_preferences(&Topology::of_table((1..=4).map(NodeId), &table, Factor::Three));
+        assert_eq!(orders[&GroupId(3)], [3, 1, 4].map(NodeId));
+        assert_eq!(orders[&GroupId(7)], [3, 4, 1].map(NodeId));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! All partitions have the members of group 0 and move their leadership to its leader, where a write needs no round
 //! trip for its revision. With [`LeaderPolicy::Spread`] they move there only to change their members, and `balance`
-//! chooses the leaders of the others. Under a placement table, partitions keep their founding members.
+//! chooses the leaders of the others. Once the topology has rows, the planner chooses their members.
 //!
 //! Invariant: only a node that leads both a partition and group 0 changes the partition's members. So the partition
 //! goes through the memberships of group 0 in order, and a removed node never returns. A node that leads a partition
@@ -28,8 +28,18 @@ pub(crate) struct Colocation {
 
 impl Colocation {
     pub(super) fn new(config: &NodeConfig) -> Self {
-        let policy = config.leader_policy().expect("the node has several partitions");
-        Self { policy, diverged: Vec::new(), balance: Balance::new(config.placement.as_ref()) }
+        let mut colocation = Self { policy: LeaderPolicy::Manual, diverged: Vec::new(), balance: Balance::default() };
+        colocation.on_topology(config);
+        colocation
+    }
+
+    /// Takes over the policy and the preferred leaders of the current topology.
+    pub(crate) fn on_topology(&mut self, config: &NodeConfig) {
+        self.policy = config.leader_policy().expect("the node has several partitions");
+        self.balance.on_topology(&config.topology);
+        if !config.topology.rows.is_empty() {
+            self.diverged.clear();
+        }
     }
 
     /// Whether this node spreads leaders. That needs pings, so they are colocated until all members support those.
@@ -141,7 +151,7 @@ impl Colocation {
 
     /// Finds the diverged partitions, if the members of any group have changed in this turn.
     pub(super) fn compare_members(&mut self, turn: &mut Turn) {
-        if turn.config.placement.is_some() {
+        if turn.placement.is_some() {
             return;
         }
         let (groups, mut has_changed) = (&mut turn.groups, false);

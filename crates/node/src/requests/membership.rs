@@ -18,8 +18,8 @@ pub(crate) fn reconfigure(
     id: GroupId,
     change: Reconfiguration,
 ) {
-    // The table names the holders of the partitions, and nothing moves their replicas.
-    if turn.config.placement.is_some() {
+    // The planner would undo the change.
+    if turn.config.topology.is_managed {
         return turn.reply(ticket, Response::Refused(Refusal::BadMembership));
     }
     let must_wait = |node| partitioned.is_some_and(|parts| !parts.colocation.may_promote(&turn.groups, node));

@@ -1,0 +1,102 @@
+//! What a node does under a managed topology, with one partition or several.
+//!
+//! - `reports`: every node reports its state to the leader of group 0.
+//! - `planning`: that leader runs the planner, and proposes its decisions.
+//! - `orders`: the leader of each group changes its members as the planner has decided.
+//!
+//! Invariant: under an unmanaged topology, nothing here sends a message or proposes an entry.
+
+mod orders;
+mod planning;
+mod reports;
+
+use base::{GroupId, NodeId, ReplicaId};
+use kernel::Status;
+use placement::{Intent, Report, Topology};
+
+use crate::partitioned::Partitioned;
+use crate::protocol::{Condition, PeerMessage, Usage};
+use crate::turn::Turn;
+use orders::Orders;
+use planning::Planning;
+use reports::Reporter;
+
+#[derive(Debug, Default)]
+pub(crate) struct Elastic {
+    reporter: Reporter,
+    orders: Orders,
+    /// Present while this node leads group 0.
+    planning: Option<Planning>,
+    has_open_orders: bool,
+}
+
+impl Elastic {
+    /// The node follows a newer topology.
+    pub(crate) fn on_topology(&mut self, turn: &mut Turn, partitioned: Option<&mut Partitioned>) {
+        if let Some(partitioned) = partitioned {
+            partitioned.colocation.on_topology(&turn.config);
+        }
+        self.has_open_orders = turn.config.topology.rows.values().any(|row| row.order().is_some());
+        self.orders.carry_out(turn);
+    }
+
+    pub(crate) fn on_usage(&mut self, usage: Usage) {
+        self.reporter.usage = usage;
+    }
+
+    pub(crate) fn on_condition(&mut self, condition: Condition) {
+        self.reporter.condition = self.reporter.condition.followed_by(condition);
+    }
+
+    pub(crate) fn on_report(&mut self, turn: &mut Turn, from: NodeId, report: Report) {
+        if let Some(planning) = Planning::renew(&mut self.planning, turn) {
+            planning.on_report(turn.now, from, report);
+        }
+    }
+
+    /// Carries out orders, sends the report if it is due, and runs the planner.
+    pub(crate) fn poll(&mut self, turn: &mut Turn, partitioned: Option<&Partitioned>) {
+        if !turn.config.topology.is_managed {
+            return;
+        }
+        self.orders.carry_out(turn);
+        match self.reporter.take_due(turn) {
+            Some((leader, report)) if leader == turn.config.id => self.on_report(turn, leader, report),
+            Some((leader, report)) => turn.send(leader, PeerMessage::Report(Box::new(report))),
+            None => {}
+        }
+        let planning = Planning::renew(&mut self.planning, turn);
+        if let Some(members) = planning.and_then(|planning| planning.advance(turn, partitioned.is_some())) {
+            self.orders.change_members(turn, GroupId::META, &members);
+        }
+    }
+
+    /// Whether replicas are moving, so that polls must not be delayed.
+    pub(crate) const fn is_busy(&self) -> bool {
+        self.has_open_orders
+    }
+
+    pub(crate) fn report(&self, turn: &Turn) -> Report {
+        self.reporter.report(turn)
+    }
+}
+
+/// Replaces the roles in the status of group 0 by those that clients see. They avoid learners, so a node is shown as
+/// one only if it cannot serve them.
+pub(crate) fn show_roles(topology: &Topology, status: &mut Status) {
+    let members = &mut status.membership;
+    members.outgoing.clear();
+    for (node, record) in &topology.nodes {
+        let replica = ReplicaId(node.0);
+        if record.intent == Intent::Remove && !members.nodes.contains_key(&replica) {
+            continue;
+        }
+        members.nodes.insert(replica, *node);
+        let (shown, other) = match record.has_started && record.intent != Intent::Learn {
+            true => (&mut members.voters, &mut members.learners),
+            false => (&mut members.learners, &mut members.voters),
+        };
+        shown.insert(replica);
+        other.remove(&replica);
+    }
+}

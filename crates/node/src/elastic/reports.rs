@@ -1,0 +1,98 @@
+//! Builds this node's report, and decides when the planner gets it: once per interval, and as soon as something has
+//! changed that a move may be waiting for.
+
+use std::time::Duration;
+
+use base::{Ballot, GroupId, Index, Instant, NodeId, ReplicaId};
+use placement::{LeaderReport, ReplicaReport, Report};
+
+use crate::group::Group;
+use crate::moves;
+use crate::protocol::{Condition, Usage};
+use crate::turn::Turn;
+
+/// The longest time between two reports, unless the election timeout is shorter.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Reporter {
+    pub(super) usage: Usage,
+    pub(super) condition: Condition,
+    sent: Option<Summary>,
+    next_report: Instant,
+}
+
+/// The parts of a report whose change is reported at once, and the ballot of the planner that it was for.
+#[derive(PartialEq, Eq, Debug)]
+struct Summary {
+    planner: Ballot,
+    is_healthy: bool,
+    replicas: Vec<ReplicaId>,
+    /// The index of the membership and the missing replicas of each partition that the node leads.
+    led: Vec<(GroupId, Option<Index>, Vec<NodeId>)>,
+}
+
+impl Reporter {
+    /// The leader of group 0 and the report, if one is due. A new node reports once it has applied its own addition,
+    /// so its first report shows that it has caught up.
+    pub(super) fn take_due(&mut self, turn: &Turn) -> Option<(NodeId, Report)> {
+        let meta = turn.groups.get(GroupId::META)?;
+        let (leader, members) = (meta.replica.leader()?, &meta.replica.mark().membership);
+        if members.index > meta.applied || !members.contains(meta.replica.replica_id()) {
+            return None;
+        }
+        let report = self.report(turn);
+        let summary = Some(Summary::of(&report, meta.replica.ballot()));
+        if turn.now < self.next_report && summary == self.sent {
+            return None;
+        }
+        (self.sent, self.next_report) = (summary, turn.now + REPORT_INTERVAL.min(turn.peers.silence_max));
+        Some((leader, report))
+    }
+
+    pub(super) fn report(&self, turn: &Turn) -> Report {
+        let has_keys = |group: &&Group| (group.id == GroupId::META) == turn.config.partitions.is_none();
+        let replica = |group: &Group| {
+            let last = group.replica.last_position();
+            ReplicaReport {
+                partition: group.id,
+                id: group.replica.replica_id(),
+                bytes: self.usage.replica_bytes.get(&group.id).copied().unwrap_or(0),
+                last: (last.stamp.round, last.index),
+                leadership: group.leading().map(|_| leadership(turn, group)),
+            }
+        };
+        Report {
+            zone: turn.config.zone.clone(),
+            weight: turn.config.weight,
+            is_healthy: self.condition == Condition::Healthy,
+            topology_version: turn.config.topology.version,
+            quota_bytes: self.usage.quota_bytes,
+            used_bytes: self.usage.used_bytes,
+            replicas: turn.groups.iter().filter(has_keys).map(replica).collect(),
+        }
+    }
+}
+
+impl Summary {
+    fn of(report: &Report, planner: Ballot) -> Self {
+        let led = |replica: &ReplicaReport| {
+            let LeaderReport { membership, missing, .. } = replica.leadership.as_ref()?;
+            Some((replica.partition, membership.as_ref().map(|(index, _)| *index), missing.clone()))
+        };
+        Self {
+            planner,
+            is_healthy: report.is_healthy,
+            replicas: report.replicas.iter().map(|replica| replica.id).collect(),
+            led: report.replicas.iter().filter_map(led).collect(),
+        }
+    }
+}
+
+fn leadership(turn: &Turn, group: &Group) -> LeaderReport {
+    LeaderReport {
+        membership: moves::reportable(&group.replica),
+        missing: group.missing_replicas(|node| node == turn.config.id || turn.peers.is_connected(node)),
+        requests: group.requests,
+    }
+}
