@@ -20,6 +20,7 @@ use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
+use crate::shared::topology::SharedTopology;
 use crate::store::Stores;
 use crate::watch::Publisher;
 
@@ -28,13 +29,14 @@ pub(crate) struct MemberState {
     pub(crate) stores: Arc<Stores>,
     pub(crate) member_list: Arc<MemberList>,
     pub(crate) node_status: Arc<NodeStatus>,
+    pub(crate) topology: Arc<SharedTopology>,
     pub(crate) locator: Arc<SharedLocator>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) quota: Arc<StorageQuota>,
     pub(crate) disk: Arc<DiskSpace>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) access: Arc<Access>,
-    /// Present if a partition can be remote on this member.
+    /// Present if there are several partitions.
     pub(crate) feed: Option<Arc<SharedFeed>>,
     pub(crate) key_waits: Arc<KeyWaits>,
     pub(crate) publisher: Arc<Publisher>,

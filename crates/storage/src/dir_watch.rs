@@ -96,6 +96,7 @@ mod tests {
             incarnation: 3,
             partitioning: None,
             replicas: vec![],
+            topology: None,
         };
         let data = DataDir::open_or_create(&path, &identity, SyncMode::Durable).expect("new");
         let segment = path.join("wal/0000000000000001.log");

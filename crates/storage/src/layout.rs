@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK       held with flock for the life of the process; its content is unused
 //! IDENTITY   the owner of the directory, see [`Identity`]; text, replaced atomically, with a checksum
+//! JOIN       the incarnation of a node that is about to join, see [`DataDir::reserve_incarnation`]
 //! MEMBERS    the initial members, see [`crate::first_members`]
 //! PEERS      the incarnations of the other nodes, see [`crate::peers`]
 //! STARTS     the latest starts of this member, see [`crate::starts`]
@@ -25,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::{ClusterId, ClusterVersion, Fault, GroupId, NodeId, ReplicaId};
+use bytes::Bytes;
 use kernel::Protocol;
 use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
@@ -36,12 +38,15 @@ use crate::wal::WalIdentity;
 const LOCK: &str = "LOCK";
 /// The only entry of a new file system.
 const LOST_AND_FOUND: &str = "lost+found";
-const IDENTITY: &str = "IDENTITY";
+pub(crate) const IDENTITY: &str = "IDENTITY";
+pub(crate) const JOIN: &str = "JOIN";
 /// Named as in etcd. It may exist first, because joining a running cluster already requires a certificate.
 const CERTIFICATES: &str = "fixtures";
-const IDENTITY_BYTES_MAX: usize = 1 << 20;
+const IDENTITY_BYTES_MAX: usize = 16 << 20;
 /// The prefix of the line that describes the partitioning.
 const PARTITIONS: &str = "partitions ";
+/// The prefix of the line that holds the topology, in hexadecimal.
+const TOPOLOGY: &str = "topology ";
 const DIRECTORIES: [&str; 3] = ["wal", "engine", "snapshot"];
 
 /// The identity of a data directory: the node and the cluster it belongs to.
@@ -60,6 +65,8 @@ pub struct Identity {
     pub partitioning: Option<String>,
     /// The replicas in this directory: group, protocol, replica.
     pub replicas: Vec<(GroupId, Protocol, ReplicaId)>,
+    /// In a managed cluster, an encoded topology that is at least as new as the last change of `replicas`.
+    pub topology: Option<Bytes>,
 }
 
 impl Identity {
@@ -74,9 +81,14 @@ impl Identity {
         of(self) == of(other) && self.replicas == other.replicas
     }
 
-    /// The first release would serve one of several partitions as if it were the whole key space.
+    /// The lowest format for this identity. An older release would serve one of several partitions as if it were the
+    /// whole key space, or a missing one as if it were empty.
     const fn first_format(&self) -> ClusterVersion {
-        if self.partitioning.is_some() { ClusterVersion::PARTITIONS } else { ClusterVersion::FIRST }
+        match (&self.topology, &self.partitioning) {
+            (Some(_), _) => ClusterVersion::TOPOLOGY,
+            (None, Some(_)) => ClusterVersion::PARTITIONS,
+            (None, None) => ClusterVersion::FIRST,
+        }
     }
 
     fn encode(&self, finished: bool, format: ClusterVersion) -> String {
@@ -91,6 +103,9 @@ impl Identity {
         if let Some(partitioning) = &self.partitioning {
             let _ = writeln!(text, "{PARTITIONS}{partitioning}");
         }
+        if let Some(topology) = &self.topology {
+            let _ = writeln!(text, "{TOPOLOGY}{topology:x}");
+        }
         for (group, protocol, replica) in &self.replicas {
             // Writing to a String does not fail.
             let _ = writeln!(text, "replica {:016x} {} {:016x}", group.0, protocol.id(), replica.0);
@@ -104,9 +119,9 @@ impl Identity {
 /// A data directory, locked.
 pub struct DataDir {
     path: PathBuf,
-    identity: Identity,
+    /// The identity and the format in the file. Locked while the file is replaced.
+    stored: Mutex<(Identity, ClusterVersion)>,
     finished: bool,
-    format: Mutex<ClusterVersion>,
     disk: Arc<OsDisk>,
     /// Released when the process ends, however it ends.
     _lock: File,
@@ -149,7 +164,7 @@ impl DataDir {
             disk.create_dir(directory)?;
         }
         file_permissions::tighten(&path, &DIRECTORIES);
-        Ok(Self { path, identity, finished, format: Mutex::new(format), disk, _lock: lock })
+        Ok(Self { path, stored: Mutex::new((identity, format)), finished, disk, _lock: lock })
     }
 
     /// Locks the directory `path` and does nothing else; for work on a whole directory. Released when dropped.
@@ -198,20 +213,26 @@ impl DataDir {
     /// [`Fault::Io`].
     pub fn finish_creation(&mut self) -> Result<(), Fault> {
         if !self.finished {
-            self.store(&self.identity, true, self.format())?;
+            let (identity, format) = self.stored.get_mut();
+            replace_file(&*self.disk, "", IDENTITY, identity.encode(true, *format).as_bytes())?;
             self.finished = true;
+        }
+        if self.disk.exists(JOIN)? {
+            self.disk.remove(JOIN)?;
         }
         Ok(())
     }
 
-    /// Records that a replica was added to or removed from this directory.
+    /// Replaces the list of replicas and the topology that it follows, in one durable step.
     ///
     /// # Errors
     /// [`Fault::Io`].
-    pub fn set_replicas(&mut self, replicas: Vec<(GroupId, Protocol, ReplicaId)>) -> Result<(), Fault> {
-        let identity = Identity { replicas, ..self.identity.clone() };
-        self.store(&identity, self.finished, self.format())?;
-        self.identity = identity;
+    pub fn set_replicas(&self, replicas: Vec<(GroupId, Protocol, ReplicaId)>, topology: Bytes) -> Result<(), Fault> {
+        let mut stored = self.stored.lock();
+        let identity = Identity { replicas, topology: Some(topology), ..stored.0.clone() };
+        let format = stored.1.max(identity.first_format());
+        self.store(&identity, format)?;
+        *stored = (identity, format);
         Ok(())
     }
 
@@ -221,26 +242,22 @@ impl DataDir {
     /// # Errors
     /// [`Fault::Io`].
     pub fn raise_format(&self, level: ClusterVersion) -> Result<(), Fault> {
-        let mut format = self.format.lock();
+        let (identity, format) = &mut *self.stored.lock();
         if level > *format {
-            self.store(&self.identity, self.finished, level)?;
+            self.store(identity, level)?;
             *format = level;
         }
         Ok(())
     }
 
-    fn format(&self) -> ClusterVersion {
-        *self.format.lock()
-    }
-
-    fn store(&self, identity: &Identity, finished: bool, format: ClusterVersion) -> Result<(), Fault> {
-        replace_file(&*self.disk, "", IDENTITY, identity.encode(finished, format).as_bytes())
+    fn store(&self, identity: &Identity, format: ClusterVersion) -> Result<(), Fault> {
+        replace_file(&*self.disk, "", IDENTITY, identity.encode(self.finished, format).as_bytes())
     }
 
     /// The stored identity.
     #[must_use]
-    pub const fn identity(&self) -> &Identity {
-        &self.identity
+    pub fn identity(&self) -> Identity {
+        self.stored.lock().0.clone()
     }
 
     /// The disk below the directory, for the log.
@@ -294,11 +311,12 @@ fn empty(directory: &Path) -> io::Result<()> {
 
 /// Only an empty directory is taken over; what an interrupted creation leaves behind counts as empty, and so do
 /// certificates, and hidden names, which belong to the file system or its tools (`.snapshot`, `.nfs…`).
-fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
+pub(crate) fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
     // A disk for the log may be mounted here already.
     let is_place = |name: &str| DIRECTORIES.contains(&name) && is_bare(&path.join(name)).unwrap_or(false);
-    let is_tool =
-        |name: &str| [LOCK, "IDENTITY.tmp", LOST_AND_FOUND, CERTIFICATES].contains(&name) || name.starts_with('.');
+    let is_tool = |name: &str| {
+        [LOCK, "IDENTITY.tmp", JOIN, "JOIN.tmp", LOST_AND_FOUND, CERTIFICATES].contains(&name) || name.starts_with('.')
+    };
     let ours = |name: &str| is_tool(name) || is_place(name);
     match disk.list("")?.into_iter().find(|name| !ours(name)) {
         None => Ok(()),
@@ -335,7 +353,7 @@ fn decode(disk: &OsDisk) -> Result<(Identity, bool, ClusterVersion), Fault> {
     let damaged = |detail: &str| Fault::Corrupt {
         place: place.clone(),
         detail: format!(
-            "{detail}; restore the file from a backup of this same directory (it rarely changes); or, {}",
+            "{detail}; restore the file from a backup of this same directory, if no replica has moved since; or, {}",
             crate::advice::REPLACE_NODE
         ),
     };
@@ -376,6 +394,10 @@ fn parse(body: &str) -> Option<(Identity, bool)> {
     let mut lines = lines.peekable();
     let partitioning = lines.next_if(|line| line.starts_with(PARTITIONS));
     let partitioning = partitioning.map(|line| line[PARTITIONS.len()..].to_owned());
+    let topology = match lines.next_if(|line| line.starts_with(TOPOLOGY)) {
+        Some(line) => Some(parse_hex(&line[TOPOLOGY.len()..])?),
+        None => None,
+    };
     let mut replicas = Vec::new();
     for line in lines {
         let mut words = line.strip_prefix("replica ")?.split(' ');
@@ -384,7 +406,11 @@ fn parse(body: &str) -> Option<(Identity, bool)> {
         let replica = ReplicaId(hex(words.next()?)?);
         replicas.push((group, protocol, replica));
     }
-    Some((Identity { cluster, node, name, incarnation, partitioning, replicas }, finished))
+    Some((Identity { cluster, node, name, incarnation, partitioning, replicas, topology }, finished))
+}
+
+fn parse_hex(text: &str) -> Option<Bytes> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
 /// The inverse of `str::escape_default`.

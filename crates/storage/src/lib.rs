@@ -22,6 +22,7 @@ pub mod engine;
 mod file_permissions;
 pub mod first_members;
 pub mod free_space;
+mod join_attempt;
 pub mod layout;
 pub mod peers;
 pub mod recovery_swap;

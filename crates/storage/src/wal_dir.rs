@@ -99,6 +99,7 @@ mod tests {
             incarnation: 3,
             partitioning: None,
             replicas: vec![],
+            topology: None,
         };
         DataDir::open_or_create(path, &identity, SyncMode::Durable)
     }

@@ -1,6 +1,6 @@
 //! Runs decided commands on the state machines, and reports the results to clients, watches and the node. The apply
 //! thread does this; the node thread may run an inexpensive command, see [`ApplyDispatcher`]. The install thread
-//! replaces the state machine of one group while the others continue.
+//! replaces, adds or removes the state machine of one group while the others continue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision, limits};
 use kernel::Mark;
-use mvcc::{AddedRules, Auth, Command, Machine, Space};
+use mvcc::{AddedRules, Auth, Command, Machine, Space, View};
+use node::moves::ReplicaChange;
 use node::{CommittedCommand, Event, SnapshotId};
 use parking_lot::Mutex;
+use placement::Topology;
 use storage::disk::is_full;
 use storage::{Built, DataDir, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
@@ -19,12 +21,15 @@ use tracing::{info, warn};
 use crate::access::state::AuthState;
 use crate::host::applied_events::AppliedEvents;
 use crate::host::maintenance::Maintenance;
+use crate::host::replica_files::ReplicaFiles;
+use crate::host::topology_follower::TopologyFollower;
+use crate::host::usage::ReceivedBytes;
 use crate::metrics::Metrics;
 use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::quota::StorageQuota;
-use crate::store::Stores;
+use crate::store::{Stores, topology_in};
 use crate::watch::Publisher;
 
 /// The largest command, in bytes, that the node thread runs itself.
@@ -63,6 +68,15 @@ pub(crate) enum ApplyJob {
     Apply(Decided),
     /// Pass a snapshot to the install thread, once all earlier jobs are done.
     Install(Received),
+    /// Pass a change to the install thread, once all earlier jobs are done.
+    ChangeReplica(Change),
+}
+
+/// A [`node::Effect::ChangeReplica`].
+pub(crate) struct Change {
+    pub(crate) group: GroupId,
+    pub(crate) kind: ReplicaChange,
+    pub(crate) topology: Arc<Topology>,
 }
 
 /// A snapshot whose rows are durable in a tree of their own.
@@ -70,12 +84,6 @@ pub(crate) struct Received {
     pub(crate) group: GroupId,
     pub(crate) id: SnapshotId,
     pub(crate) built: Built,
-}
-
-/// A job for the install thread. It owns the group's state machine, so no command can run on the rows that it replaces.
-pub(crate) struct Install {
-    snapshot: Received,
-    replaced: Machine,
 }
 
 /// What the state machines use, and what they report to.
@@ -90,6 +98,9 @@ pub(crate) struct Dependencies {
     pub(crate) auth: Arc<AuthState>,
     pub(crate) member_list: Arc<MemberList>,
     pub(crate) applied: Arc<AppliedEvents>,
+    pub(crate) follower: TopologyFollower,
+    pub(crate) files: ReplicaFiles,
+    pub(crate) received: Arc<ReceivedBytes>,
 }
 
 /// The state machines of a node.
@@ -100,8 +111,8 @@ pub(crate) struct Applier {
 
 struct Machines {
     by_group: BTreeMap<GroupId, Machine>,
-    /// The number of machines that an [`Install`] owns.
-    installing: usize,
+    /// Whether the install thread is replacing or deleting the rows of a group.
+    is_installing: bool,
 }
 
 /// The result of replacing the rows of a group.
@@ -114,7 +125,7 @@ enum Replacement {
 impl Applier {
     /// Opens the state machines of all groups.
     pub(crate) fn open(dependencies: Dependencies) -> Result<Self, Fault> {
-        let machines = Mutex::new(Machines { by_group: BTreeMap::new(), installing: 0 });
+        let machines = Mutex::new(Machines { by_group: BTreeMap::new(), is_installing: false });
         let applier = Self { dependencies, machines };
         applier.dependencies.stores.each().into_keys().try_for_each(|group| applier.add_group(group))?;
         Ok(applier)
@@ -151,18 +162,18 @@ impl Applier {
         self.apply_on(&mut self.machines.lock(), round, outbox)
     }
 
-    /// Suspends a group until [`Self::install`] is done. All its earlier commands must be applied.
-    pub(crate) fn begin_install(&self, snapshot: Received) -> Install {
+    /// Takes out the state machine of a group, so that no command can run on rows that are being replaced.
+    fn suspend(&self, group: GroupId) -> Option<Machine> {
         let mut machines = self.machines.lock();
-        let replaced = machines.by_group.remove(&snapshot.group).expect("a group installs one snapshot at a time");
-        machines.installing += 1;
-        Install { snapshot, replaced }
+        machines.is_installing = true;
+        machines.by_group.remove(&group)
     }
 
     /// Makes a received snapshot the group's state, or reports it as failed if it does not fit on the disk. This takes
-    /// time proportional to the group's rows; other groups continue to apply.
-    pub(crate) fn install(&self, install: Install) -> Result<(), Fault> {
-        let Install { snapshot: Received { group, id, built }, replaced } = install;
+    /// time proportional to the group's rows; other groups continue to apply. All its earlier commands must be applied.
+    pub(crate) fn install(&self, snapshot: Received) -> Result<(), Fault> {
+        let Received { group, id, built } = snapshot;
+        let replaced = self.suspend(group).expect("a group that receives a snapshot has a state machine");
         let (machine, events) = match self.replace_rows(group, built)? {
             Replacement::Done => self.publish_installed(group, id)?,
             Replacement::DiskFull(fault) => {
@@ -172,11 +183,42 @@ impl Applier {
         };
         let mut machines = self.machines.lock();
         machines.by_group.insert(group, machine);
-        machines.installing -= 1;
+        machines.is_installing = false;
         drop(machines);
+        self.dependencies.received.lock().remove(&group);
         // This comes last, because the node responds with further commands and releases reads of the new state.
         self.dependencies.applied.push_and_wake(events);
         Ok(())
+    }
+
+    /// Creates, deletes or recovers a replica, and returns the events for the node. All earlier work of the group must be
+    /// done. After a disk-full fault the group has no replica, and the call can be repeated.
+    pub(super) fn change_replica(&self, change: &Change) -> Result<Vec<Event>, Fault> {
+        let Dependencies { stores, files, publisher, key_waits, .. } = &self.dependencies;
+        let group = change.group;
+        if self.suspend(group).is_some() {
+            let between_batches = self.machines.lock();
+            publisher.enable_feed();
+            drop(between_batches);
+            stores.remove(group);
+            publisher.forget(group);
+            key_waits.anything();
+        }
+        let changed = files.change(group, change.kind, &change.topology);
+        self.machines.lock().is_installing = false;
+        let Some(start) = changed? else { return Ok(vec![Event::ReplicaChanged { group, start: None }]) };
+        stores.add_filling(group)?;
+        self.add_group(group)?;
+        let started = Event::ReplicaChanged { group, start: Some(Box::new(start)) };
+        Ok([started].into_iter().chain(loaded_events(group, &*stores.of(group)?.view())?).collect())
+    }
+
+    /// Follows the topology in a view of group 0. Returns the event for the node, if the topology is new. The caller
+    /// has locked the machines, since watches may switch to the feed.
+    fn follow_topology(&self, view: &dyn View) -> Result<Option<Event>, Fault> {
+        let Some(topology) = topology_in(view)?.map(Arc::new) else { return Ok(None) };
+        self.dependencies.files.note_topology(&topology)?;
+        Ok(self.dependencies.follower.follow(&topology).then_some(Event::TopologyChanged(topology)))
     }
 
     /// Replaces the rows of a group and its mark in one durable step.
@@ -211,19 +253,16 @@ impl Applier {
         // The sweep resumes, and the new mark is a checkpoint.
         self.dependencies.maintenance.wake();
         let (view, version) = (store.view(), machine.level());
+        let mut events = Vec::from(loaded_events(group, &*view)?);
         if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
             self.dependencies.member_list.load(mvcc::members(&*view)?);
             self.dependencies.data.raise_format(version)?;
             self.dependencies.member_list.reached(version);
+            let _between_batches = self.machines.lock();
+            events.extend(self.follow_topology(&*view)?);
         }
-        let events = vec![
-            Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? },
-            Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? },
-            Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view)? },
-            Event::ClusterVersionReached { group, version },
-            Event::SnapshotInstalled { id },
-        ];
+        events.push(Event::SnapshotInstalled { id });
         Ok((machine, events))
     }
 
@@ -240,7 +279,10 @@ impl Applier {
         }
         outbox.flush();
         self.dependencies.stores.report_applied();
-        self.dependencies.applied.push(events);
+        match events.iter().any(|event| matches!(event, Event::TopologyChanged(_))) {
+            true => self.dependencies.applied.push_and_wake(events),
+            false => self.dependencies.applied.push(events),
+        }
         if self.dependencies.stores.engine().wants_maintenance() {
             self.dependencies.maintenance.wake();
         }
@@ -280,7 +322,8 @@ impl Applier {
         }
         let (after, compacted) = (apply.state().revision, apply.state().compacted);
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
-        let (members_changed, version) = (apply.members_changed(), apply.level());
+        let (members_changed, topology_changed) = (apply.members_changed(), apply.topology_changed());
+        let version = apply.level();
         if version > version_before && group == GroupId::META {
             self.dependencies.data.raise_format(version)?;
             self.dependencies.member_list.reached(version);
@@ -314,6 +357,7 @@ impl Applier {
             // the rest of the log.
             self.dependencies.maintenance.flush();
         }
+        let followed = if topology_changed { self.follow_topology(&*store.view())? } else { None };
         let took = started.elapsed();
         self.dependencies.metrics.engine_write.observe(took);
         self.dependencies.metrics.applied_in(took);
@@ -328,7 +372,7 @@ impl Applier {
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
         let changed = changed.into_iter().chain(stepped);
         let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
-        events.extend(changed.chain(raised).chain([Event::Applied { group, index }]));
+        events.extend(changed.chain(raised).chain(followed).chain([Event::Applied { group, index }]));
         Ok(())
     }
 
@@ -351,6 +395,17 @@ impl Applier {
         let new = rules.all().iter().skip(before.all().len());
         new.into_iter().try_for_each(|rule| self.dependencies.publisher.reroute(&rule.prefix))
     }
+}
+
+/// The events that load the leases, the transactions, the revision reservation and the cluster version of a group's
+/// store into the node.
+pub(crate) fn loaded_events(group: GroupId, view: &dyn View) -> Result<[Event; 4], Fault> {
+    Ok([
+        Event::LeasesLoaded { group, leases: mvcc::leases(view)? },
+        Event::TransactionsLoaded { group, kept: mvcc::txn_records(view)? },
+        Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(view)? },
+        Event::ClusterVersionReached { group, version: mvcc::level(view)? },
+    ])
 }
 
 /// The last index that a state machine has applied.
@@ -429,7 +484,7 @@ impl ApplyDispatcher {
         }
         // An installation blocks all writers of the engine while it syncs the new list of tables.
         if let Some(mut machines) = self.applier.machines.try_lock()
-            && machines.installing == 0
+            && !machines.is_installing
             && self.applier.pressure() == Pressure::None
         {
             return self.applier.apply_on(&mut machines, self.order.small.take(), outbox);

@@ -11,7 +11,8 @@ use storage::Pressure;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
-use crate::host::applier::{Applier, ApplyJob, Decided, Install};
+use crate::host::applier::{Applier, ApplyJob, Decided};
+use crate::host::install_thread::InstallJob;
 use crate::shared::mailbox::Outbox;
 
 /// The maximum number of commands per round. Bounds the size of the overlay and the latency of the first response.
@@ -22,7 +23,7 @@ const STALL_PAUSE: Duration = Duration::from_millis(1);
 pub(crate) struct ApplyThread {
     pub(crate) applier: Arc<Applier>,
     pub(crate) outbox: Outbox,
-    pub(crate) installs: Sender<Install>,
+    pub(crate) installs: Sender<InstallJob>,
     pub(crate) stop: watch::Receiver<bool>,
 }
 
@@ -44,11 +45,16 @@ impl ApplyThread {
                     round.sort_by_key(|decided| decided.group);
                     self.applier.apply(round, &mut self.outbox)?;
                 }
-                // The install thread is gone only when it failed, which stops the node, or while the process stops.
-                ApplyJob::Install(snapshot) => drop(self.installs.send(self.applier.begin_install(snapshot))),
+                ApplyJob::Install(snapshot) => self.hand_over(InstallJob::Snapshot(snapshot)),
+                ApplyJob::ChangeReplica(change) => self.hand_over(InstallJob::Replica(change)),
             }
         }
         Ok(())
+    }
+
+    fn hand_over(&self, job: InstallJob) {
+        // The install thread is gone only when it failed, which stops the node, or while the process stops.
+        drop(self.installs.send(job));
     }
 
     /// Waits until the engine's flushes catch up. Breaks if the node stops, because the flushing thread may be gone.

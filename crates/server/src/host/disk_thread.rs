@@ -1,4 +1,5 @@
-//! Monitors the disks: their free space, the reserve file, and whether the data directory still exists.
+//! Monitors the disks: their free space, the reserve file, the usage by replicas, and whether the data directory still
+//! exists.
 //!
 //! This runs on its own thread so that a hung disk blocks nothing else.
 
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::host::log::Log;
+use crate::host::usage::UsageMeter;
 use crate::shared::disk_space::{DiskSpace, SpaceLevel, fits_reserve, low_bytes, reserve_bytes, room};
 
 /// The interval between checks of the disks.
@@ -56,10 +58,11 @@ impl DiskThread {
     }
 
     /// Runs until the member stops, or until its data directory is gone.
-    pub(crate) fn run(mut self, stop: &watch::Receiver<bool>) -> Result<(), Fault> {
+    pub(crate) fn run(mut self, mut usage: UsageMeter, stop: &watch::Receiver<bool>) -> Result<(), Fault> {
         while !*stop.borrow() {
             self.dir_watch.verify()?;
             let until = Instant::now() + self.check_space()?;
+            usage.poll();
             while !*stop.borrow() && Instant::now() < until {
                 std::thread::sleep(FAST_POLL_INTERVAL);
             }

@@ -1,44 +1,112 @@
-//! The install thread: makes received snapshots the state of their groups, one at a time, while other groups apply.
+//! The install thread: makes received snapshots the state of their groups, and creates and deletes replicas. It works on
+//! one group at a time, while other groups apply.
 //!
 //! ```text
-//! io thread ──Received──► apply thread ──Install──► install thread ──SnapshotInstalled──► node thread
+//! node thread ──► io thread ──► apply thread ──► install thread ──SnapshotInstalled, ReplicaChanged──► node thread
 //! ```
-//! Invariant: no command of a group runs during its installation. Earlier ones precede it in the apply thread's queue,
-//! and the node issues later ones only after it is notified. The node also bounds the number of queued jobs.
+//! Invariant: nothing else uses a group during its job. Earlier work precedes the job in the queues of these threads,
+//! and the node issues later work only after it is notified. The node also bounds the number of queued jobs.
 
-use std::sync::mpsc::Receiver;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
 
 use base::Fault;
+use node::Event;
+use node::moves::ReplicaChange;
+use storage::disk::is_full;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
+use tracing::{info, warn};
 
-use crate::host::applier::{Applier, Install};
+use crate::host::applier::{Applier, Change, Received};
+use crate::host::maintenance::Maintenance;
 
-/// Runs until the jobs' sender is gone or the node stops. An installation that has begun is completed. One that has not
-/// is dropped with its files, and the leader sends it again after the next start.
-pub(crate) fn run(applier: &Applier, jobs: &Receiver<Install>, stop: &watch::Receiver<bool>) -> Result<(), Fault> {
-    jobs.iter().take_while(|_| !*stop.borrow()).try_for_each(|install| applier.install(install))
+/// The retry interval for changes of replicas that wait for disk space.
+const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
+
+/// A job for the install thread.
+pub(crate) enum InstallJob {
+    Snapshot(Received),
+    Replica(Change),
+}
+
+pub(crate) struct InstallThread {
+    pub(crate) applier: Arc<Applier>,
+    pub(crate) maintenance: Arc<Maintenance>,
+    pub(crate) node: UnboundedSender<Vec<Event>>,
+    pub(crate) stop: watch::Receiver<bool>,
+}
+
+impl InstallThread {
+    /// Runs until the jobs' sender is gone or the node stops. A job that has begun is completed. Others are dropped:
+    /// after the next start the leader sends the snapshot again, and the node repeats the change.
+    pub(crate) fn run(&self, jobs: &Receiver<InstallJob>) -> Result<(), Fault> {
+        // These must not block later jobs, which may free the space that they need.
+        let mut waiting = Vec::new();
+        loop {
+            let job = match waiting.is_empty() {
+                true => jobs.recv().map_err(RecvTimeoutError::from),
+                false => jobs.recv_timeout(DISK_FULL_BACKOFF),
+            };
+            match job {
+                _ if *self.stop.borrow() => return Ok(()),
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Ok(InstallJob::Snapshot(snapshot)) => self.applier.install(snapshot)?,
+                Ok(InstallJob::Replica(change)) => {
+                    if let Some(fault) = self.try_change(&change)? {
+                        let partition = change.group.0;
+                        warn!(partition, %fault, "cannot add or delete a replica until there is disk space");
+                        waiting.push(change);
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    for change in std::mem::take(&mut waiting) {
+                        waiting.extend(self.try_change(&change)?.map(|_| change));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Carries out a change and notifies the node. Returns the fault if the disk is full.
+    fn try_change(&self, change: &Change) -> Result<Option<Fault>, Fault> {
+        // The exclusion also keeps checkpoints of the group from overtaking the events.
+        let changed = self.maintenance.sweep_lock.exclude(change.group, || {
+            // The node thread is gone only while the process stops.
+            self.applier.change_replica(change).map(|events| drop(self.node.send(events)))
+        });
+        let partition = change.group.0;
+        match (changed, change.kind) {
+            (Err(fault), _) => return if is_full(&fault) { Ok(Some(fault)) } else { Err(fault) },
+            (Ok(()), ReplicaChange::Create(_)) => info!(partition, "created a replica"),
+            (Ok(()), ReplicaChange::Delete) => info!(partition, "deleted a replica"),
+            (Ok(()), ReplicaChange::Recover { .. }) => warn!(partition, "recovered a partition without its majority"),
+        }
+        Ok(None)
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::thread::JoinHandle;
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
-    use base::{ClusterId, GroupId, Index, NodeId};
+    use base::{ClusterId, GroupId, Index, NodeId, ReplicaId};
     use kernel::Mark;
     use mvcc::Space;
-    use node::{Event, SnapshotId};
+    use node::SnapshotId;
     use placement::{PartitionCount, PartitionMap, Partitioning};
-    use storage::disk::SyncMode;
-    use storage::{DataDir, EngineOptions, Identity, LsmEngine};
-    use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+    use storage::LsmEngine;
+    use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
     use super::*;
     use crate::host::applied_events::AppliedEvents;
-    use crate::host::applier::{ApplyDispatcher, ApplyJob, Decided, Dependencies, Received};
+    use crate::host::applier::{ApplyDispatcher, ApplyJob, Decided, Dependencies};
     use crate::host::apply_thread::ApplyThread;
-    use crate::host::maintenance::Maintenance;
+    use crate::host::replica_files::tests::Directory;
+    use crate::host::topology_follower::TopologyFollower;
+    use crate::shared::locator::SharedLocator;
     use crate::shared::mailbox::Outbox;
     use crate::shared::member_list::MemberList;
     use crate::shared::quota::StorageQuota;
@@ -77,24 +145,33 @@ mod tests {
 
     impl Host {
         fn start(directory: &tempfile::TempDir) -> Self {
-            let (cluster, node, name) = (ClusterId(1), NodeId(1), String::from("one"));
-            let identity = Identity { cluster, node, name, incarnation: 1, partitioning: None, replicas: Vec::new() };
-            let data = DataDir::open_or_create(directory.path(), &identity, SyncMode::UnsafeNoFsync).unwrap();
-            let engine = Arc::new(LsmEngine::open(data.engine(), EngineOptions::default()).unwrap());
+            let Directory { data, engine, files, .. } = Directory::open(directory.path());
+            let member_list = Arc::new(MemberList::empty(ClusterId(1), NodeId(1)));
             let map = PartitionMap::new(PartitionCount::new(2).unwrap(), Vec::new()).unwrap();
-            let stores = Stores::new(Arc::clone(&engine), Partitioning { map, ..Partitioning::default() }).unwrap();
+            let stores = Stores::new(Arc::clone(&engine), Partitioning { map, ..Partitioning::default() });
+            let stores = Arc::new(stores.unwrap());
+            let follower = TopologyFollower {
+                me: NodeId(1),
+                topology: Arc::default(),
+                stores: Arc::clone(&stores),
+                locator: Arc::new(SharedLocator::new(&member_list, &stores, false)),
+                publisher: Arc::default(),
+            };
             let (maintenance, (wake, woken)) = (Maintenance::new(), unbounded_channel());
-            let applied = Arc::new(AppliedEvents::new(wake));
+            let applied = Arc::new(AppliedEvents::new(wake.clone()));
             let dependencies = Dependencies {
-                stores: Arc::new(stores),
-                data: Arc::new(data),
+                stores,
+                data,
                 metrics: Arc::default(),
                 maintenance: Arc::clone(&maintenance),
                 key_waits: Arc::default(),
                 publisher: Arc::default(),
                 quota: Arc::new(StorageQuota::new(Arc::default(), None, Arc::default())),
                 auth: Arc::default(),
-                member_list: Arc::new(MemberList::empty(cluster, node)),
+                member_list,
+                follower,
+                files,
+                received: Arc::default(),
                 applied: Arc::clone(&applied),
             };
             let applier = Arc::new(Applier::open(dependencies).unwrap());
@@ -102,10 +179,15 @@ mod tests {
             let (stop, stopped) = watch::channel(false);
             let outbox = Outbox::new(&[]);
             let apply = ApplyThread { applier: Arc::clone(&applier), outbox, installs, stop: stopped.clone() };
-            let installer = Arc::clone(&applier);
+            let installer = InstallThread {
+                applier: Arc::clone(&applier),
+                maintenance: Arc::clone(&maintenance),
+                node: wake,
+                stop: stopped,
+            };
             let threads = [
                 std::thread::spawn(move || apply.run(&mut apply_jobs)),
-                std::thread::spawn(move || run(&installer, &install_jobs, &stopped)),
+                std::thread::spawn(move || installer.run(&install_jobs)),
             ];
             Self { engine, maintenance, applier, jobs, applied, woken, stop, threads }
         }
@@ -171,6 +253,36 @@ mod tests {
         dispatcher.take(decided(INSTALLING, 16), true);
         dispatcher.run_small(&mut Outbox::new(&[])).unwrap();
         assert_eq!([INSTALLING, OTHER].map(|group| stored_index(&host.engine, group)), [Some(16), Some(21)]);
+        host.join();
+    }
+
+    #[tokio::test]
+    async fn a_replica_is_replaced_after_its_earlier_work_while_another_group_applies() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut host = Host::start(&directory);
+        let change = |kind| ApplyJob::ChangeReplica(Change { group: INSTALLING, kind, topology: Arc::default() });
+        let maintenance = Arc::clone(&host.maintenance);
+        let sweep = maintenance.sweep_lock.begin_step(INSTALLING);
+        host.submit(ApplyJob::Apply(decided(INSTALLING, 10)));
+        host.submit(host.snapshot(INSTALLING, 15));
+        host.submit(change(ReplicaChange::Delete));
+        host.submit(change(ReplicaChange::Create(ReplicaId(7))));
+        host.submit(ApplyJob::Apply(decided(OTHER, 20)));
+        assert_eq!(host.reported(2).await, [10, 20]);
+
+        drop(sweep);
+        let mut started = Vec::new();
+        while started.len() < 2 {
+            for event in tokio::time::timeout(TIMEOUT, host.woken.recv()).await.expect("a report").unwrap() {
+                if let Event::ReplicaChanged { start, .. } = event {
+                    started.push(start.map(|start| start.config.replica));
+                }
+            }
+        }
+        assert_eq!((started, host.reported(1).await), (vec![None, Some(ReplicaId(7))], vec![15]));
+        assert_eq!([INSTALLING, OTHER].map(|group| stored_index(&host.engine, group)), [None, Some(20)]);
+        host.submit(ApplyJob::Apply(decided(INSTALLING, 1)));
+        assert_eq!(host.reported(1).await, [1]);
         host.join();
     }
 

@@ -15,7 +15,8 @@ use storage::{LsmEngine, SnapshotReader, SnapshotWriter, WalReader};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
-use crate::host::applier::{ApplyJob, Received};
+use crate::host::applier::{ApplyJob, Change, Received};
+use crate::host::usage::ReceivedBytes;
 
 /// A job for the I/O thread, named after the effect that requests it.
 pub(crate) enum IoJob {
@@ -26,6 +27,7 @@ pub(crate) enum IoJob {
     SnapshotWrite { group: GroupId, id: SnapshotId, sequence: u64, chunk: Bytes },
     SnapshotInstall { group: GroupId, id: SnapshotId, mark: Mark },
     SnapshotDiscard(SnapshotId),
+    ChangeReplica(Change),
 }
 
 pub(crate) struct IoThread {
@@ -33,8 +35,9 @@ pub(crate) struct IoThread {
     log: WalReader,
     node: UnboundedSender<Vec<Event>>,
     apply: UnboundedSender<ApplyJob>,
-    outgoing: BTreeMap<SnapshotId, SnapshotReader>,
+    outgoing: BTreeMap<SnapshotId, (GroupId, SnapshotReader)>,
     incoming: BTreeMap<SnapshotId, (GroupId, SnapshotWriter)>,
+    received: Arc<ReceivedBytes>,
 }
 
 impl IoThread {
@@ -43,8 +46,9 @@ impl IoThread {
         log: WalReader,
         node: UnboundedSender<Vec<Event>>,
         apply: UnboundedSender<ApplyJob>,
+        received: Arc<ReceivedBytes>,
     ) -> Self {
-        Self { engine, log, node, apply, outgoing: BTreeMap::new(), incoming: BTreeMap::new() }
+        Self { engine, log, node, apply, outgoing: BTreeMap::new(), incoming: BTreeMap::new(), received }
     }
 
     /// Runs until the jobs' sender is gone.
@@ -76,11 +80,11 @@ impl IoThread {
                     detail: error.to_string(),
                 })?;
                 info!(%group, index = %mark.position.index, "sending a snapshot");
-                self.outgoing.insert(id, SnapshotReader::new(view));
+                self.outgoing.insert(id, (group, SnapshotReader::new(view)));
                 self.notify(Event::SnapshotOpened { id, mark });
             }
             IoJob::SnapshotRead(id) => {
-                if let Some(outgoing) = self.outgoing.get_mut(&id)
+                if let Some((_, outgoing)) = self.outgoing.get_mut(&id)
                     && let Some(chunk) = outgoing.next_chunk()?
                 {
                     self.notify(Event::SnapshotChunk { id, chunk: chunk.bytes, last: chunk.last });
@@ -96,12 +100,21 @@ impl IoThread {
                 info!(%group, index = %mark.position.index, "installing a snapshot");
                 let built = match incoming.finish().and_then(|builder| builder.finish(&mark)) {
                     Ok(built) => built,
-                    Err(fault) => return self.fail_snapshot(id, fault),
+                    Err(fault) => return self.fail_snapshot(group, id, fault),
                 };
                 // The apply thread is gone only while the process stops.
                 drop(self.apply.send(ApplyJob::Install(Received { group, id, built })));
             }
-            IoJob::SnapshotDiscard(id) => drop(self.incoming.remove(&id)),
+            IoJob::SnapshotDiscard(id) => {
+                if let Some((group, _)) = self.incoming.remove(&id) {
+                    self.received.lock().remove(&group);
+                }
+            }
+            IoJob::ChangeReplica(change) => {
+                self.outgoing.retain(|_, (group, _)| *group != change.group);
+                self.forget_incoming(change.group);
+                drop(self.apply.send(ApplyJob::ChangeReplica(change)));
+            }
         }
         Ok(())
     }
@@ -110,24 +123,31 @@ impl IoThread {
         if sequence == 0 {
             // A group receives one snapshot at a time: a new one replaces what an earlier sender left unfinished, also
             // on disk.
-            self.incoming.retain(|_, (of, _)| *of != group);
+            self.forget_incoming(group);
             let builder = self.engine.builder(Space::of(group)?)?;
             self.incoming.insert(id, (group, SnapshotWriter::new(builder)));
         }
         let Some((_, incoming)) = self.incoming.get_mut(&id) else { return Ok(()) };
+        *self.received.lock().entry(group).or_default() += chunk.len() as u64;
         match incoming.take(chunk) {
             Ok(_) => self.notify(Event::SnapshotWritten { id, sequence }),
             Err(fault) => {
                 self.incoming.remove(&id);
-                return self.fail_snapshot(id, fault);
+                return self.fail_snapshot(group, id, fault);
             }
         }
         Ok(())
     }
 
+    fn forget_incoming(&mut self, group: GroupId) {
+        self.incoming.retain(|_, (of, _)| *of != group);
+        self.received.lock().remove(&group);
+    }
+
     /// Reports a snapshot that is corrupt or does not fit on the disk as failed, so that it is sent again. Any other
     /// local I/O error stops the node.
-    fn fail_snapshot(&self, id: SnapshotId, fault: Fault) -> Result<(), Fault> {
+    fn fail_snapshot(&self, group: GroupId, id: SnapshotId, fault: Fault) -> Result<(), Fault> {
+        self.received.lock().remove(&group);
         if matches!(fault, Fault::Io { .. }) && !is_full(&fault) {
             return Err(fault);
         }

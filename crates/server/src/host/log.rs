@@ -13,9 +13,10 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Lsn, Synced};
-use kernel::Record;
+use kernel::{Position, Record};
 use parking_lot::{Mutex, MutexGuard};
-use storage::Wal;
+use storage::disk::disk_full;
+use storage::{Wal, WalReader};
 
 use crate::metrics::Metrics;
 use crate::metrics::disks::SLOW_SYNC;
@@ -78,6 +79,7 @@ struct OpenLog {
 /// The log of a node.
 pub(crate) struct Log {
     open: Mutex<OpenLog>,
+    reader: WalReader,
     /// The number of flushes so far, by which the log thread schedules segment maintenance.
     flushes: AtomicU64,
     /// The log thread sleeps until it gets a job.
@@ -88,6 +90,7 @@ pub(crate) struct Log {
 impl Log {
     pub(crate) fn new(wal: Wal, metrics: Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
+            reader: wal.reader(),
             open: Mutex::new(OpenLog { wal, latency: FlushLatency::default() }),
             flushes: AtomicU64::new(0),
             sleeps: AtomicBool::new(false),
@@ -98,6 +101,25 @@ impl Log {
     /// Makes the batches durable, with one write and one flush.
     pub(crate) fn write(&self, batches: &[Batch]) -> Result<Synced<Lsn>, Fault> {
         self.write_to(&mut self.open.lock(), batches)
+    }
+
+    /// A handle that reads durable entries.
+    pub(crate) fn reader(&self) -> WalReader {
+        self.reader.clone()
+    }
+
+    /// Durably removes the log of a group, or replaces it by an empty one that starts after `base`. All batches with
+    /// records of the group must have been written.
+    pub(crate) fn reset(&self, group: GroupId, base: Option<Position>) -> Result<(), Fault> {
+        let wal = &mut self.open.lock().wal;
+        if !wal.make_room(FRAME_OVERHEAD_BYTES)? {
+            return Err(disk_full("write", wal.place()));
+        }
+        match base {
+            Some(base) => wal.restart(group, base)?,
+            None => wal.forget(group)?,
+        }
+        wal.sync().map(drop)
     }
 
     /// Whether the log has or can allocate space for these batches. False only if the disk is full.

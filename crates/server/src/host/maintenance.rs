@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision};
-use mvcc::{Engine, Space};
+use mvcc::Space;
 use node::Event;
 use parking_lot::{Condvar, Mutex};
 use storage::disk::is_full;
@@ -17,7 +17,7 @@ use crate::host::sweep_lock::SweepLock;
 use crate::metrics::Metrics;
 use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
 use crate::shared::quota::Sizes;
-use crate::store::Stores;
+use crate::store::{Layout, Stores};
 
 /// Without a wake-up, the maintenance thread checks for work this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -114,6 +114,11 @@ impl Maintenance {
         requests.full
     }
 
+    /// Whether a full compaction has been requested and is not done.
+    pub(super) fn is_making_room(&self) -> bool {
+        self.requests.lock().full > *self.compacted_fully.borrow()
+    }
+
     /// Waits until the compaction with this number is done.
     pub(crate) async fn made_room(&self, requested: u64) {
         drop(self.compacted_fully.subscribe().wait_for(|done| *done >= requested).await);
@@ -150,24 +155,37 @@ pub(crate) fn run(
         }
         ignore_disk_full(engine.flush_sealed())?;
         metrics.disks.waited(begun.elapsed(), SLOW_FLUSH, || engine.root().display().to_string());
-        let mut events = Vec::new();
-        for group in stores.each().into_keys() {
-            if let Some(mark) = engine.persisted_mark(Space::of(group)?)? {
-                let index = mark.position.index;
-                if checkpointed.insert(group, index) != Some(index) {
-                    events.push(Event::Checkpointed { group, index });
-                }
+        // Under the lock, so that the checkpoint of a deleted replica cannot reach the node after its successor.
+        maintenance.sweep_lock.with_excluded(|excluded| {
+            let events = new_checkpoints(stores, excluded, &mut checkpointed)?;
+            if !events.is_empty() {
+                // The node thread is gone only while the process stops.
+                drop(node.send(events));
             }
-        }
-        if !events.is_empty() {
-            // The node thread is gone only while the process stops.
-            drop(node.send(events));
-        }
+            Ok::<(), Fault>(())
+        })?;
         sweep(maintenance, stores)?;
         measure(maintenance, engine);
         metrics.disks.measure(paths);
     }
     Ok(())
+}
+
+/// The events for the marks that have become durable since `checkpointed` was last updated.
+fn new_checkpoints(
+    stores: &Stores,
+    excluded: Option<GroupId>,
+    checkpointed: &mut BTreeMap<GroupId, Index>,
+) -> Result<Vec<Event>, Fault> {
+    let (before, mut events) = (std::mem::take(checkpointed), Vec::new());
+    for group in stores.each().into_keys().filter(|group| Some(*group) != excluded) {
+        if let Some(mark) = stores.engine().persisted_mark(Space::of(group)?)? {
+            let index = mark.position.index;
+            checkpointed.insert(group, index);
+            events.extend((before.get(&group) != Some(&index)).then_some(Event::Checkpointed { group, index }));
+        }
+    }
+    Ok(events)
 }
 
 /// Ignores a disk-full fault, which must not stop the member: the work is retried, and meanwhile the data stays in
@@ -232,23 +250,34 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
     Ok(())
 }
 
-/// Removes history below each partition's compaction floor, and publishes the lowest floor.
+/// Removes history below each partition's compaction floor, and publishes the lowest floor of those that are served.
 fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
-    let mut lowest = None;
-    for group in stores.held() {
-        let Some(floor) = sweep_one(maintenance, stores.engine(), &*stores.of(group)?)? else { return Ok(()) };
-        lowest = Some(lowest.map_or(floor, |lowest: Revision| lowest.min(floor)));
-    }
+    let is_partitioned = matches!(stores.layout(), Layout::Partitioned(_));
     // A member without partitions has nothing to sweep, whatever the floor.
-    maintenance.swept.send_replace(lowest.unwrap_or(Revision(i64::MAX)));
+    let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
+    for group in stores.each().into_keys().skip(is_partitioned.into()) {
+        let floor = sweep_one(maintenance, stores, group)?;
+        if held.binary_search(&group).is_ok() {
+            lowest = lowest.min(floor);
+        }
+        if floor.is_none() && (stores.engine().write_stall() == Pressure::Full || maintenance.requests.lock().stop) {
+            return Ok(());
+        }
+    }
+    if let Some(lowest) = lowest {
+        maintenance.swept.send_replace(lowest);
+    }
     Ok(())
 }
 
 /// Sweeps one partition. Returns the floor below which all history is removed, or `None` if the sweep must continue
 /// later.
-fn sweep_one(maintenance: &Maintenance, engine: &LsmEngine, store: &dyn Engine) -> Result<Option<Revision>, Fault> {
+fn sweep_one(maintenance: &Maintenance, stores: &Stores, group: GroupId) -> Result<Option<Revision>, Fault> {
+    let engine = stores.engine();
     loop {
-        let Some(step) = maintenance.sweep_lock.begin_step(store.space().group()) else { return Ok(None) };
+        let Some(step) = maintenance.sweep_lock.begin_step(group) else { return Ok(None) };
+        // The replica may have been deleted since the last step.
+        let Ok(store) = stores.of(group) else { return Ok(None) };
         let floor = mvcc::state(&*store.view())?.compacted;
         let piece = mvcc::sweep(&*store.view(), SWEEP_EVENTS)?;
         if !piece.batch.rows.is_empty() {

@@ -1,11 +1,12 @@
 //! The node thread: collects events, runs a turn of the node, and executes the resulting effects.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use base::{Fault, Instant, NodeId};
+use base::{Fault, GroupId, Instant, Lsn, NodeId};
 use node::{Effect, Event, Node, PeerMessage};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
@@ -13,7 +14,7 @@ use tracing::info;
 
 use crate::clock;
 use crate::host::applied_events::AppliedEvents;
-use crate::host::applier::{ApplyDispatcher, Decided};
+use crate::host::applier::{ApplyDispatcher, Change, Decided};
 use crate::host::io_thread::IoJob;
 use crate::host::log::{Batch, LogWriter};
 use crate::host::timer::Timer;
@@ -31,11 +32,38 @@ const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay before missing replicas are published after a leader change, since hundreds of partitions may follow.
 const REPLICAS_AFTER_ELECTION: Duration = Duration::from_millis(100);
+/// The minimum interval between two publications of the node's report, unless the topology has changed.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// A turn begins once it has this many events, even if more are waiting.
 const EVENTS_PER_TURN_MAX: usize = 4096;
 
 /// If the disk took longer than this, peer messages are read before the node checks which peers are unresponsive.
 const DISK_STALL_MAX: Duration = Duration::from_millis(20);
+
+/// Holds changes of replicas back until the log has all earlier batches, which may have records of the old replica.
+#[derive(Default)]
+pub(crate) struct HeldChanges {
+    /// The last batch that the node has issued, until it is durable.
+    unsynced: Option<Lsn>,
+    /// Each change with the batch that it waits for.
+    held: VecDeque<(Option<Lsn>, Change)>,
+}
+
+impl HeldChanges {
+    fn synced(&mut self, lsn: Lsn) {
+        for awaited in self.held.iter_mut().map(|(awaited, _)| awaited).chain([&mut self.unsynced]) {
+            awaited.take_if(|awaited| *awaited <= lsn);
+        }
+    }
+
+    fn pop_ready(&mut self) -> Option<Change> {
+        self.held
+            .front()
+            .is_some_and(|(awaited, _)| awaited.is_none())
+            .then(|| self.held.pop_front())?
+            .map(|held| held.1)
+    }
+}
 
 pub(crate) struct NodeThread {
     pub(crate) node: Node,
@@ -60,6 +88,9 @@ pub(crate) struct NodeThread {
     pub(crate) leader_changes: Option<u64>,
     /// When the missing replicas are next published.
     pub(crate) replicas_due: Instant,
+    /// When the node's report is next published.
+    pub(crate) report_due: Instant,
+    pub(crate) changes: HeldChanges,
 }
 
 impl NodeThread {
@@ -91,15 +122,16 @@ impl NodeThread {
     }
 
     /// Collects all waiting events for one turn. `Applied` events come first, since others may depend on them.
-    fn collect(&mut self, events: &mut Vec<Event>, first: Vec<Event>) {
-        self.applied.take(events);
-        self.inbox.drain(events);
-        events.extend(first);
-        while events.len() < EVENTS_PER_TURN_MAX
+    fn collect(&mut self, events: &mut Vec<Event>, mut sent: Vec<Event>) {
+        while sent.len() < EVENTS_PER_TURN_MAX
             && let Ok(batch) = self.events.try_recv()
         {
-            events.extend(batch);
+            sent.extend(batch);
         }
+        // These are taken last, so that they include all that were queued before any of the others was sent.
+        self.applied.take(events);
+        self.inbox.drain(events);
+        events.append(&mut sent);
     }
 
     /// Finishes the turn on this thread: applies a small command, and writes the log if the disk is fast.
@@ -128,7 +160,13 @@ impl NodeThread {
         let now = clock::now();
         for event in events.drain(..) {
             match &event {
-                Event::Persisted(lsn) => self.log.written(*lsn.get()),
+                Event::Persisted(lsn) => {
+                    self.log.written(*lsn.get());
+                    self.changes.synced(*lsn.get());
+                }
+                Event::TopologyChanged(_) | Event::ReplicaChanged { .. } | Event::ConditionChanged(_) => {
+                    (self.leader_changes, self.report_due) = (None, now);
+                }
                 Event::Applied { group, index } => self.apply.applied(*group, *index),
                 _ => self.link_meter.on_event(now, &event),
             }
@@ -138,8 +176,15 @@ impl NodeThread {
             self.node.handle(now, Event::Tick);
         }
         let effects = self.node.finish_turn(now);
+        let held_before = self.changes.held.len();
         for effect in effects {
             self.carry_out(now, effect);
+        }
+        // The batch of this turn may have followed a change among the effects.
+        self.changes.held.range_mut(held_before..).for_each(|(awaited, _)| *awaited = self.changes.unsynced);
+        while let Some(change) = self.changes.pop_ready() {
+            self.apply.flush();
+            hand_over(&self.io, IoJob::ChangeReplica(change));
         }
         self.transport.flush();
         self.outbox.flush();
@@ -150,7 +195,10 @@ impl NodeThread {
 
     fn carry_out(&mut self, now: Instant, effect: Effect) {
         match effect {
-            Effect::Persist(lsn, records) => self.unwritten.push(Batch { lsn, records }),
+            Effect::Persist(lsn, records) => {
+                self.changes.unsynced = Some(lsn);
+                self.unwritten.push(Batch { lsn, records });
+            }
             Effect::Send(to, message) => self.send(now, to, &message),
             Effect::Apply { group, commands, mark } => {
                 let since = std::time::Instant::now();
@@ -169,6 +217,9 @@ impl NodeThread {
                 hand_over(&self.io, IoJob::SnapshotInstall { group, id, mark });
             }
             Effect::SnapshotDiscard(id) => hand_over(&self.io, IoJob::SnapshotDiscard(id)),
+            Effect::ChangeReplica { group, change, topology } => {
+                self.changes.held.push_back((None, Change { group, kind: change, topology }));
+            }
         }
     }
 
@@ -201,15 +252,31 @@ impl NodeThread {
             }
             self.node_status.publish_transactions(transactions);
         }
+        self.publish_placement(now);
         let removed = status.removed.map(|_| *self.removed.get_or_insert(now));
         self.node_status.publish(status);
         if removed.is_some_and(|since| now.since(since) >= REMOVAL_GRACE_PERIOD) {
-            return Err(Fault::Refused(String::from(
-                "this member was removed from the cluster; to rejoin, run `sinew member add`, then start it with an \
-                 empty data directory and --initial-cluster-state existing",
-            )));
+            let advice = match self.node.topology().is_managed {
+                true => "start it with an empty data directory, --join and a token from `sinew node token`",
+                false => {
+                    "run `sinew member add`, then start it with an empty data directory and --initial-cluster-state \
+                     existing"
+                }
+            };
+            return Err(Fault::Refused(format!("this member was removed from the cluster; to rejoin, {advice}")));
         }
         Ok(())
+    }
+
+    /// Publishes what administrative calls need. Even an idle node has turns, so this needs no timer.
+    fn publish_placement(&mut self, now: Instant) {
+        if let Some(replica) = self.node.replica(GroupId::META) {
+            self.node_status.publish_membership(replica.membership());
+        }
+        if now >= self.report_due {
+            self.report_due = now + REPORT_INTERVAL;
+            self.node_status.publish_report(self.node.report());
+        }
     }
 }
 

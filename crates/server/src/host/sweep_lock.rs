@@ -1,4 +1,4 @@
-//! Keeps the sweep away from a group whose rows are being replaced by a snapshot.
+//! Keeps the sweep away from a group whose rows are being replaced by a snapshot, or deleted.
 //!
 //! Invariant: a step of the sweep is written to the rows that it was computed from, or to their successors by apply. On
 //! the rows of a snapshot it would move the sweep's position past history that their sender had not swept yet. The
@@ -17,6 +17,11 @@ impl SweepLock {
     /// Returns a guard to hold while one step is computed and written, or `None` if the group must be swept later.
     pub(super) fn begin_step(&self, group: GroupId) -> Option<MutexGuard<'_, Option<GroupId>>> {
         Some(self.excluded.lock()).filter(|excluded| **excluded != Some(group))
+    }
+
+    /// Runs `look` with the group that is excluded, if any. No exclusion begins or ends meanwhile.
+    pub(super) fn with_excluded<T>(&self, look: impl FnOnce(Option<GroupId>) -> T) -> T {
+        look(*self.excluded.lock())
     }
 
     /// Waits for the current step, and runs `replace` while the group is not swept. Only one thread may call this.

@@ -1,6 +1,7 @@
-//! The member's [`Locator`], kept up to date with the member list and with the leaders that the node knows.
+//! The member's [`Locator`], kept up to date with the member list, the replicas, and the leaders that the node knows.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Ballot, ClusterVersion};
 use kernel::Replica;
@@ -10,40 +11,57 @@ use parking_lot::Mutex;
 use placement::Table;
 
 use crate::shared::member_list::MemberList;
+use crate::store::Stores;
+
+/// The versions of the member list, of the stores and of the cluster.
+type Versions = (u64, u64, ClusterVersion);
 
 /// Where the partitions are, for all threads of a member.
 pub(crate) struct SharedLocator {
-    is_enabled: bool,
-    placement: Option<Table>,
+    is_enabled: AtomicBool,
     member_list: Arc<MemberList>,
-    /// The locator, and the versions of the member list and of the cluster that it reflects.
-    current: Mutex<(Locator, Option<(u64, ClusterVersion)>)>,
+    stores: Arc<Stores>,
+    /// The locator, and what it reflects.
+    current: Mutex<(Locator, Option<Versions>)>,
 }
 
 impl SharedLocator {
-    pub(crate) fn new(member_list: &Arc<MemberList>, is_spread: bool, placement: Option<Table>) -> Self {
-        let locator = Locator::new(member_list.me().id, is_spread);
-        let is_enabled = is_spread || placement.is_some();
-        Self { is_enabled, placement, member_list: Arc::clone(member_list), current: Mutex::new((locator, None)) }
+    pub(crate) fn new(member_list: &Arc<MemberList>, stores: &Arc<Stores>, is_spread: bool) -> Self {
+        Self {
+            is_enabled: AtomicBool::new(is_spread),
+            member_list: Arc::clone(member_list),
+            stores: Arc::clone(stores),
+            current: Mutex::new((Locator::new(member_list.me().id, is_spread), None)),
+        }
     }
 
-    /// Which members hold each partition, unless all do.
-    pub(crate) const fn placement(&self) -> Option<&Table> {
-        self.placement.as_ref()
+    /// Which members serve each partition now, unless all do.
+    pub(crate) fn placement(&self) -> Option<Arc<Table>> {
+        self.stores.placement()
     }
 
-    /// Whether a partition can be remote on this member. Unlike [`Self::with`], this takes no lock.
-    pub(crate) const fn is_enabled(&self) -> bool {
-        self.is_enabled
+    /// Whether a partition can be remote on this member. It never becomes false again. Unlike [`Self::with`], this takes
+    /// no lock.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Acquire)
+    }
+
+    /// Records that a partition can be remote from now on.
+    pub(crate) fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Release);
     }
 
     /// Runs `with` on the locator.
     pub(crate) fn with<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
         let (locator, reflected) = &mut *self.current.lock();
-        let versions = (self.member_list.version(), self.member_list.level());
+        let versions = (self.member_list.version(), self.stores.version(), self.member_list.level());
         if reflected.replace(versions) != Some(versions) {
-            let members = self.member_list.members().into_iter().map(|member| member.id).collect();
-            locator.update(versions.1, self.placement.clone().map_or(Holders::All(members), Holders::Table));
+            let holders = match self.placement() {
+                Some(table) => Holders::Table(Table::clone(&table)),
+                None => Holders::All(self.member_list.members().into_iter().map(|member| member.id).collect()),
+            };
+            locator.update(versions.2, holders);
+            self.stores.freshness(|freshness| locator.set_readable(freshness.readable()));
         }
         with(locator)
     }

@@ -1,12 +1,14 @@
 //! The node's status, published by the node thread and read by all other threads.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{GroupId, NodeId};
-use kernel::Status;
+use kernel::{Membership, Status};
 use node::TxnCounts;
 use parking_lot::Mutex;
+use placement::Report;
 
 use crate::shared::leadership::Leadership;
 
@@ -15,6 +17,9 @@ use crate::shared::leadership::Leadership;
 pub(crate) struct NodeStatus {
     me: NodeId,
     status: Mutex<Status>,
+    /// The members of the meta group. `status` shows clients other roles if the cluster is managed.
+    membership: Mutex<Arc<Membership>>,
+    report: Mutex<Arc<Report>>,
     /// Whether this node is a learner. Kept beside the status, because every request reads it.
     is_learner: AtomicBool,
     pub(crate) leadership: Leadership,
@@ -33,6 +38,8 @@ impl NodeStatus {
         let (leaders, transactions) = (Mutex::default(), Mutex::default());
         Self {
             me,
+            membership: Mutex::new(Arc::new(status.membership.clone())),
+            report: Mutex::default(),
             status: Mutex::new(status),
             is_learner,
             leadership,
@@ -51,12 +58,34 @@ impl NodeStatus {
         }
     }
 
+    /// Publishes the membership of the meta group, if it has changed.
+    pub(crate) fn publish_membership(&self, membership: &Membership) {
+        let mut published = self.membership.lock();
+        if **published != *membership {
+            *published = Arc::new(membership.clone());
+        }
+    }
+
+    /// The members of the meta group, with their real roles.
+    pub(crate) fn meta_membership(&self) -> Arc<Membership> {
+        Arc::clone(&self.membership.lock())
+    }
+
+    pub(crate) fn publish_report(&self, report: Report) {
+        *self.report.lock() = Arc::new(report);
+    }
+
+    /// The latest published [`node::Node::report`].
+    pub(crate) fn report(&self) -> Arc<Report> {
+        Arc::clone(&self.report.lock())
+    }
+
     /// Publishes the leader of each group.
     pub(crate) fn publish_leaders(&self, leaders: impl Iterator<Item = (GroupId, Option<NodeId>)>) {
         *self.leaders.lock() = leaders.collect();
     }
 
-    /// The leader of each group; empty if there is only one group.
+    /// The leader of each group that has a replica here; empty if there is only one group.
     pub(crate) fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
         self.leaders.lock().clone()
     }

@@ -15,6 +15,7 @@ use crate::client_port::listener;
 use crate::client_port::probes;
 use crate::config::Config;
 use crate::grpc::member_calls::MemberCalls;
+use crate::host::filling;
 use crate::http::Endpoints;
 use crate::jobs::reaper;
 use crate::peer::call::Asked;
@@ -65,6 +66,8 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                 if number == 0 {
                     background::spawn_all(&config, &state, &path, &mailbox, &stop);
                     tokio::spawn(Arc::clone(&path.feeds).run(stop.clone()));
+                    let (stores, maintenance) = (Arc::clone(&state.stores), Arc::clone(&state.maintenance));
+                    tokio::spawn(filling::run(stores, maintenance, Arc::clone(&mailbox), stop.clone()));
                     tokio::spawn(reaper::task(&state, &path, stop.clone()));
                 }
                 if let Some(questions) = thread.questions {

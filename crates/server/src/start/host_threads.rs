@@ -19,12 +19,15 @@ use crate::host::applied_events::AppliedEvents;
 use crate::host::applier::{self, Applier, ApplyDispatcher};
 use crate::host::apply_thread::ApplyThread;
 use crate::host::disk_thread::DiskThread;
-use crate::host::install_thread;
+use crate::host::install_thread::InstallThread;
 use crate::host::io_thread::IoThread;
 use crate::host::log::{Log, LogWriter};
 use crate::host::log_thread;
 use crate::host::maintenance::{self, Maintenance};
-use crate::host::node_thread::NodeThread;
+use crate::host::node_thread::{HeldChanges, NodeThread};
+use crate::host::replica_files::ReplicaFiles;
+use crate::host::topology_follower::TopologyFollower;
+use crate::host::usage::UsageMeter;
 use crate::metrics::Metrics;
 use crate::metrics::disks::DiskPaths;
 use crate::peer::call::Asked;
@@ -40,18 +43,10 @@ use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
 
-/// The events that load the stores' leases, transactions, revision reservations and cluster versions into the node,
-/// before any other event.
+/// The events that the node needs before any other.
 fn initial_events(stores: &Stores) -> Result<Vec<Event>, Fault> {
-    let mut events = Vec::new();
-    for (group, store) in stores.each() {
-        let view = store.view();
-        events.push(Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? });
-        events.push(Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? });
-        events.push(Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
-        events.push(Event::ClusterVersionReached { group, version: mvcc::level(&*view)? });
-    }
-    Ok(events)
+    let loaded = stores.each().into_iter().map(|(group, store)| applier::loaded_events(group, &*store.view()));
+    Ok(loaded.collect::<Result<Vec<_>, _>>()?.into_flattened())
 }
 
 /// What the host's threads share.
@@ -76,13 +71,11 @@ impl HostThreads<'_> {
         questions: mpsc::Sender<Asked>,
         remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
-        let Opened { stores, placement, wal, groups, data } = opened;
-        // Members with different tables would found a partition twice, so they must refuse each other's connections.
-        let replicas = config.partition_replicas.map_or(String::new(), |count| format!(" replicas:{count}"));
+        let Opened { stores, topology, wal, logged, groups, data } = opened;
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
-            partitioning: stores.partitioning().agreement().map(|agreement| agreement + &replicas),
+            partitioning: stores.partitioning().agreement(),
         };
         let known = KnownPeers::open(data.disk())?;
         let starts = Starts::begin(data.disk(), member_list.me().id, introduction::start_id())?;
@@ -99,11 +92,25 @@ impl HostThreads<'_> {
 
         let log = Log::new(wal, Arc::clone(self.metrics));
         let writer = LogWriter::new(Arc::clone(&log), log_jobs);
+        let engine = Arc::clone(stores.engine());
+        let files = ReplicaFiles::new(Arc::clone(&data), engine, Arc::clone(&log), groups[0].config.clone())?;
+        files.wipe_unlisted(&logged)?;
+        let follower = TopologyFollower {
+            me: member_list.me().id,
+            topology: Arc::clone(&self.state.topology),
+            stores: Arc::clone(&stores),
+            locator: Arc::clone(&self.state.locator),
+            publisher: Arc::clone(&self.state.publisher),
+        };
+        follower.follow(&topology);
         self.failure.knows(DirWatch::of(&data)?);
         let watch =
             DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
-        let stop = self.failure.watch();
-        threads.push(self.spawn("disk", move || watch.run(&stop))?);
+        let (received, stop) = (Arc::default(), self.failure.watch());
+        let (quota, maintenance) = (Arc::clone(&self.state.quota), Arc::clone(self.maintenance));
+        let usage =
+            UsageMeter::new(Arc::clone(&stores), quota, maintenance, Arc::clone(&received), node_sender.clone());
+        threads.push(self.spawn("disk", move || watch.run(usage, &stop))?);
         let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
         threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);
 
@@ -119,15 +126,23 @@ impl HostThreads<'_> {
             auth: Arc::clone(&self.state.access.state),
             member_list: Arc::clone(member_list),
             applied: Arc::clone(&applied),
+            follower,
+            files,
+            received: Arc::clone(&received),
         })?);
         let dispatcher = ApplyDispatcher::new(Arc::clone(&applier), apply_jobs.clone());
         let (installs, install_receiver) = std_mpsc::channel();
-        let (installer, stop) = (Arc::clone(&applier), self.failure.watch());
-        threads.push(self.spawn("install", move || install_thread::run(&installer, &install_receiver, &stop))?);
+        let installer = InstallThread {
+            applier: Arc::clone(&applier),
+            maintenance: Arc::clone(self.maintenance),
+            node: node_sender.clone(),
+            stop: self.failure.watch(),
+        };
+        threads.push(self.spawn("install", move || installer.run(&install_receiver))?);
         let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), installs, stop: self.failure.watch() };
         threads.push(self.spawn("apply", move || apply.run(&mut apply_receiver))?);
 
-        let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs);
+        let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs, received);
         threads.push(self.spawn("io", move || {
             // The lock on the data directory is held as long as any thread uses it.
             let _data = data;
@@ -150,15 +165,19 @@ impl HostThreads<'_> {
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
             version_max: ClusterVersion::LATEST,
             partitions: oracle_start.map(|start| PartitionConfig { start, window: WINDOW, leaders }),
-            placement,
+            topology,
+            zone: config.zone.clone(),
+            weight: config.weight,
         };
         let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;
         known.into_iter().for_each(|event| node.handle(clock::now(), event));
+        self.state.node_status.publish_report(node.report());
         let failure = Arc::clone(self.failure);
         let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(self.metrics), self.failure.watch());
         let node_status = Arc::clone(&self.state.node_status);
         let locator = Arc::clone(&self.state.locator);
         let certificates = Arc::clone(&self.state.certificates);
+        let shared_topology = Arc::clone(&self.state.topology);
         let link_meter = LinkMeter::new(Arc::clone(self.metrics), config.heartbeat_interval);
         let outbox = Outbox::new(mailboxes);
         // DNS lookups and disk writes about peers block; one that hangs must not keep the others waiting.
@@ -176,6 +195,7 @@ impl HostThreads<'_> {
                     member_list,
                     failure,
                     node_status: Arc::clone(&node_status),
+                    topology: shared_topology,
                     metrics: Arc::clone(&metrics),
                     certificates,
                     questions,
@@ -201,6 +221,8 @@ impl HostThreads<'_> {
                     removed: None,
                     leader_changes: None,
                     replicas_due: base::Instant::default(),
+                    report_due: base::Instant::default(),
+                    changes: HeldChanges::default(),
                 }
                 .run()
                 .await

@@ -91,14 +91,15 @@ impl Server {
         let certificates = Certificates::load(config.client_tls.as_ref(), config.peer_tls.as_ref());
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
-        let member = identify(&config, &certificates)?;
-        let member_list = Arc::clone(&member.member_list);
+        // Bound first, so that a node with a busy port is not admitted to a cluster.
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
         let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
+        let mut http_listeners = listen(&config.listen_http, client_tls, "health and metrics")?;
+        let member = identify(&config, &certificates)?;
+        let member_list = Arc::clone(&member.member_list);
         let client_addresses = local_addresses(&client_listeners);
         let client_urls = with_ports(&config.advertise_client_urls, &config.listen_client, &client_addresses);
         member_list.heard_from(member_list.me().id, config.name.clone(), client_urls);
-        let mut http_listeners = listen(&config.listen_http, client_tls, "health and metrics")?;
         let http_addresses = local_addresses(&http_listeners);
         let opened = open_data::open(&config, &certificates, &member)?;
         let status = open_data::initial_status(&opened);
@@ -116,7 +117,7 @@ impl Server {
             .unzip();
         let senders: Vec<_> = mailboxes.iter().map(|(_, sender)| sender.clone()).collect();
         let (watches, streams) = (CountLimit::new(limits::WATCHES_MAX), CountLimit::new(limits::WATCH_STREAMS_MAX));
-        let feed = config.spread_partitions.then(|| SharedFeed::for_partitions(&opened.stores)).flatten();
+        let feed = SharedFeed::for_partitions(&opened.stores);
         let new_hub = |mailbox: &Arc<Mailbox>| {
             let partitions =
                 Arc::new(ClusterPartitions::new(Arc::clone(&opened.stores), Arc::clone(mailbox), feed.clone()));
@@ -129,7 +130,8 @@ impl Server {
             stores: Arc::clone(&opened.stores),
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
-            locator: Arc::new(SharedLocator::new(&member_list, config.spread_partitions, opened.placement.clone())),
+            topology: Arc::default(),
+            locator: Arc::new(SharedLocator::new(&member_list, &opened.stores, config.spread_partitions)),
             metrics: Arc::clone(&metrics),
             quota: Arc::new(StorageQuota::new(
                 Arc::clone(&maintenance.sizes),
@@ -147,6 +149,9 @@ impl Server {
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
         });
+        if config.spread_partitions {
+            state.publisher.enable_feed();
+        }
         let (questions, calls) = mpsc::channel(QUESTIONS_MAX);
         let mut calls = Some(calls);
         let (node_side, dials, mut accepted) = handover::channels(mailboxes.len());

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use base::{GroupId, NodeId, ReplicaId};
-use kernel::{Member, Membership, Protocol};
+use base::{Fault, GroupId, NodeId, ReplicaId};
+use kernel::{Mark, Member, Membership, Protocol};
+use mvcc::{Engine, Space};
 use node::GroupStart;
-use placement::{PartitionId, Table};
+use placement::Topology;
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
 use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, wal_dir};
@@ -22,9 +23,11 @@ use crate::store::{self, Stores};
 /// The opened contents of the data directory.
 pub(super) struct Opened {
     pub(super) stores: Arc<Stores>,
-    /// Which members hold each partition, unless all do.
-    pub(super) placement: Option<Table>,
+    /// The newest topology in the directory.
+    pub(super) topology: Arc<Topology>,
     pub(super) wal: Wal,
+    /// The groups that the log has records of.
+    pub(super) logged: Vec<GroupId>,
     /// The recovered groups, the meta group first.
     pub(super) groups: Vec<GroupStart>,
     /// Keeps the directory locked while the node runs.
@@ -39,7 +42,6 @@ pub(super) fn open(
 ) -> Result<Opened, StartError> {
     let member_list = &member.member_list;
     let me = member_list.me();
-    let replica = ReplicaId(me.id.0);
     let protocol = match (config.consensus, member.protocol) {
         (Some(wanted), Some(theirs)) if wanted != theirs => {
             let advice =
@@ -49,59 +51,56 @@ pub(super) fn open(
         (Some(protocol), _) | (None, Some(protocol)) => protocol,
         (None, None) => DataDir::protocol_of(&config.data_dir, GroupId::META)?.unwrap_or(Protocol::Raft),
     };
-    let placement = fixed_placement(config, member)?;
-    let held = store::groups_of(me.id, &member.partitioning.map, placement.as_ref());
+    let (held, first_topology) = first_replicas(config, member)?;
     let expected = Identity {
         cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
         incarnation: member.incarnation,
         partitioning: member.partitioning.agreement(),
-        replicas: held.iter().map(|group| (*group, protocol, replica)).collect(),
+        replicas: held.iter().map(|group| (*group, protocol, ReplicaId(me.id.0))).collect(),
+        topology: first_topology.as_ref().map(Topology::encode),
     };
     let mode = if config.unsafe_no_fsync { SyncMode::UnsafeNoFsync } else { SyncMode::Durable };
     wal_dir::check(&config.data_dir)?;
     ReserveFile::of(&config.data_dir).make_room_for_start()?;
     let mut data = DataDir::open_or_create(&config.data_dir, &expected, mode)?;
-    if !data.identity().replicas.iter().map(|(group, ..)| group).eq(&held) {
-        return Err(StartError::Config(format!(
-            "data directory {} holds other partitions than this member is configured for: use the value of \
-             --partition-replicas that the cluster was created with, or omit the flag if it had none or was \
-             restored from a snapshot",
-            config.data_dir.display()
-        )));
-    }
+    let identity = data.identity();
     if let Some(path) = &config.wal_dir {
         wal_dir::keep_in(&data, path)?;
     }
     let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
     let engine = LsmEngine::open(data.engine(), options)?;
     // The state may come from a snapshot with a higher cluster version.
-    data.raise_format(mvcc::level(&*mvcc::Engine::view(&engine))?)?;
-    member_list.load(mvcc::members(&*mvcc::Engine::view(&engine))?);
+    data.raise_format(mvcc::level(&*engine.view())?)?;
+    member_list.load(mvcc::members(&*engine.view())?);
     if !data.is_fresh() {
-        identity::compare(config, member_list, data.identity())?;
+        identity::compare(config, member_list, &identity)?;
+    }
+    let topologies = [store::stored_topology(&identity)?, store::topology_in(&*engine.view())?];
+    let topology = topologies.into_iter().flatten().max_by_key(|topology| topology.version).unwrap_or_default();
+    identity::compare_factor(config, &topology);
+    if data.is_fresh() && member_list.is_founder() {
+        store_founding_marks(&engine, &topology, me.id)?;
     }
     let options = WalOptions { may_create: data.is_fresh(), ..Default::default() };
-    let (mut wal, log) = Wal::open(data.disk(), data.identity().wal(), options)?;
+    let (mut wal, log) = Wal::open(data.disk(), identity.wal(), options)?;
     if let Some(torn) = log.torn() {
         warn!(file = %torn.file, offset = torn.offset, "truncated an incomplete write at the end of the log");
     }
-    let stores = Arc::new(Stores::holding(Arc::new(engine), member.partitioning.clone(), &held)?);
-    let mut groups = Vec::new();
-    for group in stores.each().into_keys() {
-        let mark = match stores.engine().persisted_mark(mvcc::Space::of(group)?)? {
+    let (mut groups, mut complete, mut filling) = (Vec::new(), Vec::new(), Vec::new());
+    for &(group, _, replica) in &identity.replicas {
+        let is_original = replica.0 == me.id.0;
+        let mark = match engine.persisted_mark(Space::of(group)?)? {
             Some(mark) => mark,
-            None if member_list.is_founder() => {
-                let membership = match &placement {
-                    Some(table) if group != GroupId::META => membership_of(table.holders(group).iter().copied()),
-                    _ => initial_membership(member_list),
-                };
-                kernel::Mark { membership: membership.into(), ..Default::default() }
+            None if is_original && member_list.is_founder() => {
+                Mark { membership: initial_membership(member_list).into(), ..Default::default() }
             }
             // The first entry of the log names the initial members.
-            None => kernel::Mark::default(),
+            None => Mark::default(),
         };
+        // A state that includes the replica's promotion may be stale, like that of any follower, but it is not partial.
+        if is_original || mark.membership.is_voter(replica) { &mut complete } else { &mut filling }.push(group);
         let recovered = log.group(&mut wal, group, mark)?;
         let config = kernel::Config {
             group,
@@ -116,24 +115,44 @@ pub(super) fn open(
         };
         groups.push(GroupStart { config, recovered });
     }
+    let stores = Arc::new(Stores::holding(Arc::new(engine), member.partitioning.clone(), &complete)?);
+    filling.into_iter().try_for_each(|partition| stores.add_filling(partition))?;
     identity::find_others(config, certificates, member, &groups[0].recovered)?;
     if let Some(first) = &member.unwritten {
         first.write(&*data.disk())?;
     }
     data.finish_creation()?;
-    Ok(Opened { stores, placement, wal, groups, data })
+    Ok(Opened { stores, topology: Arc::new(topology), wal, logged: log.groups().to_vec(), groups, data })
 }
 
-/// The table of `--partition-replicas`. It follows from the founding members, which the data directory records.
-fn fixed_placement(config: &Config, member: &MemberIdentity) -> Result<Option<Table>, StartError> {
+/// The groups and the topology of a new data directory. An existing one lists its own, and is only sure to have group 0.
+fn first_replicas(config: &Config, member: &MemberIdentity) -> Result<(Vec<GroupId>, Option<Topology>), Fault> {
     let (member_list, map) = (&member.member_list, &member.partitioning.map);
-    let Some(replicas) = config.partition_replicas.filter(|_| map.has_several()) else { return Ok(None) };
-    if !member_list.is_founder() {
-        let advice = "--partition-replicas applies only to the founding members of a new cluster: omit the flag";
-        return Err(StartError::Config(advice.to_owned()));
+    if member.topology.is_some() || DataDir::identity_of(&config.data_dir)?.is_some() {
+        return Ok((vec![GroupId::META], member.topology.clone()));
     }
-    let members = member_list.members().into_iter().map(|member| member.id);
-    Ok(Some(Table::fixed(members, map.count().partitions().map(PartitionId::group), replicas.get())))
+    let founders = member_list.members().into_iter().map(|member| member.id);
+    let factor = config.replication_factor.filter(|_| member_list.is_founder());
+    let founding = factor.map(|factor| Topology::founding(founders, map.count(), factor));
+    let table = founding.as_ref().and_then(Topology::table);
+    Ok((store::groups_of(member_list.me().id, map, table.as_ref()), founding))
+}
+
+/// Stores the first members of each partition that this node founds. They cannot be computed at a later start, since
+/// the stored topology changes.
+fn store_founding_marks(engine: &LsmEngine, founding: &Topology, me: NodeId) -> Result<(), Fault> {
+    let mut batch = mvcc::Batch::default();
+    for (partition, row) in founding.rows.iter().filter(|(_, row)| row.replica_on(me).is_some()) {
+        let (mark, mut encoded) =
+            (Mark { membership: membership_of(row.voters()).into(), ..Mark::default() }, Vec::new());
+        kernel::wire::encode_mark(&mark, &mut encoded);
+        batch.rows.push((Space::of(*partition)?.placed(storage::engine::MARK_KEY), Some(encoded.into())));
+    }
+    if batch.rows.is_empty() {
+        return Ok(());
+    }
+    engine.write(batch)?;
+    engine.flush_all()
 }
 
 pub(crate) fn initial_membership(member_list: &MemberList) -> Membership {

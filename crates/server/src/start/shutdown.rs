@@ -10,7 +10,6 @@ use tracing::{info, warn};
 
 use super::{Control, Server};
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// How long a stopping leader waits for its successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,14 +17,23 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 impl Server {
     /// Transfers leadership, lets open requests finish, stops all threads. Blocks until everything is closed.
     pub fn shutdown(mut self) {
-        self.stop();
+        self.stop(true);
     }
 
-    fn stop(&mut self) {
+    /// Like [`Self::shutdown`], but transfers no leadership, so the other members see a failure.
+    pub fn kill(mut self) {
+        self.stop(false);
+    }
+
+    fn stop(&mut self, is_graceful: bool) {
         if self.stopping.swap(true, Ordering::SeqCst) {
             return;
         }
-        self.hand_over();
+        if is_graceful {
+            self.hand_over();
+        } else {
+            self.failure.stopped();
+        }
         self.clients_stop.send_replace(true);
         join(self.client_threads.drain(..));
         self.failure.stopped();
@@ -41,24 +49,28 @@ impl Server {
         if self.control.node.send(vec![Event::ConditionChanged(Condition::Stopping)]).is_err() {
             return;
         }
-        self.transfer([GroupId::META], None, until);
-        let MemberState { stores, member_list, node_status, locator, .. } = &*self.control.state;
-        if let Layout::Partitioned(_) = stores.layout() {
+        self.transfer([(GroupId::META, None)], until);
+        let MemberState { member_list, node_status, locator, .. } = &*self.control.state;
+        let (me, leaders, placement) = (member_list.me().id, node_status.leaders(), locator.placement());
+        let meta_leader = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
+        let successor = |partition| match &placement {
+            Some(table) => {
+                let preferred = table.holders(partition).first().copied();
+                preferred.filter(|preferred| !node_status.missing_in(partition).contains(preferred))
+            }
             // The leader of the meta group runs the revision oracle, so it can lead every partition at once. If leaders
             // are spread, it passes them on later.
-            let (me, leaders) = (member_list.me().id, node_status.leaders());
-            let next = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
-            let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
-            // Under a placement table it may lack the partition, so each goes to its best follower.
-            let next = next.filter(|next| *next != me && locator.placement().is_none());
-            self.transfer(led.map(|(group, _)| *group), next, until);
-        }
+            None => meta_leader,
+        };
+        let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
+        self.transfer(led.map(|(group, _)| (*group, successor(*group).filter(|next| *next != me))), until);
     }
 
-    /// Transfers leadership of `groups` to another node, if there is one, and waits no longer than `until`.
-    fn transfer(&self, groups: impl IntoIterator<Item = GroupId>, to: Option<NodeId>, until: Instant) {
+    /// Transfers the leadership of each group to the given node, or else to its best follower, and waits no longer than
+    /// `until`.
+    fn transfer(&self, groups: impl IntoIterator<Item = (GroupId, Option<NodeId>)>, until: Instant) {
         let Control { mailbox, node, .. } = &self.control;
-        let request = |group| (mailbox.open(), Request::TransferLeadership { group, to });
+        let request = |(group, to)| (mailbox.open(), Request::TransferLeadership { group, to });
         let (open, events): (Vec<_>, Vec<_>) = groups
             .into_iter()
             .map(request)
@@ -75,7 +87,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.stop();
+        self.stop(true);
     }
 }
 

@@ -3,8 +3,11 @@
 //! This is the only module that knows how many partitions there are. Other code gets a [`Layout`] once per request, and
 //! must not keep it longer.
 
+mod holdings;
 mod read_view;
 mod stores;
+mod topology;
 
 pub(crate) use read_view::{Bookmark, ReadView};
 pub(crate) use stores::{Layout, Parts, StoreError, Stores, groups, groups_of};
+pub(crate) use topology::{stored_topology, topology_in};

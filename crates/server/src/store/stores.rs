@@ -6,15 +6,16 @@
 //! [`Stores::layout`] is the one place that knows which of the two it is. Callers ask it for each request and keep no
 //! copy, because [`Stores::become_partitioned`] may change it while the member runs.
 //!
-//! A member may lack some partitions. The engine has no rows of those, so they would look empty: every method that
-//! opens a partition fails with [`StoreError::NotHere`] instead.
+//! A member may lack some partitions, and replicas come and go; see [`super::holdings`]. A missing or filling replica
+//! would look empty, so every method that opens one for a read fails with [`StoreError::NotHere`] instead. A view is
+//! opened under the same lock as that check, and keeps its rows if the replica is deleted later.
 //!
 //! Invariant: a read of several partitions sees their state at one revision. The reader must ensure that no write can
 //! still appear at or below that revision.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use base::{Fault, GroupId, Instant, NodeId, Revision};
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Reject, Space, State, View};
@@ -23,8 +24,9 @@ use node::routing::Routing;
 use parking_lot::{Mutex, RwLock};
 use placement::{PartitionId, PartitionMap, Partitioning, Reach, Table};
 use storage::LsmEngine;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
+use super::holdings::Holdings;
 use crate::clock;
 
 /// How the keys are distributed at one moment.
@@ -64,19 +66,30 @@ pub(crate) type Parts = (Box<dyn View>, Joined);
 struct Groups {
     partitioning: Partitioning,
     routing: Arc<Routing>,
+    /// The store of each replica, readable or not.
     stores: BTreeMap<GroupId, Arc<dyn Engine>>,
-    /// Whether `stores` has every partition.
-    has_all: bool,
+    holdings: Holdings,
+    /// The members that serve each partition, if the topology has rows.
+    placement: Option<Arc<Table>>,
+}
+
+impl Groups {
+    fn readable(&self, group: GroupId) -> Option<&Arc<dyn Engine>> {
+        self.stores.get(&group).filter(|_| self.holdings.is_readable(group))
+    }
 }
 
 /// The stores of all groups of this member.
 pub(crate) struct Stores {
     engine: Arc<LsmEngine>,
     groups: RwLock<Groups>,
+    /// Counts the changes of the replicas and of the placement.
+    version: AtomicU64,
+    held_changed: watch::Sender<()>,
     /// The number of the newest rule that any store here has applied.
     newest_rule: AtomicU32,
     freshness: Mutex<Freshness>,
-    /// Notified when commands were applied.
+    /// Notified when commands were applied, and when the replicas change.
     pub(crate) advanced: Notify,
     /// Notified when the frontier is blocked by a gap.
     pub(crate) gap_found: Notify,
@@ -89,18 +102,21 @@ impl Stores {
         Self::holding(engine, partitioning, &all)
     }
 
-    /// The stores of a member that has these groups, of which the first is group 0.
+    /// The stores of a member that has complete replicas of these groups, of which the first is group 0.
     pub(crate) fn holding(engine: Arc<LsmEngine>, partitioning: Partitioning, held: &[GroupId]) -> Result<Self, Fault> {
         let single = Partitioning { map: PartitionMap::default(), start: partitioning.start };
         let groups = Groups {
             routing: Arc::new(Routing::new(&single.map, &AddedRules::default())?),
             partitioning: single,
             stores: BTreeMap::from([(GroupId::META, Arc::clone(&engine) as Arc<dyn Engine>)]),
-            has_all: true,
+            holdings: Holdings::new(1, &[GroupId::META]),
+            placement: None,
         };
         let stores = Self {
             engine,
             groups: RwLock::new(groups),
+            version: AtomicU64::new(0),
+            held_changed: watch::Sender::default(),
             newest_rule: AtomicU32::new(0),
             freshness: Mutex::new(Freshness::new([GroupId::META])),
             advanced: Notify::new(),
@@ -115,16 +131,87 @@ impl Stores {
     /// Changes from one partition to several, at startup or while the member runs. No key is moved.
     fn become_partitioned(&self, partitioning: Partitioning, held: &[GroupId]) -> Result<(), Fault> {
         let routing = Arc::new(Routing::new(&partitioning.map, &AddedRules::default())?);
-        let mut stores = BTreeMap::new();
-        for &group in held {
-            let store = GroupEngine::new(Arc::clone(&self.engine), Space::of(group)?);
-            stores.insert(group, Arc::new(store) as Arc<dyn Engine>);
-        }
+        let stores = held.iter().map(|group| Ok((*group, self.new_store(*group)?))).collect::<Result<_, Fault>>()?;
         // A read that still names group 0 finds it untracked, and passes a read barrier.
-        let (partitions, has_all) = (held[1..].iter().copied(), held == groups(&partitioning.map));
-        *self.freshness.lock() = if has_all { Freshness::new(partitions) } else { Freshness::of_some(partitions) };
-        *self.groups.write() = Groups { partitioning, routing, stores, has_all };
+        let (count, partitions) = (routing.groups(Reach::All).len(), &held[1..]);
+        *self.freshness.lock() = Freshness::holding(count, partitions.iter().copied());
+        let holdings = Holdings::new(count, partitions);
+        self.change(|groups| *groups = Groups { partitioning, routing, stores, holdings, placement: None });
         Ok(())
+    }
+
+    fn new_store(&self, group: GroupId) -> Result<Arc<dyn Engine>, Fault> {
+        Ok(Arc::new(GroupEngine::new(Arc::clone(&self.engine), Space::of(group)?)))
+    }
+
+    /// Changes the groups, and wakes the tasks that depend on them.
+    fn change<T>(&self, change: impl FnOnce(&mut Groups) -> T) -> T {
+        let mut groups = self.groups.write();
+        let result = change(&mut groups);
+        self.version.fetch_add(1, Ordering::Release);
+        drop(groups);
+        self.held_changed.send_replace(());
+        self.report_applied();
+        result
+    }
+
+    /// Sets the members that serve each partition.
+    pub(crate) fn place(&self, me: NodeId, table: Table) {
+        self.change(|groups| {
+            groups.holdings.set_voted(table.held_by(me).collect());
+            groups.placement = Some(Arc::new(table));
+        });
+    }
+
+    /// Adds a replica that cannot be read until [`Self::complete`] is called.
+    pub(crate) fn add_filling(&self, partition: GroupId) -> Result<(), Fault> {
+        let store = self.new_store(partition)?;
+        self.change(|groups| groups.stores.insert(partition, store));
+        Ok(())
+    }
+
+    /// The replicas that vote, but cannot be read yet.
+    pub(crate) fn filling_voters(&self) -> Vec<GroupId> {
+        let Groups { stores, holdings, .. } = &*self.groups.read();
+        stores.keys().copied().filter(|group| !holdings.is_readable(*group) && holdings.votes_in(*group)).collect()
+    }
+
+    /// Makes a replica readable, which has passed a read barrier at `revision` after [`Self::of`] returned `store`.
+    /// Returns false if it has been deleted since.
+    pub(crate) fn complete(&self, store: &Arc<dyn Engine>, revision: Revision) -> bool {
+        let partition = store.space().group();
+        self.change(|groups| {
+            let exists = groups.stores.get(&partition).is_some_and(|current| Arc::ptr_eq(current, store));
+            if exists {
+                self.freshness.lock().add(partition, revision);
+                groups.holdings.add_complete(partition);
+            }
+            exists
+        })
+    }
+
+    /// Removes a replica, if there is one. Its rows may be deleted afterwards.
+    pub(crate) fn remove(&self, partition: GroupId) {
+        self.change(|groups| {
+            groups.stores.remove(&partition);
+            groups.holdings.remove(partition);
+            self.freshness.lock().remove(partition);
+        });
+    }
+
+    /// A number that changes with the replicas and with the placement.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// A receiver that is notified whenever [`Self::version`] changes.
+    pub(crate) fn held_changed(&self) -> watch::Receiver<()> {
+        self.held_changed.subscribe()
+    }
+
+    /// The members that serve each partition, unless all do.
+    pub(crate) fn placement(&self) -> Option<Arc<Table>> {
+        self.groups.read().placement.clone()
     }
 
     /// The engine that holds all stores.
@@ -173,12 +260,12 @@ impl Stores {
         stats.disk_bytes + stats.memtable_bytes
     }
 
-    /// The store of each group, that of group 0 first.
+    /// The store of each replica, readable or not, that of group 0 first.
     pub(crate) fn each(&self) -> BTreeMap<GroupId, Arc<dyn Engine>> {
         self.groups.read().stores.clone()
     }
 
-    /// The store of a group.
+    /// The store of a replica, readable or not. Reads use [`Self::view`].
     ///
     /// # Errors
     /// If this member has no such group.
@@ -186,17 +273,24 @@ impl Stores {
         self.groups.read().stores.get(&group).cloned().ok_or(StoreError::NotHere(group))
     }
 
-    /// The groups with clients' keys that this member has a replica of, in ascending order.
-    pub(crate) fn held(&self) -> Vec<GroupId> {
-        let groups = self.groups.read();
-        let mut held = groups.routing.groups(Reach::All);
-        held.retain(|group| groups.stores.contains_key(group));
-        held
+    /// Whether this member has a readable replica of a group, even if it no longer serves new requests.
+    pub(crate) fn is_complete(&self, group: GroupId) -> bool {
+        self.groups.read().readable(group).is_some()
     }
 
-    /// Whether this member has a replica of every partition.
+    /// A view of one readable replica.
+    pub(crate) fn view(&self, group: GroupId) -> Result<Box<dyn View>, StoreError> {
+        self.groups.read().readable(group).map(|store| store.view()).ok_or(StoreError::NotHere(group))
+    }
+
+    /// The groups with clients' keys that this member serves, in ascending order.
+    pub(crate) fn held(&self) -> Vec<GroupId> {
+        self.groups.read().holdings.held().to_vec()
+    }
+
+    /// Whether this member serves every partition.
     pub(crate) fn holds_all(&self) -> bool {
-        self.groups.read().has_all
+        self.groups.read().holdings.holds_all()
     }
 
     /// A view of group 0, which holds the cluster-wide state.
@@ -209,37 +303,34 @@ impl Stores {
         self.groups.read().routing.groups(reach)
     }
 
-    /// The rows of these partitions in the engine.
-    fn spaces(&self, reach: Reach) -> Result<Vec<Space>, StoreError> {
+    /// A view of the engine, and the rows of these partitions in it.
+    fn open(&self, reach: Reach) -> Result<(Box<dyn View>, Vec<Space>), StoreError> {
         let groups = self.groups.read();
-        let space = |group| match groups.has_all || groups.stores.contains_key(&group) {
+        let space = |group| match groups.holdings.is_readable(group) {
             true => Ok(Space::of(group)?),
             false => Err(StoreError::NotHere(group)),
         };
-        groups.routing.groups(reach).into_iter().map(space).collect()
-    }
-
-    /// A view of each of these partitions in one view of the engine.
-    fn parts_of(&self, shared: &Arc<dyn View>, reach: Reach) -> Result<Vec<Box<dyn View>>, StoreError> {
-        Ok(self.spaces(reach)?.into_iter().map(|space| space.part_of(shared)).collect())
+        let spaces = groups.routing.groups(reach).into_iter().map(space).collect::<Result<_, _>>()?;
+        Ok((self.engine.view(), spaces))
     }
 
     /// These partitions at a revision.
     pub(super) fn at(&self, reach: Reach, revision: Revision) -> Result<Box<dyn View>, StoreError> {
-        Ok(Box::new(Joined::of_groups(self.engine.view(), self.spaces(reach)?, revision).map_err(not_joined)?))
+        let (shared, spaces) = self.open(reach)?;
+        Ok(Box::new(Joined::of_groups(shared, spaces, revision).map_err(not_joined)?))
     }
 
     /// The contents of a snapshot at a revision: the cluster-wide state and all partitions.
     pub(crate) fn parts_at(&self, revision: Revision) -> Result<Parts, StoreError> {
-        let shared: Arc<dyn View> = self.engine.view().into();
-        let partitions = Joined::new(self.parts_of(&shared, Reach::All)?, revision).map_err(not_joined)?;
+        let (shared, spaces) = self.open(Reach::All)?;
+        let shared = shared.into();
+        let partitions = Joined::new(parts_of(&shared, spaces), revision).map_err(not_joined)?;
         Ok((Space::FIRST.part_of(&shared), partitions))
     }
 
     /// The contents of a snapshot from the local state alone, for when no other member is reachable.
     pub(crate) fn salvaged(&self) -> Result<Parts, StoreError> {
-        self.spaces(Reach::All)?;
-        let shared: Arc<dyn View> = self.engine.view().into();
+        let shared: Arc<dyn View> = self.open(Reach::All)?.0.into();
         Ok((Space::FIRST.part_of(&shared), mvcc::cross_partition::salvage(&shared, &self.groups(Reach::All))?))
     }
 
@@ -248,7 +339,8 @@ impl Stores {
         if !self.is_partitioned() {
             return Ok(self.engine.view());
         }
-        Ok(Box::new(at_highest_revision(self.parts_of(&self.engine.view().into(), reach)?)?))
+        let (shared, spaces) = self.open(reach)?;
+        Ok(Box::new(at_highest_revision(parts_of(&shared.into(), spaces))?))
     }
 
     /// A view of each partition, all taken at the same moment.
@@ -256,7 +348,8 @@ impl Stores {
         if !self.is_partitioned() {
             return Ok(vec![self.engine.view()]);
         }
-        self.parts_of(&self.engine.view().into(), Reach::All)
+        let (shared, spaces) = self.open(Reach::All)?;
+        Ok(parts_of(&shared.into(), spaces))
     }
 
     /// Decides whether the local state satisfies a consistency level; see [`Freshness::plan`].
@@ -320,23 +413,37 @@ impl Stores {
 
     /// As [`Stores::state`], but of the partitions that this member holds, which may be none.
     pub(crate) fn held_state(&self) -> Result<State, Fault> {
-        if self.holds_all() {
-            return Ok(self.state()?);
+        match self.holds_all().then(|| self.state()) {
+            None | Some(Err(StoreError::NotHere(_))) => {}
+            Some(state) => return Ok(state?),
         }
-        let shared = self.engine.view().into();
-        let part = |group| Space::of(group).map(|space| space.part_of(&shared));
-        let held = self.held().into_iter().map(part).collect::<Result<Vec<_>, _>>()?;
-        if held.is_empty() { Ok(State::FRESH) } else { mvcc::state(&at_highest_revision(held)?) }
+        self.state_of(|holdings| holdings.held().to_vec())
     }
 
-    /// The newest revision that this member knows of, for the headers of responses.
-    pub(crate) fn revision(&self) -> Result<Revision, Fault> {
-        let (applied, start) = (self.held_state()?.revision, self.groups.read().partitioning.start);
-        Ok(match self.is_partitioned() {
-            true => applied.max(start).max(self.freshness.lock().newest()),
-            false => applied,
-        })
+    /// The state of some of several partitions, which may be none.
+    fn state_of(&self, select: impl FnOnce(&Holdings) -> Vec<GroupId>) -> Result<State, Fault> {
+        let groups = self.groups.read();
+        let spaces = select(&groups.holdings).into_iter().map(Space::of).collect::<Result<_, _>>()?;
+        let parts = parts_of(&self.engine.view().into(), spaces);
+        drop(groups);
+        if parts.is_empty() { Ok(State::FRESH) } else { mvcc::state(&at_highest_revision(parts)?) }
     }
+
+    /// The newest revision that this member knows of, for the headers of responses. It does not go back when a replica
+    /// loses its vote or is deleted.
+    pub(crate) fn revision(&self) -> Result<Revision, Fault> {
+        if !self.is_partitioned() {
+            return Ok(self.state()?.revision);
+        }
+        let applied = self.state_of(|holdings| holdings.readable().collect())?.revision;
+        let known = self.freshness(|freshness| freshness.newest().max(freshness.frontier().complete_to()));
+        Ok(applied.max(known).max(self.groups.read().partitioning.start))
+    }
+}
+
+/// A view of each of these groups in one view of the engine.
+fn parts_of(shared: &Arc<dyn View>, spaces: Vec<Space>) -> Vec<Box<dyn View>> {
+    spaces.into_iter().map(|space| space.part_of(shared)).collect()
 }
 
 /// Joins stores at the highest revision that any of them has.
@@ -396,6 +503,35 @@ mod tests {
         assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Behind);
         stores.completed(&partitions, Revision(9));
         assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Local { revision: Revision(9), refresh: false });
+    }
+
+    #[test]
+    fn a_replica_is_readable_from_its_barrier_until_its_deletion_and_held_while_it_votes() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
+        let partitioning = "2 1".parse().expect("two partitions");
+        let stores = Stores::holding(Arc::new(engine), partitioning, &[0, 1].map(GroupId)).expect("stores");
+        let (me, moving) = (NodeId(1), GroupId(2));
+        let place = |voter| stores.place(me, Table::from_iter([(GroupId(1), vec![me]), (moving, vec![voter])]));
+        let states = || (stores.view(moving).is_ok(), stores.views().is_ok(), stores.holds_all());
+
+        place(NodeId(2));
+        stores.add_filling(moving).expect("added");
+        assert_eq!(stores.filling_voters(), []);
+        place(me);
+        assert_eq!((stores.filling_voters(), states()), (vec![moving], (false, false, false)));
+
+        let deleted = stores.of(moving).expect("a filling replica");
+        stores.remove(moving);
+        stores.add_filling(moving).expect("added again");
+        assert!(!stores.complete(&deleted, Revision(5)), "the barrier was that of another replica");
+        assert!(stores.complete(&stores.of(moving).expect("a filling replica"), Revision(5)));
+        assert_eq!((stores.filling_voters(), states()), (vec![], (true, true, true)));
+
+        place(NodeId(2));
+        assert_eq!((stores.held(), states()), (vec![GroupId(1)], (true, true, false)));
+        stores.remove(moving);
+        assert_eq!(states(), (false, false, false));
     }
 
     #[test]

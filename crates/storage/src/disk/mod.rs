@@ -99,6 +99,12 @@ pub fn is_full(fault: &Fault) -> bool {
     matches!(fault, Fault::Io { cause, .. } if cause.starts_with(DISK_FULL))
 }
 
+/// The fault for an operation that was not attempted, because the disk of `path` has no space left.
+#[must_use]
+pub fn disk_full(operation: &'static str, path: String) -> Fault {
+    Fault::Io { operation, path, cause: DISK_FULL.to_owned() }
+}
+
 /// Replaces the file `name` in `dir` by `contents`, so that after a crash either the old or the new contents are found.
 pub fn replace_file(disk: &dyn Disk, dir: &str, name: &str, contents: &[u8]) -> Result<(), Fault> {
     let join = |name: &str| if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") };

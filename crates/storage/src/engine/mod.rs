@@ -26,7 +26,7 @@
 //! - `pointer`: which directory is the current tree.
 //! - `copy`: the same state in another directory.
 //! - `builder`: a second tree, for a snapshot from another node. `replacement`: replaces the rows of one group.
-//! - `foreign`: files in the directory that are not ours.
+//! - `foreign`: files in the directory that are not ours. `group_sizes`: the share of each group in the tables.
 
 mod arena;
 mod backpressure;
@@ -38,6 +38,7 @@ mod copy;
 mod disk_full;
 mod early_writeback;
 mod foreign;
+mod group_sizes;
 mod layers;
 mod merge;
 mod pointer;
@@ -66,6 +67,7 @@ pub use backpressure::Pressure;
 pub use builder::{Built, EngineBuilder};
 pub use config::EngineOptions;
 pub use copy::copy_engine;
+pub use group_sizes::GroupBytes;
 
 /// The row that holds the state machine's [`Mark`]; written by the state machine in every batch. Each group has one,
 /// see [`Space::placed`].
@@ -334,6 +336,16 @@ impl LsmEngine {
     #[must_use]
     pub fn stats(&self) -> EngineStats {
         self.store().stats()
+    }
+
+    /// Estimates the bytes of tables that each group takes, including rows that are deleted but not yet compacted. It
+    /// reads the indexes of the tables that are new since the last call.
+    ///
+    /// # Errors
+    /// [`Fault::Corrupt`] if an index is damaged; [`Fault::Io`].
+    pub fn group_bytes(&self) -> Result<GroupBytes, Fault> {
+        let store = self.store();
+        store.group_sizes.measure(store.tree()).map_err(|error| store.fault("read", &error))
     }
 
     /// The directory.

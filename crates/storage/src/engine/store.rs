@@ -27,6 +27,7 @@ use super::config::{Caches, active_version, fault, open_tree, verify_version};
 use super::disk_full::{DiskFullState, Work};
 use super::early_writeback::EarlyWriteback;
 use super::foreign;
+use super::group_sizes::GroupSizes;
 use super::layers::{Layers, newest_first, newest_rows, tree_row};
 use super::merge::copy;
 use super::pointer::tree_path;
@@ -87,6 +88,7 @@ pub(super) struct Store {
     /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
     pub(super) disk_full: DiskFullState,
+    pub(super) group_sizes: GroupSizes,
 }
 
 /// Encoded marks of replicated groups.
@@ -146,6 +148,7 @@ impl Store {
             extra_seeks: AtomicU64::new(0),
             failed: OnceLock::new(),
             disk_full,
+            group_sizes: GroupSizes::default(),
         })
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{Fault, GroupId, Lsn, Synced};
-use kernel::Record;
+use base::{Ballot, Fault, GroupId, Lsn, Synced};
+use kernel::{Position, Record};
 
 use super::Wal;
 use super::record::{Change, HardState};
@@ -67,6 +67,18 @@ impl Wal {
         self.check()?;
         let index = self.index.read();
         self.staging.put(&index, group, Change::Forget, None)
+    }
+
+    /// Stages that a group's log is replaced by an empty one that starts after `base`, which is committed. The next sync
+    /// makes all of this durable, or nothing.
+    ///
+    /// # Errors
+    /// If the log is poisoned.
+    pub fn restart(&mut self, group: GroupId, base: Position) -> Result<(), Fault> {
+        self.forget(group)?;
+        let hard = Record::HardState { promised: base.stamp, accepted: Ballot::ZERO, commit: base.index };
+        let staged = self.stage(&[(group, vec![Record::Compact { base, keep_suffix: false }, hard])]);
+        self.poison_on_error(staged)
     }
 
     /// Writes everything staged and makes it durable: one write and one `fdatasync` per segment touched, that is one

@@ -312,3 +312,33 @@ fn the_first_group_keeps_its_rows_byte_for_byte() {
     engine.forget(space(1)).expect("forget");
     assert_eq!(rows(&*engine.view()), alone);
 }
+
+#[test]
+fn the_size_of_each_group_is_estimated_until_its_rows_are_deleted_and_compacted() {
+    const VALUE_BYTES: u64 = 1000;
+    let root = tempfile::tempdir().expect("dir");
+    let engine = Arc::new(LsmEngine::open(root.path(), storage::EngineOptions::default()).expect("open"));
+    let counts = [(0, 500), (1, 3000), (513, 1000)];
+    for (group, count) in counts {
+        let row = |key| (Bytes::from(format!("c{key:05}")), Some(Bytes::from(vec![7; VALUE_BYTES as usize])));
+        let rows = (0..count).map(row).chain([mark_row(&mark(1, 1))]).collect();
+        store(&engine, group).write(Batch { rows }).expect("write");
+    }
+    let check = |counts: &[(u64, u64)]| {
+        let sizes = engine.group_bytes().expect("sizes");
+        assert!(sizes.keys().copied().eq(counts.iter().map(|(group, _)| space(*group))), "{sizes:?}");
+        for (group, count) in counts {
+            assert!(sizes[&space(*group)].abs_diff(count * VALUE_BYTES) < count * VALUE_BYTES / 10, "{sizes:?}");
+        }
+    };
+    engine.flush_all().expect("flush");
+    check(&counts);
+    // Tables below level 0 have a partitioned index.
+    engine.compact_fully().expect("compact");
+    check(&counts);
+    engine.forget(space(1)).expect("forget");
+    check(&counts);
+    engine.compact_fully().expect("compact");
+    check(&[counts[0], counts[2]]);
+    assert!(engine.stats().disk_bytes < 2000 * VALUE_BYTES);
+}

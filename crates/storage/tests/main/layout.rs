@@ -13,6 +13,7 @@ fn identity() -> Identity {
         incarnation: 77,
         partitioning: None,
         replicas: vec![(GroupId(0), Protocol::Raft, ReplicaId(5))],
+        topology: None,
     }
 }
 
@@ -38,14 +39,29 @@ fn a_directory_is_fresh_until_creation_is_finished() {
     let later = Identity { incarnation: 99, ..identity() };
     let mut dir = open(&path, &later).expect("go on");
     assert!(dir.is_fresh(), "a creation that was interrupted begins again");
-    assert_eq!(dir.identity(), &identity(), "but the incarnation stays the one drawn first");
+    assert_eq!(dir.identity(), identity(), "but the incarnation stays the one drawn first");
     dir.finish_creation().expect("finish");
     let replicas = vec![(GroupId(0), Protocol::Raft, ReplicaId(5)), (GroupId(3), Protocol::Raft, ReplicaId(6))];
-    dir.set_replicas(replicas.clone()).expect("set");
+    let topology = bytes::Bytes::from_static(b"\x00\xff\n");
+    dir.set_replicas(replicas.clone(), topology.clone()).expect("set");
+    dir.raise_format(ClusterVersion::PARTITIONS).expect("a lower version");
+    assert!(std::fs::read_to_string(path.join("IDENTITY")).expect("read").starts_with("sinew-data 3\n"));
     drop(dir);
     let dir = open(&path, &identity()).expect("open");
     assert!(!dir.is_fresh());
-    assert_eq!(dir.identity().replicas, replicas);
+    assert_eq!(dir.identity(), Identity { replicas, topology: Some(topology), ..identity() });
+}
+
+#[test]
+fn a_joining_node_keeps_its_incarnation_until_its_directory_is_complete() {
+    let root = tempfile::tempdir().expect("dir");
+    let path = root.path().join("new");
+    assert_eq!([7, 8].map(|fresh| DataDir::reserve_incarnation(&path, fresh)), [Ok(7), Ok(7)]);
+    drop(open(&path, &identity()).expect("the file is not foreign"));
+    assert_eq!(DataDir::reserve_incarnation(&path, 9), Ok(7));
+    open(&path, &identity()).expect("open").finish_creation().expect("finish");
+    assert!(!path.join("JOIN").exists());
+    assert!(DataDir::reserve_incarnation(root.path(), 9).is_err(), "this is not a data directory");
 }
 
 #[test]
@@ -55,7 +71,7 @@ fn an_interrupted_creation_binds_nobody() {
     std::fs::write(root.path().join("wal/left"), "of the first attempt").expect("write");
     let other = Identity { cluster: ClusterId(2), node: NodeId(2), incarnation: 99, ..identity() };
     let mut dir = open(root.path(), &other).expect("nothing was promised yet");
-    assert!(dir.is_fresh() && dir.identity() == &other && !root.path().join("wal/left").exists());
+    assert!(dir.is_fresh() && dir.identity() == other && !root.path().join("wal/left").exists());
     dir.finish_creation().expect("finish");
     drop(dir);
     assert!(refusal(root.path(), &identity()).contains("belongs to cluster 2"));
@@ -168,7 +184,7 @@ fn a_directory_with_several_partitions_is_not_for_the_first_release() {
     open(root.path(), &many).expect("a new directory").finish_creation().expect("finished");
     let text = std::fs::read_to_string(root.path().join("IDENTITY")).expect("read");
     assert!(text.starts_with("sinew-data 2\n") && text.contains("\npartitions 4 1 a%20/=keys\nreplica "), "{text}");
-    assert_eq!(*open(root.path(), &many).expect("opened again").identity(), many);
+    assert_eq!(open(root.path(), &many).expect("opened again").identity(), many);
     let text = refusal(root.path(), &identity());
     assert!(text.contains("partitions 4 1 a%20/=keys") && text.contains("omit the partition flags"), "{text}");
 }

@@ -1,0 +1,28 @@
+//! The newest topology that this member knows, for all threads.
+//!
+//! Invariant: it never goes back, although group 0 is replayed from an earlier state after a restart.
+
+use std::sync::Arc;
+
+use placement::Topology;
+use tokio::sync::watch;
+
+/// The current topology. A change is published before its proposer gets the outcome.
+#[derive(Debug, Default)]
+pub(crate) struct SharedTopology(watch::Sender<Arc<Topology>>);
+
+impl SharedTopology {
+    pub(crate) fn get(&self) -> Arc<Topology> {
+        Arc::clone(&self.0.borrow())
+    }
+
+    /// A receiver that is notified of each change.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Topology>> {
+        self.0.subscribe()
+    }
+
+    /// Replaces the topology. The caller ensures that it is newer.
+    pub(crate) fn publish(&self, topology: Arc<Topology>) {
+        self.0.send_replace(topology);
+    }
+}
