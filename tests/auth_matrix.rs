@@ -113,7 +113,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 21] = [
+const LAXER: [(&str, &str); 27] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -131,6 +131,12 @@ const LAXER: [(&str, &str); 21] = [
     ("etcdserverpb.Auth/AuthStatus", "nbdddy"),
     ("etcdserverpb.KV/RangeStream", "uuuuuu"),
     ("sinew.v1.Insight/Top", "uuuuuu"),
+    ("sinew.v1.Nodes/Configure", "uuuuuu"),
+    ("sinew.v1.Nodes/Drain", "uuuuuu"),
+    ("sinew.v1.Nodes/List", "uuuuuu"),
+    ("sinew.v1.Nodes/RecoverPartition", "uuuuuu"),
+    ("sinew.v1.Nodes/Remove", "uuuuuu"),
+    ("sinew.v1.Nodes/Token", "uuuuuu"),
     ("sinew.v1.Partitions/AddRule", "uuuuuu"),
     ("sinew.v1.Partitions/List", "uuuuuu"),
     ("sinew.v1.Partitions/Locate", "uuuuuu"),
@@ -226,6 +232,12 @@ fn of_members() -> Vec<Row> {
         row("etcdserverpb.Maintenance/Snapshot", snapshot, ROOT),
         row("etcdserverpb.Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id: 404 }, ROOT),
         row("sinew.v1.Insight/Top", sinew::TopRequest::default(), ROOT),
+        row("sinew.v1.Nodes/Configure", sinew::ConfigureNodesRequest::default(), ROOT),
+        row("sinew.v1.Nodes/Drain", sinew::DrainNodeRequest::default(), ROOT),
+        row("sinew.v1.Nodes/List", sinew::ListNodesRequest {}, USER),
+        row("sinew.v1.Nodes/RecoverPartition", sinew::RecoverPartitionRequest::default(), ROOT),
+        row("sinew.v1.Nodes/Remove", sinew::RemoveNodeRequest::default(), ROOT),
+        row("sinew.v1.Nodes/Token", sinew::JoinTokenRequest::default(), ROOT),
         row("sinew.v1.Partitions/AddRule", sinew::AddRuleRequest { rule: "a/=2".to_owned() }, ROOT),
         row("sinew.v1.Partitions/List", sinew::ListPartitionsRequest::default(), ROOT),
         row("sinew.v1.Partitions/Locate", sinew::LocateRequest::default(), USER),
@@ -306,7 +318,7 @@ fn every_call_lets_in_whom_its_row_names() {
 #[test]
 fn permissions_are_the_same_on_a_member_that_lacks_partitions() {
     if !is_reference() {
-        check_rows(3, &["--partitions=4", "--partition-rule==keys", "--partition-replicas=1"]);
+        check_rows(3, &["--partitions=4", "--partition-rule==keys", "--replication-factor=1"]);
     }
 }
 

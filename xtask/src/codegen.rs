@@ -10,7 +10,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Every proto file, relative to `proto/`.
-const PROTOS: [&str; 15] = [
+const PROTOS: [&str; 16] = [
     "authpb/auth.proto",
     "etcdserverpb/auth.proto",
     "etcdserverpb/cluster.proto",
@@ -23,6 +23,7 @@ const PROTOS: [&str; 15] = [
     "sinew/insight.proto",
     "sinew/jobs.proto",
     "sinew/members.proto",
+    "sinew/nodes.proto",
     "sinew/partitions.proto",
     "v3electionpb/election.proto",
     "v3lockpb/lock.proto",

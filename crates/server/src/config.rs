@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kernel::Protocol;
-use placement::Partitioning;
+use placement::{Factor, Partitioning};
 use txn::CommitProtocol;
 
 use crate::access::AccessConfig;
@@ -60,6 +60,10 @@ pub struct Config {
     pub initial_cluster_token: String,
     /// Whether the cluster is being created or already runs.
     pub initial_cluster_state: ClusterState,
+    /// Peer URLs of the cluster to join. If there are any, the initial cluster settings above are not used.
+    pub join: Vec<String>,
+    /// The token that admits this node to the cluster at [`Self::join`]. Only its first start needs one.
+    pub join_token: Option<String>,
     /// Whether to restart this member as a new single-member cluster, because the other members are lost.
     pub force_new_cluster: bool,
     /// The consensus protocol. `None` means the one recorded in the data directory, or Raft for a new directory.
@@ -74,9 +78,13 @@ pub struct Config {
     /// this member does not lead through other members. Only members with this setting get a share. Their leader
     /// priority applies to group 0 alone, so if any member has a priority, all or none must have this setting.
     pub spread_partitions: bool,
-    /// For tests and benchmarks: each partition is held by only this many of the founding members, and the members
-    /// never change. All members must have the same setting, and `spread_partitions`.
-    pub partition_replicas: Option<std::num::NonZeroUsize>,
+    /// The replication factor of a new cluster. `None` means that every member holds every partition until a node joins
+    /// through [`Self::join`]. A cluster that exists keeps its own factor.
+    pub replication_factor: Option<Factor>,
+    /// This node's failure domain; empty if it has none.
+    pub zone: String,
+    /// This node's share of the replicas, relative to the other nodes.
+    pub weight: u32,
     /// Interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,
     /// Minimum time without a leader before a follower campaigns.

@@ -17,6 +17,7 @@ use mvcc::{Class, ReadError, Reject};
 use node::procedure::{Failure, HostError};
 use node::remote::{CallError, CallFailure, HolderError};
 use node::{Response, Uncertainty};
+use placement::admin::{self, RefusalKind};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use watch_hub::Refused;
@@ -422,6 +423,32 @@ pub(crate) fn leader_changed() -> Error {
 
 pub(crate) fn not_enough_started() -> Error {
     Error::precondition("etcdserver: re-configuration failed due to not enough started members")
+}
+
+pub(crate) fn member_not_found() -> Error {
+    Reject::MemberNotFound.into()
+}
+
+pub(crate) fn too_many_learners() -> Error {
+    Error::precondition("etcdserver: too many learner members in cluster")
+}
+
+pub(crate) fn not_a_learner() -> Error {
+    Error::precondition("etcdserver: can only promote a learner member")
+}
+
+pub(crate) fn learner_not_ready() -> Error {
+    Error::precondition("etcdserver: can only promote a learner member which is in sync with leader")
+}
+
+/// An administrative change of the topology was refused. `action` is in the imperative.
+pub(crate) fn placement_refused(action: &str, refusal: &admin::Refusal) -> Error {
+    let message = format!("sinew: cannot {action}: {refusal}");
+    match refusal.kind() {
+        RefusalKind::Invalid => Error::invalid(message),
+        RefusalKind::NotFound => Error::not_found(message),
+        RefusalKind::Denied | RefusalKind::Precondition => Error::precondition(message),
+    }
 }
 
 pub(crate) fn stopped() -> Error {

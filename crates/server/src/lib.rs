@@ -51,8 +51,8 @@ pub use config::{
 };
 pub use shared::peer_url::same_peer_urls;
 pub use shared::readiness::Readiness;
-pub use start::identity::knows_its_cluster;
-pub use start::recover::{Recovered, recover};
+pub use start::identity::{first_peer_url, knows_its_cluster};
+pub use start::recover::{RecoverOptions, Recovered, RecoverySource, recover};
 pub use start::restore::{Summary, restore, summary};
 pub use start::saved_keys::SavedKeys;
 pub use start::{Server, StartError};

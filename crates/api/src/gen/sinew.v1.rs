@@ -1548,6 +1548,1147 @@ pub struct CatchUpRequest {
 /// The member has caught up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CatchUpResponse {}
+/// Requests a member's report about itself and its replicas: `/sinew.v1.Members/Report`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportRequest {}
+/// The member's report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportResponse {
+    /// The responding member.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// An encoded `placement::Report`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub report: ::prost::bytes::Bytes,
+}
+/// Requests the admission of a new node: `/sinew.v1.Members/Admit`. The sender does not know the cluster ID yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitRequest {
+    /// The random ID of the node's data directory. A repeated request has the same one.
+    #[prost(fixed64, tag = "1")]
+    pub incarnation: u64,
+    /// The node's name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Its peer URLs.
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Its failure domain; empty if it has none.
+    #[prost(string, tag = "4")]
+    pub zone: ::prost::alloc::string::String,
+    /// Its share of the replicas.
+    #[prost(uint32, tag = "5")]
+    pub weight: u32,
+    /// The join token; empty if it has none.
+    #[prost(string, tag = "6")]
+    pub token: ::prost::alloc::string::String,
+    /// The highest cluster version that it supports.
+    #[prost(uint32, tag = "7")]
+    pub cluster_version: u32,
+}
+/// The cluster's decision. A transient failure is reported as a status instead.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitResponse {
+    /// The node's member ID; 0 if it is refused.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// Why it is refused.
+    #[prost(string, tag = "2")]
+    pub refusal: ::prost::alloc::string::String,
+    /// Messages for the node's log.
+    #[prost(string, repeated, tag = "3")]
+    pub notices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Requests the list of nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNodesRequest {}
+/// The state of placement.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListNodesResponse {
+    /// The responding member.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The version of the topology that it has applied. Each change increases it.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// The settings.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<PlacementSettings>,
+    /// All members, sorted by name.
+    #[prost(message, repeated, tag = "4")]
+    pub nodes: ::prost::alloc::vec::Vec<Node>,
+    /// All partitions, in ascending order.
+    #[prost(message, repeated, tag = "5")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionPlacement>,
+    /// Why pending work does not proceed, as a sentence for the operator; empty if nothing blocks it.
+    #[prost(string, tag = "6")]
+    pub waiting: ::prost::alloc::string::String,
+    /// Whether no replica or vote is moving or has yet to move.
+    #[prost(bool, tag = "7")]
+    pub settled: bool,
+    /// The leader of group 0; 0 if the responding member knows none.
+    #[prost(uint64, tag = "8")]
+    pub leader: u64,
+}
+/// The cluster-wide placement settings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlacementSettings {
+    /// Whether the cluster places replicas itself. Otherwise every member holds every partition.
+    #[prost(bool, tag = "1")]
+    pub managed: bool,
+    /// 1, 3, 5 or all.
+    #[prost(string, tag = "2")]
+    pub replication_factor: ::prost::alloc::string::String,
+    /// Whether the factor has been chosen. If not, it is all until the first node joins with --join.
+    #[prost(bool, tag = "3")]
+    pub replication_factor_chosen: bool,
+    /// Whether moves are paused.
+    #[prost(bool, tag = "4")]
+    pub paused: bool,
+    /// How long a node may be silent before its replicas are rebuilt elsewhere, in milliseconds.
+    #[prost(uint64, tag = "5")]
+    pub grace_period_ms: u64,
+}
+/// A member of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Node {
+    /// The member ID.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Its name; empty if it has never started.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Its failure domain; empty if it has none.
+    #[prost(string, tag = "3")]
+    pub zone: ::prost::alloc::string::String,
+    /// Its share of the replicas, relative to the other nodes.
+    #[prost(uint32, tag = "4")]
+    pub weight: u32,
+    /// Its state.
+    #[prost(enumeration = "node::State", tag = "5")]
+    pub state: i32,
+    /// Whether it responded to this request.
+    #[prost(bool, tag = "6")]
+    pub reachable: bool,
+    /// Its role in group 0.
+    #[prost(enumeration = "node::Role", tag = "7")]
+    pub role: i32,
+    /// The number of partitions of which it has a replica, including those that are moving to or from it.
+    #[prost(uint32, tag = "8")]
+    pub replicas: u32,
+    /// The number of partitions that it leads.
+    #[prost(uint32, tag = "9")]
+    pub leaders: u32,
+    /// The part of its storage quota that is in use; 0 if it is unreachable.
+    #[prost(uint64, tag = "10")]
+    pub bytes: u64,
+    /// Its storage quota; 0 if it has none or is unreachable.
+    #[prost(uint64, tag = "11")]
+    pub quota_bytes: u64,
+    /// Its peer URLs.
+    #[prost(string, repeated, tag = "12")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Its client URLs.
+    #[prost(string, repeated, tag = "13")]
+    pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `Node`.
+pub mod node {
+    /// The stage of a node's life.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        /// It holds its share of the replicas.
+        Serving = 0,
+        /// It has been admitted, and has not caught up yet.
+        Joining = 1,
+        /// It was added as a learner, and votes nowhere.
+        Learner = 2,
+        /// Its replicas or its vote are being moved away.
+        Draining = 3,
+        /// It has no replica of a partition and no vote, and remains a member.
+        Drained = 4,
+        /// It is being drained and removed.
+        Leaving = 5,
+        /// It has been silent for the grace period, so its replicas are rebuilt elsewhere.
+        Dead = 6,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Serving => "SERVING",
+                Self::Joining => "JOINING",
+                Self::Learner => "LEARNER",
+                Self::Draining => "DRAINING",
+                Self::Drained => "DRAINED",
+                Self::Leaving => "LEAVING",
+                Self::Dead => "DEAD",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SERVING" => Some(Self::Serving),
+                "JOINING" => Some(Self::Joining),
+                "LEARNER" => Some(Self::Learner),
+                "DRAINING" => Some(Self::Draining),
+                "DRAINED" => Some(Self::Drained),
+                "LEAVING" => Some(Self::Leaving),
+                "DEAD" => Some(Self::Dead),
+                _ => None,
+            }
+        }
+    }
+    /// A role in group 0.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Role {
+        /// It is not in group 0.
+        None = 0,
+        /// It receives the log, and does not vote.
+        NonVoter = 1,
+        /// It votes.
+        Voter = 2,
+        /// It leads.
+        Leader = 3,
+    }
+    impl Role {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "NONE",
+                Self::NonVoter => "NON_VOTER",
+                Self::Voter => "VOTER",
+                Self::Leader => "LEADER",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NONE" => Some(Self::None),
+                "NON_VOTER" => Some(Self::NonVoter),
+                "VOTER" => Some(Self::Voter),
+                "LEADER" => Some(Self::Leader),
+                _ => None,
+            }
+        }
+    }
+}
+/// The replicas of one partition.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionPlacement {
+    /// Its number: 0 if it is the only one, else from 1 on.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// The nodes with a voting replica.
+    #[prost(uint64, repeated, tag = "2")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    /// The nodes with a replica that does not vote.
+    #[prost(uint64, repeated, tag = "3")]
+    pub learners: ::prost::alloc::vec::Vec<u64>,
+    /// Its leader; 0 if no reachable node leads it.
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+    /// Its health.
+    #[prost(enumeration = "partition_placement::Health", tag = "5")]
+    pub health: i32,
+    /// An estimate of the size of one replica.
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    /// The moves that are running or planned.
+    #[prost(message, repeated, tag = "7")]
+    pub moves: ::prost::alloc::vec::Vec<ReplicaMove>,
+}
+/// Nested message and enum types in `PartitionPlacement`.
+pub mod partition_placement {
+    /// The health of a partition.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Health {
+        /// All the replicas that it should have are reachable.
+        Healthy = 0,
+        /// A majority of its voters is reachable, but fewer than it should have.
+        UnderReplicated = 1,
+        /// No majority of its voters is reachable.
+        Unavailable = 2,
+    }
+    impl Health {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Healthy => "HEALTHY",
+                Self::UnderReplicated => "UNDER_REPLICATED",
+                Self::Unavailable => "UNAVAILABLE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "HEALTHY" => Some(Self::Healthy),
+                "UNDER_REPLICATED" => Some(Self::UnderReplicated),
+                "UNAVAILABLE" => Some(Self::Unavailable),
+                _ => None,
+            }
+        }
+    }
+}
+/// A replica that moves, is added or is dropped.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaMove {
+    /// The partition.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The node that loses its replica; 0 if a replica is only added.
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    /// The node that gains a replica; 0 if a replica is only dropped.
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    /// Whether it has started. Otherwise it waits for other moves.
+    #[prost(bool, tag = "4")]
+    pub running: bool,
+    /// An estimate of the bytes that have been copied.
+    #[prost(uint64, tag = "5")]
+    pub bytes_done: u64,
+    /// An estimate of the bytes that remain.
+    #[prost(uint64, tag = "6")]
+    pub bytes_left: u64,
+}
+/// Requests a join token.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinTokenRequest {
+    /// How long it is valid, in milliseconds; 0 means 24 hours.
+    #[prost(uint64, tag = "1")]
+    pub ttl_ms: u64,
+}
+/// A new join token. The cluster stores only its hash, so it cannot be shown again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinTokenResponse {
+    /// The value for `sinew serve --join-token`.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// When it expires, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub expires_unix_ms: u64,
+    /// The peer URLs of the responding member, for `sinew serve --join`.
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Selects the node to drain.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainNodeRequest {
+    /// Its name or its hexadecimal ID.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Returns the node to service instead. This also cancels a removal that has not finished draining.
+    #[prost(bool, tag = "2")]
+    pub cancel: bool,
+    /// Checks the change and returns its forecast, without making it.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+/// Selects the node to remove.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveNodeRequest {
+    /// Its name or its hexadecimal ID.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Checks the change and returns its forecast, without making it.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+/// The settings to change. Absent fields keep their values.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureNodesRequest {
+    /// 1, 3, 5 or all.
+    #[prost(string, optional, tag = "1")]
+    pub replication_factor: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether to pause or resume moves.
+    #[prost(bool, optional, tag = "2")]
+    pub paused: ::core::option::Option<bool>,
+    /// The grace period in milliseconds.
+    #[prost(uint64, optional, tag = "3")]
+    pub grace_period_ms: ::core::option::Option<u64>,
+    /// Checks the change and returns its forecast, without making it.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+}
+/// A change has been recorded or, in a dry run, would be accepted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeChangeResponse {
+    /// The version of the topology with the change. A list with a lower version does not reflect it yet.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The ID of the selected node; 0 for Configure.
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// Its name.
+    #[prost(string, tag = "3")]
+    pub node_name: ::prost::alloc::string::String,
+    /// The settings with the change.
+    #[prost(message, optional, tag = "4")]
+    pub settings: ::core::option::Option<PlacementSettings>,
+    /// The moves that are expected until the cluster has settled.
+    #[prost(message, repeated, tag = "5")]
+    pub forecast: ::prost::alloc::vec::Vec<ReplicaMove>,
+}
+/// Selects the partition to recover.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverPartitionRequest {
+    /// Its number.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// Checks the recovery and reports what it would do, without doing it.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+/// A recovery has been recorded or, in a dry run, would be accepted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverPartitionResponse {
+    /// The version of the topology with the recovery.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The node on which the partition is founded again.
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// Its name.
+    #[prost(string, tag = "3")]
+    pub node_name: ::prost::alloc::string::String,
+    /// Whether a replica survives on that node. If not, the partition starts empty and all its keys are lost.
+    #[prost(bool, tag = "4")]
+    pub has_survivor: bool,
+    /// The index of the survivor's last log entry. Writes that only the lost replicas had are lost.
+    #[prost(uint64, tag = "5")]
+    pub last_index: u64,
+    /// An estimate of the survivor's size.
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    /// The nodes whose voting replicas are lost.
+    #[prost(uint64, repeated, tag = "7")]
+    pub lost: ::prost::alloc::vec::Vec<u64>,
+    /// The partition's new revision, below which its history is compacted.
+    #[prost(int64, tag = "8")]
+    pub revision: i64,
+    /// The other nodes with a replica of the partition. Their replicas are deleted and rebuilt from the survivor.
+    #[prost(uint64, repeated, tag = "9")]
+    pub discarded: ::prost::alloc::vec::Vec<u64>,
+}
+/// Generated client implementations.
+pub mod nodes_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Inspects and changes the nodes of a cluster. Any member serves these calls. A change only records the operator's
+    /// intent and returns; List reports its progress.
+    ///
+    /// With authentication enabled, List requires a valid user, and all other calls require the root role.
+    #[derive(Debug, Clone)]
+    pub struct NodesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl NodesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> NodesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NodesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            NodesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the settings, the nodes and the replicas. It needs no leader, and reflects the responding member's state.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Nodes/List");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a token that admits any number of nodes until it expires.
+        pub async fn token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Nodes/Token");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Token"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Moves all replicas off a node, which remains a member, or cancels that.
+        pub async fn drain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Nodes/Drain");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Drain"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Drains a node and then removes it from the cluster.
+        pub async fn remove(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Nodes/Remove");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Remove"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the placement settings.
+        pub async fn configure(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfigureNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Nodes/Configure");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Configure"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Founds a partition again after it has lost its majority. This can lose acknowledged writes.
+        pub async fn recover_partition(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecoverPartitionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverPartitionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Nodes/RecoverPartition",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Nodes", "RecoverPartition"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod nodes_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with NodesServer.
+    #[async_trait]
+    pub trait Nodes: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the settings, the nodes and the replicas. It needs no leader, and reflects the responding member's state.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNodesResponse>,
+            tonic::Status,
+        >;
+        /// Creates a token that admits any number of nodes until it expires.
+        async fn token(
+            &self,
+            request: tonic::Request<super::JoinTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinTokenResponse>,
+            tonic::Status,
+        >;
+        /// Moves all replicas off a node, which remains a member, or cancels that.
+        async fn drain(
+            &self,
+            request: tonic::Request<super::DrainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        >;
+        /// Drains a node and then removes it from the cluster.
+        async fn remove(
+            &self,
+            request: tonic::Request<super::RemoveNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        >;
+        /// Changes the placement settings.
+        async fn configure(
+            &self,
+            request: tonic::Request<super::ConfigureNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        >;
+        /// Founds a partition again after it has lost its majority. This can lose acknowledged writes.
+        async fn recover_partition(
+            &self,
+            request: tonic::Request<super::RecoverPartitionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverPartitionResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Inspects and changes the nodes of a cluster. Any member serves these calls. A change only records the operator's
+    /// intent and returns; List reports its progress.
+    ///
+    /// With authentication enabled, List requires a valid user, and all other calls require the root role.
+    #[derive(Debug)]
+    pub struct NodesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> NodesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for NodesServer<T>
+    where
+        T: Nodes,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/sinew.v1.Nodes/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Nodes>(pub Arc<T>);
+                    impl<T: Nodes> tonic::server::UnaryService<super::ListNodesRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListNodesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListNodesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/Token" => {
+                    #[allow(non_camel_case_types)]
+                    struct TokenSvc<T: Nodes>(pub Arc<T>);
+                    impl<T: Nodes> tonic::server::UnaryService<super::JoinTokenRequest>
+                    for TokenSvc<T> {
+                        type Response = super::JoinTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TokenSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/Drain" => {
+                    #[allow(non_camel_case_types)]
+                    struct DrainSvc<T: Nodes>(pub Arc<T>);
+                    impl<T: Nodes> tonic::server::UnaryService<super::DrainNodeRequest>
+                    for DrainSvc<T> {
+                        type Response = super::NodeChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DrainNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::drain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DrainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/Remove" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveSvc<T: Nodes>(pub Arc<T>);
+                    impl<T: Nodes> tonic::server::UnaryService<super::RemoveNodeRequest>
+                    for RemoveSvc<T> {
+                        type Response = super::NodeChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::remove(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/Configure" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfigureSvc<T: Nodes>(pub Arc<T>);
+                    impl<
+                        T: Nodes,
+                    > tonic::server::UnaryService<super::ConfigureNodesRequest>
+                    for ConfigureSvc<T> {
+                        type Response = super::NodeChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfigureNodesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::configure(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfigureSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/RecoverPartition" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecoverPartitionSvc<T: Nodes>(pub Arc<T>);
+                    impl<
+                        T: Nodes,
+                    > tonic::server::UnaryService<super::RecoverPartitionRequest>
+                    for RecoverPartitionSvc<T> {
+                        type Response = super::RecoverPartitionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecoverPartitionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::recover_partition(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecoverPartitionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for NodesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "sinew.v1.Nodes";
+    impl<T> tonic::server::NamedService for NodesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Requests the list of partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPartitionsRequest {}
@@ -1615,16 +2756,6 @@ pub struct LocateResponse {
     /// The locations.
     #[prost(message, repeated, tag = "1")]
     pub locations: ::prost::alloc::vec::Vec<Location>,
-    /// The holders of each partition, in ascending order of partitions; empty if every member holds all of them.
-    #[prost(message, repeated, tag = "2")]
-    pub placement: ::prost::alloc::vec::Vec<Holders>,
-}
-/// The members that have a replica of one partition.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Holders {
-    /// Their IDs.
-    #[prost(uint64, repeated, tag = "1")]
-    pub members: ::prost::alloc::vec::Vec<u64>,
 }
 /// The location of a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -17,6 +17,7 @@
 pub(crate) mod audit;
 pub(crate) mod caller;
 mod config;
+pub(crate) mod join_token;
 mod jwt;
 pub(crate) mod password;
 pub(crate) mod rules;

@@ -71,6 +71,13 @@ const RULES: &[(&str, Rule)] = &[
     ("sinew.v1.Partitions/Transactions", Rule::Root),
     ("sinew.v1.Partitions/Locate", Rule::User),
     ("sinew.v1.Partitions/Resolve", Rule::Root),
+    // Like the member list and the status, the response reveals addresses and sizes, but nothing about keys.
+    ("sinew.v1.Nodes/List", Rule::User),
+    ("sinew.v1.Nodes/Token", Rule::Root),
+    ("sinew.v1.Nodes/Drain", Rule::Root),
+    ("sinew.v1.Nodes/Remove", Rule::Root),
+    ("sinew.v1.Nodes/Configure", Rule::Root),
+    ("sinew.v1.Nodes/RecoverPartition", Rule::Root),
     ("sinew.v1.Jobs/Submit", Rule::Request),
     ("sinew.v1.Jobs/Work", Rule::Request),
     ("sinew.v1.Jobs/Progress", Rule::Request),

@@ -9,6 +9,7 @@ use api::etcdserverpb::kv_server::Kv as _;
 use api::etcdserverpb::lease_server::Lease as _;
 use api::sinew::v1::insight_server::InsightServer;
 use api::sinew::v1::jobs_server::JobsServer;
+use api::sinew::v1::nodes_server::NodesServer;
 use api::sinew::v1::partitions_server::PartitionsServer;
 use api::v3electionpb::election_server::ElectionServer;
 use api::v3lockpb::lock_server::LockServer;
@@ -36,7 +37,7 @@ use crate::config::{ClientPing, Config};
 use crate::errors;
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, InsightService, KvService, LeaseService, LockService,
-    MaintenanceService, PartitionsService, WatchService, WatchStream,
+    MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
 };
 use crate::http::Endpoints;
 use crate::jobs::JobsService;
@@ -58,6 +59,7 @@ const ELECTION: &str = "/v3electionpb.Election/";
 const AUTH: &str = "/etcdserverpb.Auth/";
 const INSIGHT: &str = "/sinew.v1.Insight/";
 const PARTITIONS: &str = "/sinew.v1.Partitions/";
+const NODES: &str = "/sinew.v1.Nodes/";
 const JOBS: &str = "/sinew.v1.Jobs/";
 const HEALTH: &str = "/grpc.health.v1.Health/";
 const REFLECTION: &str = "/grpc.reflection.";
@@ -98,6 +100,7 @@ pub(crate) struct Services {
     auth: pb::auth_server::AuthServer<AuthService>,
     insight: InsightServer<InsightService>,
     partitions: PartitionsServer<PartitionsService>,
+    nodes: NodesServer<NodesService>,
     jobs: JobsServer<JobsService>,
     /// Health and reflection: seldom called, so they may take the longer way through a router.
     rest: Routes,
@@ -127,6 +130,7 @@ impl Services {
         let auth = pb::auth_server::AuthServer::new(AuthService::new(state, path)).accept_compressed(GZIP);
         let insight = InsightServer::new(InsightService::new(state, path)).accept_compressed(GZIP);
         let partitions = PartitionsServer::new(PartitionsService::new(state, path)).accept_compressed(GZIP);
+        let nodes = NodesServer::new(NodesService::new(state, path)).accept_compressed(GZIP);
         let jobs = JobsServer::new(JobsService::new(state, path))
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
@@ -156,6 +160,7 @@ impl Services {
             auth,
             insight,
             partitions,
+            nodes,
             jobs,
             rest,
             health,
@@ -321,6 +326,8 @@ impl Services {
             self.insight.clone().call(request).await?
         } else if grpc && path.starts_with(PARTITIONS) {
             self.partitions.clone().call(request).await?
+        } else if grpc && path.starts_with(NODES) {
+            self.nodes.clone().call(request).await?
         } else if grpc && path.starts_with(JOBS) {
             self.jobs.clone().call(request).await?
         } else if grpc && (path.starts_with(HEALTH) || path.starts_with(REFLECTION)) {

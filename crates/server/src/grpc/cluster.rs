@@ -1,4 +1,5 @@
-//! The `etcdserverpb.Cluster` service. Only the leader changes the membership; other members forward requests to it.
+//! The `etcdserverpb.Cluster` service. Unless the cluster is managed, only the leader changes the membership, and
+//! other members forward requests to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use api::etcdserverpb as pb;
 use base::{NodeId, Revision};
 use mvcc::Need;
+use placement::{Intent, NodeRecord};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
@@ -16,8 +18,9 @@ use crate::request::{
     Authenticator, Authorizer, FORWARDED, Members, NodeClient, OnLearner, OtherMember, Peers, RequestPath,
     run_to_completion,
 };
-use crate::shared::member_list::MemberList;
+use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::{NodeStatus, is_becoming_voter};
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 
 const ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
@@ -37,6 +40,7 @@ pub(crate) struct ClusterService {
     peers: Arc<Peers>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
     headers: Headers,
 }
 
@@ -50,12 +54,16 @@ impl ClusterService {
             peers: Arc::clone(&path.peers),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
             headers: Headers::new(state),
         }
     }
 
-    /// Connects to the leader; `None` if this member leads. On failure, nothing has been sent.
+    /// Connects to the leader; `None` if this member can make the change itself. On failure, nothing has been sent.
     async fn leader<M>(&self, request: &Request<M>) -> Result<Option<OtherMember>, Error> {
+        if self.topology.get().is_managed {
+            return Ok(None);
+        }
         let is_from_member = request.extensions().get::<FromMember>().is_some();
         let is_forwarded = is_from_member || request.metadata().contains_key(FORWARDED);
         let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
@@ -88,6 +96,23 @@ impl ClusterService {
                 Ok(None) | Err(_) => tokio::time::sleep(LEADER_POLL_INTERVAL).await,
             }
         }
+    }
+
+    /// Connects to another member of a managed cluster: this one would stop before it could confirm its own removal.
+    async fn reach_other_member(&self) -> Result<OtherMember, Error> {
+        let (topology, me) = (self.topology.get(), self.member_list.me().id);
+        let serves =
+            |(id, node): &(&NodeId, &NodeRecord)| **id != me && node.intent == Intent::Serve && node.has_started;
+        let mut others: Vec<NodeId> = topology.nodes.iter().filter(serves).map(|(id, _)| *id).collect();
+        // The leader is known to run.
+        let leader = self.node_status.look(|status| status.leader);
+        others.sort_by_key(|id| Some(*id) != leader);
+        for id in others {
+            if let Ok(other) = self.peers.connect(id).await {
+                return Ok(other);
+            }
+        }
+        Err(errors::not_enough_started())
     }
 
     async fn reach_leader(&self) -> Result<Option<OtherMember>, Error> {
@@ -132,17 +157,26 @@ impl ClusterService {
 
     fn list(&self) -> Vec<pb::Member> {
         let status = self.node_status.get();
-        let belongs = |id: NodeId| status.membership.nodes.values().any(|node| *node == id);
-        let shown = |member: crate::shared::member_list::Member| pb::Member {
-            id: member.id.0,
-            name: member.name,
-            peer_urls: member.peer_urls,
-            client_urls: self.member_list.client_urls(member.id),
-            is_learner: is_becoming_voter(&status, member.id),
-        };
+        let topology = self.topology.get();
         // A node that has not received the group's membership yet reports the members from its configuration.
         let all = status.membership.nodes.is_empty();
-        self.member_list.members().into_iter().filter(|member| all || belongs(member.id)).map(shown).collect()
+        let shown = |member: Member| {
+            let is_learner = if topology.is_managed {
+                topology.nodes.get(&member.id).map(|node| node.intent == Intent::Learn || !node.has_started)?
+            } else {
+                let belongs = all || status.membership.nodes.values().any(|node| *node == member.id);
+                belongs.then(|| is_becoming_voter(&status, member.id))?
+            };
+            let client_urls = self.member_list.client_urls(member.id);
+            Some(pb::Member {
+                id: member.id.0,
+                name: member.name,
+                peer_urls: member.peer_urls,
+                client_urls,
+                is_learner,
+            })
+        };
+        self.member_list.members().into_iter().filter_map(shown).collect()
     }
 
     /// etcd leaves the revision of cluster responses at zero.
@@ -192,8 +226,11 @@ impl pb::cluster_server::Cluster for ClusterService {
         }
         let id = NodeId(request.get_ref().id);
         if id == self.member_list.me().id {
-            let leader = self.transfer_leadership().await?;
-            return self.forward(leader, REMOVE, request).await;
+            let other = match self.topology.get().is_managed {
+                true => self.reach_other_member().await?,
+                false => self.transfer_leadership().await?,
+            };
+            return self.forward(other, REMOVE, request).await;
         }
         let (admin, context) = (Arc::clone(&self.members), self.authorizer.context(&request));
         run_to_completion(async move { admin.remove(&context, id).await }).await?;
@@ -217,7 +254,7 @@ impl pb::cluster_server::Cluster for ClusterService {
         if let Some(leader) = self.leader(&request).await? {
             return self.forward(leader, PROMOTE, request).await;
         }
-        self.members.promote(NodeId(request.get_ref().id)).await?;
+        self.members.promote(&self.authorizer.context(&request), NodeId(request.get_ref().id)).await?;
         Ok(Response::new(pb::MemberPromoteResponse { header: self.header(), members: self.list() }))
     }
 }

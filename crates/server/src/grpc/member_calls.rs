@@ -6,7 +6,7 @@ use api::etcdserverpb::cluster_server::Cluster as _;
 use api::etcdserverpb::maintenance_server::Maintenance as _;
 use api::sinew::v1::partitions_server::Partitions as _;
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse, ClockResponse};
-use base::Revision;
+use base::{NodeId, Revision};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -15,16 +15,20 @@ use tonic::{Request, Response, Status};
 use super::{ClusterService, MaintenanceService, PartitionsService};
 use crate::access::caller::FromMember;
 use crate::clock;
-use crate::peer::call::Asked;
-use crate::request::{Acks, CATCH_UP, RequestPath};
+use crate::peer::call::{ADMIT, Asked};
+use crate::request::{Acks, CATCH_UP, Enrolment, REPORT, RequestPath, own_report};
+use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 
-/// Serves the calls of other members, which have authorized them already.
+/// Serves the calls of other members, which have authorized them already, and the requests of joining nodes.
 pub(crate) struct MemberCalls {
     cluster: ClusterService,
     partitions: PartitionsService,
     maintenance: MaintenanceService,
     acks: Arc<Acks>,
+    enrolment: Arc<Enrolment>,
+    me: NodeId,
+    node_status: Arc<NodeStatus>,
 }
 
 impl MemberCalls {
@@ -34,23 +38,26 @@ impl MemberCalls {
             partitions: PartitionsService::new(state, path),
             maintenance: MaintenanceService::new(state, path),
             acks: Arc::clone(&path.acks),
+            enrolment: Arc::clone(&path.enrolment),
+            me: state.member_list.me().id,
+            node_status: Arc::clone(&state.node_status),
         }
     }
 
     /// Serves calls until the channel is closed.
     pub(crate) async fn serve(self, mut calls: mpsc::Receiver<Asked>) {
         let services = Arc::new(self);
-        while let Some(Asked { method, message, answer }) = calls.recv().await {
+        while let Some(Asked { method, message, has_certificate, answer }) = calls.recv().await {
             let services = Arc::clone(&services);
             tokio::spawn(async move {
                 // A member that has disconnected needs no response.
-                drop(answer.send(services.dispatch(&method, message).await));
+                drop(answer.send(services.dispatch(&method, message, has_certificate).await));
             });
         }
     }
 
-    async fn dispatch(&self, method: &str, message: Bytes) -> Result<Bytes, Status> {
-        let Self { cluster, partitions, maintenance, acks } = self;
+    async fn dispatch(&self, method: &str, message: Bytes, has_certificate: bool) -> Result<Bytes, Status> {
+        let Self { cluster, partitions, maintenance, acks, enrolment, me, node_status } = self;
         match method {
             "/etcdserverpb.Cluster/MemberAdd" => encode_response(cluster.member_add(decode_request(message)?).await),
             "/etcdserverpb.Cluster/MemberRemove" => {
@@ -72,6 +79,11 @@ impl MemberCalls {
             CATCH_UP => {
                 acks.catch_up(Revision(decode_request::<CatchUpRequest>(message)?.get_ref().revision)).await?;
                 encode_response(Ok(Response::new(CatchUpResponse {})))
+            }
+            REPORT => encode_response(Ok(Response::new(own_report(*me, node_status)))),
+            ADMIT => {
+                let admitted = enrolment.admit(decode_request(message)?.get_ref(), has_certificate).await?;
+                encode_response(Ok(Response::new(admitted)))
             }
             _ => Err(Status::unimplemented(format!("the peer port does not serve {method}"))),
         }

@@ -12,6 +12,8 @@ mod lock;
 mod lock_queue;
 mod maintenance;
 pub(crate) mod member_calls;
+mod node_list;
+mod nodes;
 mod partitions;
 mod range_stream;
 mod recipe;
@@ -39,6 +41,7 @@ pub(crate) use kv::KvService;
 pub(crate) use lease::LeaseService;
 pub(crate) use lock::LockService;
 pub(crate) use maintenance::MaintenanceService;
+pub(crate) use nodes::NodesService;
 pub(crate) use partitions::PartitionsService;
 pub(crate) use watch_stream::{WatchService, WatchStream};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
-use placement::{BadRule, Reach, Table};
+use placement::{BadRule, Reach};
 use tonic::{Request, Response, Status};
 
 use super::transactions::Transactions;
@@ -46,13 +46,13 @@ impl PartitionsService {
     /// What this member's replica of a partition shows, if it has one.
     fn describe(&self, group: GroupId, leader: NodeId) -> Result<pb::Partition, Error> {
         let number = u32::try_from(group.0).unwrap_or(u32::MAX);
-        let store = match self.stores.of(group) {
+        let view = match self.stores.view(group) {
             Err(StoreError::NotHere(_)) => {
                 return Ok(pb::Partition { number, unreachable: true, ..Default::default() });
             }
-            store => store?,
+            view => view?,
         };
-        let state = mvcc::state(&*store.view())?;
+        let state = mvcc::state(&*view)?;
         Ok(pb::Partition {
             number,
             leader: leader.0,
@@ -112,8 +112,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
             directory: map.directory_of(key).map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
         };
         let locations = request.into_inner().keys.iter().map(locate).collect();
-        let placement = self.locator.placement().map(holders).unwrap_or_default();
-        Ok(Response::new(pb::LocateResponse { locations, placement }))
+        Ok(Response::new(pb::LocateResponse { locations }))
     }
 
     async fn add_rule(&self, request: Request<pb::AddRuleRequest>) -> Result<Response<pb::AddRuleResponse>, Status> {
@@ -141,11 +140,6 @@ impl pb::partitions_server::Partitions for PartitionsService {
         self.transactions.end(request.into_inner(), is_from_member).await?;
         Ok(Response::new(pb::ResolveResponse {}))
     }
-}
-
-fn holders(table: &Table) -> Vec<pb::Holders> {
-    let members = |partition| table.holders(partition).iter().map(|member| member.0).collect();
-    table.partitions().map(|partition| pb::Holders { members: members(partition) }).collect()
 }
 
 /// Adds what other members report. A partition that is not held here is described by its leader, or else by the most

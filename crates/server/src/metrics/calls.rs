@@ -39,7 +39,7 @@ impl Kind {
 }
 
 /// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 64] = [
+const METHODS: [(&str, &str, Kind); 70] = [
     ("etcdserverpb.KV", "Range", Kind::Unary),
     ("etcdserverpb.KV", "Put", Kind::Unary),
     ("etcdserverpb.KV", "Txn", Kind::Unary),
@@ -95,6 +95,12 @@ const METHODS: [(&str, &str, Kind); 64] = [
     ("sinew.v1.Partitions", "AddRule", Kind::Unary),
     ("sinew.v1.Partitions", "Transactions", Kind::Unary),
     ("sinew.v1.Partitions", "Resolve", Kind::Unary),
+    ("sinew.v1.Nodes", "List", Kind::Unary),
+    ("sinew.v1.Nodes", "Token", Kind::Unary),
+    ("sinew.v1.Nodes", "Drain", Kind::Unary),
+    ("sinew.v1.Nodes", "Remove", Kind::Unary),
+    ("sinew.v1.Nodes", "Configure", Kind::Unary),
+    ("sinew.v1.Nodes", "RecoverPartition", Kind::Unary),
     ("sinew.v1.Jobs", "Submit", Kind::Client),
     ("sinew.v1.Jobs", "Work", Kind::Both),
     ("sinew.v1.Jobs", "Progress", Kind::Unary),

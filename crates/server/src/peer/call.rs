@@ -22,8 +22,10 @@ use crate::shared::certificates::Certificates;
 
 /// The prefix of every request: "SINEWC" and the format version.
 const MAGIC: &[u8; 7] = b"SINEWC\x01";
-/// The maximum number of received requests that wait to be served.
-pub(crate) const QUESTIONS_MAX: usize = 64;
+/// The call with which a node requests admission. It is the only one that needs no cluster ID.
+pub(crate) const ADMIT: &str = "/sinew.v1.Members/Admit";
+/// The maximum number of received requests that wait to be served: a few from each member.
+pub(crate) const QUESTIONS_MAX: usize = 4 * placement::admin::NODES_MAX;
 /// How long to wait for a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may stay idle.
@@ -42,6 +44,8 @@ pub(crate) struct Question {
 pub(crate) struct Asked {
     pub(crate) method: String,
     pub(crate) message: Bytes,
+    /// Whether the sender presented a certificate, which the handshake has then verified.
+    pub(crate) has_certificate: bool,
     pub(crate) answer: oneshot::Sender<Result<Bytes, Status>>,
 }
 
@@ -157,14 +161,14 @@ impl Line {
 
 /// Serves the calls of one connection, beginning with `first`; returns why the connection ended.
 pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesMut, first: Bytes) -> String {
-    let mut body = first;
+    let (mut body, has_certificate) = (first, stream.shown().is_some());
     loop {
         let question = match Question::decode(body) {
             Ok(question) => question,
             Err(error) => return error.to_string(),
         };
-        let answer = if question.cluster == shared.member_list.cluster() {
-            answer(&shared.questions, question).await
+        let answer = if question.cluster == shared.member_list.cluster() || question.method == ADMIT {
+            answer(&shared.questions, question, has_certificate).await
         } else {
             Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
         };
@@ -181,9 +185,9 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
     }
 }
 
-async fn answer(questions: &mpsc::Sender<Asked>, question: Question) -> Result<Bytes, Status> {
+async fn answer(questions: &mpsc::Sender<Asked>, question: Question, has_certificate: bool) -> Result<Bytes, Status> {
     let (answer, answered) = oneshot::channel();
-    let asked = Asked { method: question.method, message: question.message, answer };
+    let asked = Asked { method: question.method, message: question.message, has_certificate, answer };
     // The request was not applied, so the error may invite a retry.
     questions.try_send(asked).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
     answered.await.unwrap_or_else(|_| Err(Error::unknown("etcdserver: server stopped").into()))

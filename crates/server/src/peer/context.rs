@@ -20,6 +20,7 @@ use crate::shared::certificates::Certificates;
 use crate::shared::failure::Failure;
 use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::NodeStatus;
+use crate::shared::topology::SharedTopology;
 
 /// The properties of this node's data that it sends in the handshake.
 #[derive(Clone)]
@@ -37,6 +38,7 @@ pub(crate) struct Dependencies {
     pub(crate) member_list: Arc<MemberList>,
     pub(crate) failure: Arc<Failure>,
     pub(crate) node_status: Arc<NodeStatus>,
+    pub(crate) topology: Arc<SharedTopology>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
     /// Passes other members' requests to the client thread that serves them.
@@ -64,6 +66,7 @@ pub(crate) struct Shared {
     pub(crate) own: OwnData,
     pub(crate) failure: Arc<Failure>,
     pub(crate) node_status: Arc<NodeStatus>,
+    pub(crate) topology: Arc<SharedTopology>,
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) peers: RefCell<BTreeMap<NodeId, Rc<Outgoing>>>,
     pub(crate) metrics: Arc<Metrics>,

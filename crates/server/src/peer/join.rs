@@ -4,16 +4,18 @@
 //! Invariant: a node that lost its data is never allowed to vote under its old identity. Every voter has had the data,
 //! because new members start as learners. A member therefore refuses the request if it knows that the requesting member
 //! is a voter, or has seen it with another data directory (see `vetting::admit`). A majority of the other members must
-//! respond, so that at least one of them has stored the promotion to voter.
+//! respond, so that at least one of them has stored the promotion to voter. In a managed cluster, only the voters of group
+//! 0 count. See docs/formats/join.md.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use base::codec::{put_bytes, put_varint};
+use base::codec::{put_bytes, put_list, put_varint};
 use base::{ClusterId, ClusterVersion, DecodeError, NodeId, Reader};
 use bytes::{Bytes, BytesMut};
+use placement::Topology;
 
 use crate::config::{Config, InitialMember};
 use crate::peer::frame;
@@ -32,6 +34,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// The timeout for one attempt to reach one member.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const MEMBERS_MAX: u64 = 1024;
+/// The explanation of a response that cannot be decoded.
+pub(super) const NOT_A_PEER: &str = "it does not speak the peer protocol";
 
 /// Requests the identity of the member with these peer URLs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,27 +51,39 @@ pub(crate) struct JoinRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JoinAnswer {
     /// The sender is this member.
-    Welcome {
-        cluster: ClusterId,
-        node: NodeId,
-        /// The ID of the meta group's consensus protocol.
-        protocol: u8,
-        members: Vec<Member>,
-        /// The partition layout, if there are several partitions.
-        partitioning: Option<String>,
-    },
+    Welcome(Box<Joined>),
     /// The sender may not join, for this reason.
     Refused(String),
 }
 
-/// What the members agree on.
-#[derive(Debug)]
+/// The identity of a joining node, and its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Joined {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
+    /// The ID of the meta group's consensus protocol.
     pub(crate) protocol: u8,
     pub(crate) members: Vec<Member>,
+    /// The partition layout, if there are several partitions.
     pub(crate) partitioning: Option<String>,
+    /// Present if the cluster is managed.
+    pub(crate) managed: Option<Managed>,
+}
+
+/// What a joining node learns about a managed cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Managed {
+    pub(crate) topology: Topology,
+    /// The voters of group 0.
+    pub(crate) voters: Vec<NodeId>,
+}
+
+impl Joined {
+    /// The members of which a majority must confirm the joining node's identity.
+    fn witnesses(&self) -> impl Iterator<Item = &Member> {
+        let votes = |id| self.managed.as_ref().is_none_or(|managed| managed.voters.contains(&id));
+        self.members.iter().filter(move |member| member.id != self.node && votes(member.id))
+    }
 }
 
 impl JoinRequest {
@@ -107,8 +123,14 @@ impl JoinRequest {
 impl JoinAnswer {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Welcome { cluster, node, protocol, members, partitioning } => {
-                out.push(if partitioning.is_some() { 3 } else { 1 });
+            Self::Welcome(joined) => {
+                let Joined { cluster, node, protocol, members, partitioning, managed } = &**joined;
+                out.push(match (managed, partitioning) {
+                    (None, None) => 1,
+                    (None, Some(_)) => 3,
+                    (Some(_), None) => 4,
+                    (Some(_), Some(_)) => 5,
+                });
                 put_varint(out, cluster.0);
                 put_varint(out, node.0);
                 out.push(*protocol);
@@ -121,6 +143,10 @@ impl JoinAnswer {
                 if let Some(partitioning) = partitioning {
                     put_bytes(out, partitioning.as_bytes());
                 }
+                if let Some(Managed { topology, voters }) = managed {
+                    put_bytes(out, &topology.encode());
+                    put_list(out, voters, |out, voter| put_varint(out, voter.0));
+                }
             }
             Self::Refused(reason) => {
                 out.push(2);
@@ -132,7 +158,7 @@ impl JoinAnswer {
     pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
         let answer = match reader.u8("join answer")? {
-            tag @ (1 | 3) => Self::Welcome {
+            tag @ (1 | 3..=5) => Self::Welcome(Box::new(Joined {
                 cluster: ClusterId(reader.varint("cluster id")?),
                 node: NodeId(reader.varint("node id")?),
                 protocol: reader.u8("consensus protocol")?,
@@ -140,14 +166,20 @@ impl JoinAnswer {
                     let count = count(&mut reader, "number of members")?;
                     (0..count).map(|_| read_member(&mut reader)).collect::<Result<_, _>>()?
                 },
-                partitioning: (tag == 3).then(|| text(&mut reader, "partitions")).transpose()?,
-            },
+                partitioning: matches!(tag, 3 | 5).then(|| text(&mut reader, "partitions")).transpose()?,
+                managed: matches!(tag, 4 | 5).then(|| read_managed(&mut reader)).transpose()?,
+            })),
             2 => Self::Refused(text(&mut reader, "reason")?),
             _ => return Err(reader.error("join answer")),
         };
         reader.finish("end of join answer")?;
         Ok(answer)
     }
+}
+
+fn read_managed(reader: &mut Reader) -> Result<Managed, DecodeError> {
+    let topology = Topology::decode(reader.bytes("topology")?)?;
+    Ok(Managed { topology, voters: reader.list(|reader| reader.varint("voter").map(NodeId))? })
 }
 
 fn read_member(reader: &mut Reader) -> Result<Member, DecodeError> {
@@ -214,10 +246,10 @@ pub(crate) fn ask(config: &Config, certificates: &Certificates, incarnation: u64
             };
             match answer {
                 Ok(JoinAnswer::Refused(reason)) => return Err(format!("cannot join the cluster: {reason}")),
-                Ok(JoinAnswer::Welcome { cluster, node, protocol, members, partitioning }) => {
-                    let others = members.iter().filter(|member| member.id != node).flat_map(|member| &member.peer_urls);
+                Ok(JoinAnswer::Welcome(joined)) => {
+                    let others = joined.witnesses().flat_map(|member| &member.peer_urls);
                     urls.extend(others.filter(|other| !urls.contains(other)).cloned().collect::<Vec<_>>());
-                    answered.insert(url, Joined { cluster, node, protocol, members, partitioning });
+                    answered.insert(url, *joined);
                 }
                 Err(error) => last_error = format!("{url}: {error}"),
             }
@@ -250,37 +282,55 @@ fn with_alternative_urls(config: &Config, request: &JoinRequest) -> Option<JoinR
     (peer_urls != request.peer_urls).then_some(JoinRequest { peer_urls, ..*request })
 }
 
-/// The answer on which more than half of the other members agree, if there is one.
+/// The answer on which more than half of the witnesses agree, if there is one.
 fn agreed(answered: &BTreeMap<String, Joined>) -> Option<Joined> {
     let first = answered.values().next()?;
     let Joined { cluster, node, protocol, ref partitioning, .. } = *first;
-    // The longest list comes from the most up-to-date member.
-    let members = answered.values().map(|joined| &joined.members).max_by_key(|members| members.len())?;
-    let others = members.iter().filter(|member| member.id != node);
+    // The newest topology, or else the longest list, comes from the most up-to-date member.
+    let age =
+        |joined: &&Joined| (joined.managed.as_ref().map(|managed| managed.topology.version), joined.members.len());
+    let newest = answered.values().max_by_key(age)?;
     let agree = |joined: &Joined| {
         (joined.cluster, joined.node, joined.protocol, &joined.partitioning) == (cluster, node, protocol, partitioning)
     };
     let agrees = |member: &&Member| member.peer_urls.iter().any(|url| answered.get(url).is_some_and(agree));
-    let (all, agreeing) = (others.clone().count(), others.filter(agrees).count());
-    (agreeing > all / 2).then(|| {
-        let (members, partitioning) = (members.clone(), partitioning.clone());
-        Joined { cluster, node, protocol, members, partitioning }
+    let (all, agreeing) = (newest.witnesses().count(), newest.witnesses().filter(agrees).count());
+    (agreeing > all / 2).then(|| Joined {
+        cluster,
+        node,
+        protocol,
+        partitioning: partitioning.clone(),
+        ..newest.clone()
     })
 }
 
-fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
+/// Sends a join request to one member.
+pub(super) fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
+    let body = exchange(certificates, url, ATTEMPT_TIMEOUT, |out| request.encode(out))?;
+    JoinAnswer::decode(body).map_err(|error| format!("{NOT_A_PEER}: {error}"))
+}
+
+/// Sends one frame on a new connection, and waits for one in return. This blocks.
+pub(super) fn exchange(
+    certificates: &Certificates,
+    url: &str,
+    timeout: Duration,
+    encode: impl FnOnce(&mut Vec<u8>),
+) -> Result<Bytes, String> {
+    let mut request = Vec::new();
+    frame::put(&mut request, encode);
     let place = PeerUrl::of(url).ok_or("invalid peer URL")?;
     let addresses = place.authority().to_socket_addrs().map_err(|error| error.to_string())?;
     let mut failed = String::from("the host name resolves to no address");
     for address in addresses {
         match TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(ATTEMPT_TIMEOUT)).map_err(|error| error.to_string())?;
+                stream.set_read_timeout(Some(timeout)).map_err(|error| error.to_string())?;
                 if !place.is_secure() {
-                    return exchange(stream, request);
+                    return round_trip(stream, &request);
                 }
                 let tls = certificates.peer.as_ref().ok_or(NO_CERTIFICATES)?;
-                return exchange(tls.connect_blocking(stream, place.host())?, request);
+                return round_trip(tls.connect_blocking(stream, place.host())?, &request);
             }
             Err(error) => failed = error.to_string(),
         }
@@ -288,15 +338,13 @@ fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Res
     Err(failed)
 }
 
-fn exchange(mut stream: impl Read + Write, request: &JoinRequest) -> Result<JoinAnswer, String> {
+fn round_trip(mut stream: impl Read + Write, request: &[u8]) -> Result<Bytes, String> {
     let text = |error: std::io::Error| tls::messages::explain(&error, None, tls::messages::Side::Dialling);
-    let mut out = Vec::new();
-    frame::put(&mut out, |out| request.encode(out));
-    stream.write_all(&out).map_err(text)?;
+    stream.write_all(request).map_err(text)?;
     let mut input = BytesMut::new();
     loop {
-        if let Some(body) = frame::take(&mut input).map_err(|error| error.to_string())? {
-            return JoinAnswer::decode(body).map_err(|error| format!("it does not speak the peer protocol: {error}"));
+        if let Some(body) = frame::take(&mut input).map_err(|error| format!("{NOT_A_PEER}: {error}"))? {
+            return Ok(body);
         }
         let mut chunk = [0; 4096];
         match stream.read(&mut chunk).map_err(text)? {
@@ -329,16 +377,27 @@ mod tests {
         for cut in 0..out.len() {
             assert!(JoinRequest::decode(Bytes::copy_from_slice(&out[..cut])).is_err());
         }
-        let welcome = |partitioning| JoinAnswer::Welcome {
-            cluster: ClusterId(1),
-            node: NodeId(2),
-            protocol: 1,
-            members: vec![member(3)],
-            partitioning,
+        let welcome = |partitioning, managed| {
+            JoinAnswer::Welcome(Box::new(Joined {
+                cluster: ClusterId(1),
+                node: NodeId(2),
+                protocol: 1,
+                members: vec![member(3)],
+                partitioning,
+                managed,
+            }))
         };
-        let answers: [(JoinAnswer, &[u8]); 3] = [
-            (welcome(None), b"\x01\x01\x02\x01\x01\x03\x01a\x01\x02u3"),
-            (welcome(Some("4 1".into())), b"\x03\x01\x02\x01\x01\x03\x01a\x01\x02u3\x034 1"),
+        let managed = Some(Managed { topology: Topology::default(), voters: vec![NodeId(3)] });
+        let mut tail = Vec::new();
+        put_bytes(&mut tail, &Topology::default().encode());
+        tail.extend(b"\x01\x03");
+        let one_partition = [b"\x04\x01\x02\x01\x01\x03\x01a\x01\x02u3", &tail[..]].concat();
+        let several = [b"\x05\x01\x02\x01\x01\x03\x01a\x01\x02u3\x034 1", &tail[..]].concat();
+        let answers: [(JoinAnswer, &[u8]); 5] = [
+            (welcome(None, managed.clone()), &one_partition),
+            (welcome(Some("4 1".into()), managed), &several),
+            (welcome(None, None), b"\x01\x01\x02\x01\x01\x03\x01a\x01\x02u3"),
+            (welcome(Some("4 1".into()), None), b"\x03\x01\x02\x01\x01\x03\x01a\x01\x02u3\x034 1"),
             (JoinAnswer::Refused("no".into()), b"\x02\x02no"),
         ];
         for (answer, golden) in answers {
@@ -357,6 +416,7 @@ mod tests {
             protocol: 1,
             members: vec![member(1), member(2), member(3), member(9)],
             partitioning: None,
+            managed: None,
         };
         let mut answered = BTreeMap::new();
         assert!(agreed(&answered).is_none());
@@ -366,5 +426,20 @@ mod tests {
         assert!(agreed(&answered).is_none(), "they contradict each other");
         answered.insert(String::from("u3"), joined(9));
         assert_eq!(agreed(&answered).map(|joined| joined.node), Some(NodeId(9)));
+    }
+
+    #[test]
+    fn only_the_voters_of_a_managed_cluster_count() {
+        let joined = Joined {
+            cluster: ClusterId(1),
+            node: NodeId(9),
+            protocol: 1,
+            members: (1..=9).map(member).collect(),
+            partitioning: None,
+            managed: Some(Managed { topology: Topology::default(), voters: [1, 2, 3].map(NodeId).into() }),
+        };
+        let agree = |ids: &[u64]| agreed(&ids.iter().map(|id| (format!("u{id}"), joined.clone())).collect()).is_some();
+        assert!(agree(&[1, 3]));
+        assert!(!agree(&[1, 4, 5, 6, 7, 8]));
     }
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod call;
 pub(crate) mod context;
+pub(crate) mod enrolment;
 pub(crate) mod frame;
 pub(crate) mod hello;
 pub(crate) mod inbox;

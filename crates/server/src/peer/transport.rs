@@ -42,8 +42,9 @@ use crate::shared::port::Port;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and the maximum backoff between attempts to reach a peer.
 const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// The maximum number of inbound connections, including those still in the handshake.
-const ACCEPTED_MAX: usize = 256;
+/// The maximum number of inbound connections, including those still in the handshake. Each member keeps one for
+/// messages and one for `sinew-ack: all`, and opens others for single calls.
+const ACCEPTED_MAX: usize = 5 * placement::admin::NODES_MAX;
 
 /// What a connection carries after its handshake.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,8 +70,16 @@ impl Transport {
         listeners: Vec<(TcpListener, Arc<Port>)>,
         inbox: Rc<Inbox>,
     ) -> Self {
-        let Dependencies { member_list, failure, node_status, metrics, certificates, questions, remote_calls } =
-            dependencies;
+        let Dependencies {
+            member_list,
+            failure,
+            node_status,
+            topology,
+            metrics,
+            certificates,
+            questions,
+            remote_calls,
+        } = dependencies;
         let NodeSide { dials, distributor } = remote_calls;
         let shared = Rc::new(Shared {
             me: member_list.me(),
@@ -82,6 +91,7 @@ impl Transport {
             own,
             failure,
             node_status,
+            topology,
             inbox,
             peers: RefCell::default(),
             metrics,

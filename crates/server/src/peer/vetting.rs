@@ -10,7 +10,7 @@ use std::time::Duration;
 use base::{ClusterVersion, Fault, NodeId};
 use bytes::BytesMut;
 use kernel::Protocol;
-use placement::Partitioning;
+use placement::{Partitioning, Topology};
 use storage::starts::{self, LatestStarts, Start};
 use tls::Socket;
 use tracing::{debug, info, warn};
@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::hello::Hello;
-use crate::peer::join::{JoinAnswer, JoinRequest};
+use crate::peer::join::{JoinAnswer, JoinRequest, Joined, Managed};
 use crate::peer::socket::{self, read_frame};
 use crate::shared::member_list::Member;
 use crate::shared::node_status::votes;
@@ -52,10 +52,15 @@ pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
         return Err(Refusal::Unknown(reason));
     }
     if shared.member_list.was_removed(hello.node) {
+        let advice = match shared.topology.get().is_managed {
+            true => "start it with an empty data directory, --join and a token from `sinew node token`",
+            false => {
+                "run `sinew member add`, then start it with an empty data directory and --initial-cluster-state existing"
+            }
+        };
+        let (id, name) = (hello.node.0, &hello.name);
         return Err(Refusal::MustStop(format!(
-            "member {:x} ({}) was removed from the cluster; to rejoin, run `sinew member add`, then start it with an \
-             empty data directory and --initial-cluster-state existing",
-            hello.node.0, hello.name
+            "member {id:x} ({name}) was removed from the cluster; to rejoin, {advice}"
         )));
     }
     check_incarnation(shared, hello).await
@@ -65,24 +70,23 @@ fn is_unknown(shared: &Shared, id: NodeId) -> bool {
     !shared.member_list.contains(id) && !shared.member_list.was_removed(id)
 }
 
-/// Asks the known members whether `node` is a member. An unknown node may have been added while this one was down. It
+/// Asks the cluster whether `node` is a member. An unknown node may have been added while this one was down. It
 /// may even lead by now, and then no log entry would ever name it. Members refuse to answer a node that has lost its
 /// data, so such a node cannot use this to reach members that never met it before.
 async fn ask_members_about(shared: &Shared, node: NodeId) {
     if shared.asking.replace(true) {
         return;
     }
-    for member in shared.member_list.members().into_iter().filter(|member| member.id != shared.me.id) {
-        let Some(url) = member.peer_urls.first() else { continue };
-        match tokio::time::timeout(QUERY_TIMEOUT, members_according_to(shared, url)).await {
+    for url in shared.member_list.urls_to_query() {
+        match tokio::time::timeout(QUERY_TIMEOUT, members_according_to(shared, &url)).await {
             Ok(Ok(members)) if members.iter().any(|member| member.id == node) => {
-                info!(id = %format_args!("{:x}", node.0), by = %member.name, "learned of a new member from a peer");
+                info!(id = %format_args!("{:x}", node.0), by = %url, "learned of a new member from a peer");
                 shared.member_list.meet(members);
                 break;
             }
             Ok(Ok(_)) => {}
-            Ok(Err(reason)) => debug!(peer = %member.name, %reason, "query about an unknown node failed"),
-            Err(_) => debug!(peer = %member.name, "query about an unknown node timed out"),
+            Ok(Err(reason)) => debug!(%url, %reason, "query about an unknown node failed"),
+            Err(_) => debug!(%url, "query about an unknown node timed out"),
         }
     }
     shared.asking.set(false);
@@ -99,12 +103,12 @@ async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>,
     socket::send(&mut stream, &out).await?;
     let body = read_frame(&mut stream, &mut BytesMut::new()).await?;
     match JoinAnswer::decode(body).map_err(|error| error.to_string())? {
-        JoinAnswer::Welcome { cluster, node, members, .. }
-            if (cluster, node) == (shared.member_list.cluster(), shared.me.id) =>
+        JoinAnswer::Welcome(joined)
+            if (joined.cluster, joined.node) == (shared.member_list.cluster(), shared.me.id) =>
         {
-            Ok(members)
+            Ok(joined.members)
         }
-        JoinAnswer::Welcome { node, .. } => Err(format!("the peer identifies this node as member {:x}", node.0)),
+        JoinAnswer::Welcome(joined) => Err(format!("the peer identifies this node as member {:x}", joined.node.0)),
         JoinAnswer::Refused(reason) => Err(reason),
     }
 }
@@ -115,7 +119,8 @@ fn check_hello(shared: &Shared, hello: &Hello) -> Option<String> {
     if hello.cluster != cluster {
         return Some(format!(
             "cluster ID mismatch: this node belongs to cluster {:x}, the peer to {:x}; one of them runs on the data \
-             directory of another cluster, or was first started with another --initial-cluster or token",
+             directory of another cluster, or was first started with another --initial-cluster or token, or with \
+             another --replication-factor",
             cluster.0, hello.cluster.0
         ));
     }
@@ -165,7 +170,7 @@ pub(crate) async fn answer_join(
         Err(error) => return error.to_string(),
     };
     let ended = match &answer {
-        JoinAnswer::Welcome { node, .. } => format!("it may join as member {:x}", node.0),
+        JoinAnswer::Welcome(joined) => format!("it may join as member {:x}", joined.node.0),
         JoinAnswer::Refused(reason) => {
             warn!(%address, %reason, "join request refused");
             reason.clone()
@@ -192,13 +197,8 @@ async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
 }
 
 fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> JoinAnswer {
-    let level = shared.member_list.level();
-    if request.level < level {
-        return JoinAnswer::Refused(format!(
-            "the cluster version is {level}, but the joining node supports cluster versions only up to {}: start it \
-             with the release that the members run",
-            request.level
-        ));
+    if let Err(reason) = shared.member_list.check_version_of_joiner(request.level) {
+        return JoinAnswer::Refused(reason);
     }
     let urls = request.peer_urls.join(",");
     let Some(member) = member else {
@@ -208,9 +208,13 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
         ));
     };
     // Every member that votes has had the data: a learner gets its vote only after that.
-    let is_lost = match shared.noted.borrow().get(&member.id) {
-        Some(noted) => *noted != request.incarnation,
-        None => shared.node_status.look(|status| votes(status, member.id)),
+    let topology = shared.topology.get();
+    let record = topology.nodes.get(&member.id);
+    let is_lost = match shared.noted.borrow().get(&member.id).copied().or(record.and_then(|node| node.incarnation)) {
+        Some(known) => known != request.incarnation,
+        None => {
+            record.is_some_and(|node| node.has_started) || shared.node_status.look(|status| votes(status, member.id))
+        }
     };
     if member.id == shared.me.id || is_lost {
         return JoinAnswer::Refused(format!(
@@ -222,13 +226,19 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
             id = member.id.0
         ));
     }
-    JoinAnswer::Welcome {
+    let managed = topology.is_managed.then(|| {
+        let membership = shared.node_status.meta_membership();
+        let voters = membership.all_voters().filter_map(|replica| membership.nodes.get(&replica).copied()).collect();
+        Managed { topology: Topology::clone(&topology), voters }
+    });
+    JoinAnswer::Welcome(Box::new(Joined {
         cluster: shared.member_list.cluster(),
         node: member.id,
         protocol: shared.own.protocol,
         members: shared.member_list.members(),
         partitioning: shared.own.partitioning.clone(),
-    }
+        managed,
+    }))
 }
 
 /// Checks that the peer still has the data it had when it was first met. A new peer is recorded on disk first.

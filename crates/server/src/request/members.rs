@@ -1,4 +1,5 @@
-//! Adds, promotes, updates and removes members of a running cluster. Runs on the leader.
+//! Adds, promotes, updates and removes members of a running cluster. Runs on the leader, unless the cluster is
+//! managed: then [`super::managed_members`] changes the topology instead.
 //!
 //! Invariant: the log records a member's address before the member joins the group, and deletes it after the member has
 //! left, so the group never contains a node with an unknown address. A new member starts as a learner, so that it
@@ -11,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use base::{ClusterVersion, NodeId};
 use kernel::{Refusal, Status as GroupStatus};
-use mvcc::{Command, MemberChange, MemberRecord, MemberStep, Reject};
+use mvcc::{Command, MemberChange, MemberRecord, MemberStep};
 use node::{Reconfiguration, Response, Uncertainty};
 use tracing::info;
 
-use super::{Context, NodeClient, Writer};
+use super::managed_members::ManagedMembers;
+use super::{Context, NodeClient, TopologyEditor, Writer};
 use crate::clock::random;
 use crate::config::Config;
 use crate::errors::{self, Error};
@@ -36,20 +38,25 @@ pub(crate) struct Members {
     writer: Arc<Writer>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
-    /// Whether a placement table fixes the members.
-    is_fixed: bool,
+    managed: ManagedMembers,
     learners_max: usize,
     election_timeout: Duration,
 }
 
 impl Members {
-    pub(super) fn new(config: &Config, state: &MemberState, node: &Arc<NodeClient>, writer: &Arc<Writer>) -> Self {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        node: &Arc<NodeClient>,
+        writer: &Arc<Writer>,
+        editor: &Arc<TopologyEditor>,
+    ) -> Self {
         Self {
             node: Arc::clone(node),
             writer: Arc::clone(writer),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
-            is_fixed: state.locator.placement().is_some(),
+            managed: ManagedMembers::new(state, editor, config.max_learners),
             learners_max: config.max_learners,
             election_timeout: config.election_timeout,
         }
@@ -57,14 +64,18 @@ impl Members {
 
     /// Adds a member. Unless it is added as a learner, it votes as soon as it has caught up.
     pub(crate) async fn add(&self, context: &Context, urls: &[String], is_learner: bool) -> Result<NodeId, Error> {
-        self.refuse_if_fixed()?;
         let peer_urls = checked(urls)?;
         let member_list = &self.member_list;
         refuse_early_tls(member_list, &peer_urls)?;
         refuse_taken(member_list, None, &peer_urls)?;
-        self.refuse_too_many(is_learner)?;
         let id = member_list.new_id(&peer_urls, random());
         let record = MemberRecord { id, peer_urls, promotes: !is_learner, ..MemberRecord::default() };
+        if self.managed.applies() {
+            self.managed.add(context, record).await?;
+            info!(id = %format_args!("{:x}", id.0), "member added");
+            return Ok(id);
+        }
+        self.refuse_too_many(is_learner)?;
         self.record(context, MemberStep::Add(record)).await?;
         if let Err(response) = self.begin(Reconfiguration::AddLearner(id)).await {
             // A second attempt must not find these URLs taken.
@@ -77,29 +88,34 @@ impl Members {
     }
 
     /// Promotes a learner to a voter.
-    pub(crate) async fn promote(&self, id: NodeId) -> Result<(), Error> {
+    pub(crate) async fn promote(&self, context: &Context, id: NodeId) -> Result<(), Error> {
+        if self.managed.applies() {
+            return self.managed.promote(context, id).await;
+        }
         let (exists, is_learner) = self.node_status.look(|status| (is_in(status, id), learns(status, id)));
         if !exists {
-            return Err(not_found());
+            return Err(errors::member_not_found());
         }
         if !is_learner {
-            return Err(precondition("can only promote a learner member"));
+            return Err(errors::not_a_learner());
         }
         match self.begin(Reconfiguration::Promote(id)).await {
             Ok(()) => self.settled(|status| !learns(status, id)).await,
-            Err(Response::Refused(Refusal::NotReady)) => {
-                Err(precondition("can only promote a learner member which is in sync with leader"))
-            }
+            Err(Response::Refused(Refusal::NotReady)) => Err(errors::learner_not_ready()),
             Err(response) => Err(refused(&response)),
         }
     }
 
     /// Removes a member. If it is the leader, it must have transferred leadership first.
     pub(crate) async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
-        self.refuse_if_fixed()?;
+        if self.managed.applies() {
+            self.managed.remove(context, id).await?;
+            info!(id = %format_args!("{:x}", id.0), "member removed");
+            return Ok(());
+        }
         let (exists, is_voter) = self.node_status.look(|status| (is_in(status, id), votes(status, id)));
         if !exists {
-            return Err(not_found());
+            return Err(errors::member_not_found());
         }
         if is_voter {
             // After this pause the leader counts a member as alive only if it has received a message from it since the
@@ -118,17 +134,10 @@ impl Members {
     pub(crate) async fn update(&self, context: &Context, id: NodeId, urls: &[String]) -> Result<(), Error> {
         // As in etcd, an unknown member is reported before invalid URLs.
         let exists = || self.node_status.look(|status| is_in(status, id));
-        let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { not_found() })?;
+        let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { errors::member_not_found() })?;
         refuse_early_tls(&self.member_list, &peer_urls)?;
         refuse_taken(&self.member_list, Some(id), &peer_urls)?;
         self.record(context, MemberStep::Update(id, peer_urls)).await
-    }
-
-    fn refuse_if_fixed(&self) -> Result<(), Error> {
-        match self.is_fixed {
-            true => Err(Error::precondition("sinew: members cannot be added or removed with --partition-replicas")),
-            false => Ok(()),
-        }
     }
 
     /// Refuses a learner beyond `--max-learners`, and a voter while the previously added one is still catching up.
@@ -138,7 +147,7 @@ impl Members {
         let (future_voters, learners): (Vec<_>, Vec<_>) =
             members.iter().filter(|member| learns(&status, member.id)).partition(|member| member.promotes);
         if is_learner && learners.len() >= self.learners_max {
-            return Err(precondition("too many learner members in cluster"));
+            return Err(errors::too_many_learners());
         }
         if !is_learner && !future_voters.is_empty() {
             return Err(errors::not_enough_started());
@@ -184,10 +193,6 @@ fn precondition(text: &str) -> Error {
     Error::precondition(format!("etcdserver: {text}"))
 }
 
-fn not_found() -> Error {
-    Reject::MemberNotFound.into()
-}
-
 /// The error of a change that did not start.
 fn refused(response: &Response) -> Error {
     match response {
@@ -198,7 +203,7 @@ fn refused(response: &Response) -> Error {
 
 /// Validates peer URLs from a client, and normalizes them as a starting member normalizes its own. URLs with which no
 /// member could start are rejected.
-fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
+pub(super) fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
     let is_bare = |url: &str| {
         url.trim().split_once("://").is_some_and(|(_, rest)| !rest.trim_end_matches('/').contains(['/', '?', '@', '#']))
     };

@@ -8,6 +8,8 @@
 //! | [`Holder`] | the remote calls of other members, served from the local replicas |
 //! | [`Kv`] | transactions, which may read or write, and fenced operations |
 //! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
+//! | [`Enrolment`] | the admission of nodes that start with `--join` |
+//! | [`TopologyEditor`] | an operator's changes of the topology, and the reports that they depend on |
 //! | [`Writer`] | a write, from validation to acknowledgement |
 //! | [`Reader`] | a read, from validation to its result |
 //! | [`Acks`] | confirmation of a write by all members |
@@ -29,6 +31,7 @@ mod authenticator;
 mod authorizer;
 mod backups;
 mod context;
+mod enrolment;
 mod feeds;
 mod fence;
 mod holder;
@@ -37,6 +40,7 @@ mod inspection;
 mod kv;
 mod lease_ids;
 mod leases;
+mod managed_members;
 mod members;
 mod node_client;
 mod other_member;
@@ -45,6 +49,7 @@ mod read;
 mod read_limits;
 mod remote;
 mod remote_read;
+mod topology;
 mod views;
 mod write;
 mod write_authorizer;
@@ -56,6 +61,7 @@ pub(crate) use authenticator::Authenticator;
 pub(crate) use authorizer::Authorizer;
 pub(crate) use backups::{Backups, Contents, RemoteBackup};
 pub(crate) use context::Context;
+pub(crate) use enrolment::Enrolment;
 pub(crate) use feeds::Feeds;
 pub(crate) use fence::Fences;
 pub(crate) use holder::Holder;
@@ -71,6 +77,7 @@ pub(crate) use read::{Cursor, Reader};
 pub(crate) use read_limits::{BlockingReads, ResponsePermit};
 pub(crate) use remote::Remote;
 pub(crate) use remote_read::RemoteReads;
+pub(crate) use topology::{Proposal, REPORT, Reports, TopologyEditor, own_report};
 pub(crate) use views::Views;
 pub(crate) use write::Writer;
 
@@ -137,6 +144,8 @@ pub(crate) struct RequestPath {
     pub(crate) kv: Arc<Kv>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) members: Arc<Members>,
+    pub(crate) enrolment: Arc<Enrolment>,
+    pub(crate) topology_editor: Arc<TopologyEditor>,
     pub(crate) acks: Arc<Acks>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) inspector: Arc<Inspector>,
@@ -166,7 +175,9 @@ impl RequestPath {
         let writer = Arc::new(Writer::new(config, state, &node, &authorizer, &acks, &partitioned, &heat));
         let kv = Arc::new(Kv::new(config, &reader, &writer));
         let leases = Arc::new(Leases::new(config, state, shared, &node, &partitioned, &authorizer, &writer));
-        let members = Arc::new(Members::new(config, state, &node, &writer));
+        let topology_editor = Arc::new(TopologyEditor::new(state, &node, &writer, &peers));
+        let enrolment = Arc::new(Enrolment::new(config, state, &topology_editor, &writer));
+        let members = Arc::new(Members::new(config, state, &node, &writer, &topology_editor));
         let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
         let inspector = Arc::new(Inspector::new(state, shared, &inspection));
         let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads, &feeds, &inspection, &backups));
@@ -180,6 +191,8 @@ impl RequestPath {
             kv,
             leases,
             members,
+            enrolment,
+            topology_editor,
             acks,
             peers,
             inspector,

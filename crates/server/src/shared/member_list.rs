@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use base::{ClusterId, ClusterVersion, NodeId};
 use mvcc::MemberRecord;
 use parking_lot::Mutex;
+use placement::Factor;
 
 use crate::config::{Config, InitialMember};
 
@@ -48,6 +49,8 @@ struct Advertised {
 struct Members {
     members: BTreeMap<NodeId, Arc<Member>>,
     removed: BTreeSet<NodeId>,
+    /// The members that peers reported and that the applied log does not mention yet.
+    reported: BTreeSet<NodeId>,
     advertised: BTreeMap<NodeId, Advertised>,
 }
 
@@ -58,6 +61,8 @@ pub(crate) struct MemberList {
     me: Arc<Member>,
     /// This node took part in founding the cluster.
     is_founder: bool,
+    /// The peer URLs of `--join`, at which this node can learn of members that it does not know.
+    join_urls: Vec<String>,
     known: Mutex<Members>,
     /// Incremented whenever members change.
     version: AtomicU64,
@@ -68,7 +73,8 @@ pub(crate) struct MemberList {
 impl MemberList {
     /// The member list of a new cluster, as the flags describe it.
     pub(crate) fn founding(config: &Config) -> Result<Self, String> {
-        let (cluster, members) = founders(&config.initial_cluster, &config.initial_cluster_token)?;
+        let (cluster, members) =
+            founders(&config.initial_cluster, &config.initial_cluster_token, config.replication_factor)?;
         let me = members.iter().find(|member| member.name == config.name);
         let me = me.ok_or_else(|| format!("--initial-cluster has no member named {:?}", config.name))?.id;
         Ok(Self::known(config, cluster, me, members, true))
@@ -79,7 +85,7 @@ impl MemberList {
     pub(crate) fn empty(cluster: ClusterId, id: NodeId) -> Self {
         let me = Arc::new(Member { id, name: String::new(), peer_urls: Vec::new(), promotes: false });
         let (version, level) = (AtomicU64::new(0), AtomicU32::new(ClusterVersion::FIRST.0));
-        Self { cluster, me, is_founder: false, known: Mutex::default(), version, level }
+        Self { cluster, me, is_founder: false, join_urls: Vec::new(), known: Mutex::default(), version, level }
     }
 
     /// The member list of a node that knows its own id. `members` are those it was told of; the node itself may be
@@ -107,11 +113,14 @@ impl MemberList {
         config: &Config,
     ) -> Self {
         let mine = Advertised { name: me.name.clone(), client_urls: config.advertise_client_urls.clone() };
-        let known = Members { members, removed: BTreeSet::new(), advertised: BTreeMap::from([(me.id, mine)]) };
+        let reported = if is_founder { BTreeSet::new() } else { members.keys().copied().collect() };
+        let known =
+            Members { members, removed: BTreeSet::new(), reported, advertised: BTreeMap::from([(me.id, mine)]) };
         Self {
             cluster,
             me,
             is_founder,
+            join_urls: config.join.clone(),
             known: Mutex::new(known),
             version: AtomicU64::new(0),
             level: AtomicU32::new(ClusterVersion::FIRST.0),
@@ -119,17 +128,23 @@ impl MemberList {
     }
 
     /// Takes over the members that the log has recorded. It has none until the members change for the first time.
+    ///
+    /// Reported members stay until the log mentions them: a node that replays an old log must not disconnect from the
+    /// newer member that is sending it.
     pub(crate) fn load(&self, records: Vec<MemberRecord>) {
         if records.is_empty() {
             return;
         }
         let mut known = self.known.lock();
-        (known.members, known.removed) = Default::default();
+        let Members { members, removed, reported, .. } = &mut *known;
+        reported.retain(|id| records.iter().all(|record| record.id != *id));
+        members.retain(|id, _| reported.contains(id));
+        removed.clear();
         for record in records {
             if record.removed {
-                known.removed.insert(record.id);
+                removed.insert(record.id);
             } else {
-                known.members.insert(record.id, Arc::new(record.into()));
+                members.insert(record.id, Arc::new(record.into()));
             }
         }
         drop(known);
@@ -142,7 +157,11 @@ impl MemberList {
         let others =
             members.into_iter().filter(|member| member.id != self.me.id && !known.removed.contains(&member.id));
         let others: Vec<_> = others.map(|member| (member.id, Arc::new(member))).collect();
-        known.members.extend(others);
+        for (id, member) in others {
+            if known.members.insert(id, member).is_none() {
+                known.reported.insert(id);
+            }
+        }
         drop(known);
         self.version.fetch_add(1, Ordering::Release);
     }
@@ -155,6 +174,24 @@ impl MemberList {
     /// The current cluster version.
     pub(crate) fn level(&self) -> ClusterVersion {
         ClusterVersion(self.level.load(Ordering::Acquire))
+    }
+
+    /// Refuses a node that supports only the cluster versions up to `supported`, if the cluster has a later one.
+    pub(crate) fn check_version_of_joiner(&self, supported: ClusterVersion) -> Result<(), String> {
+        match self.level() {
+            level if supported < level => Err(format!(
+                "the cluster version is {level}, but the joining node supports cluster versions only up to \
+                 {supported}: start it with the release that the members run"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The peer URLs at which to ask about an unknown node: those of `--join`, then one of each other member.
+    pub(crate) fn urls_to_query(&self) -> Vec<String> {
+        let others = self.members().into_iter().filter(|member| member.id != self.me.id);
+        let of_members = others.filter_map(|member| member.peer_urls.into_iter().next());
+        self.join_urls.iter().cloned().chain(of_members.filter(|url| !self.join_urls.contains(url))).collect()
     }
 
     /// Changes whenever the members change.
@@ -226,8 +263,13 @@ impl Members {
     }
 }
 
-/// The id of the cluster founded by these members, and the members with their ids, sorted by id.
-pub(crate) fn founders(list: &[InitialMember], token: &str) -> Result<(ClusterId, Vec<Member>), String> {
+/// The id of the cluster founded by these members, and the members with their ids, sorted by id. A replication
+/// factor is part of the cluster ID, so that founders that would place the replicas differently refuse each other.
+pub(crate) fn founders(
+    list: &[InitialMember],
+    token: &str,
+    factor: Option<Factor>,
+) -> Result<(ClusterId, Vec<Member>), String> {
     let mut members = BTreeMap::new();
     for initial in list {
         let id = member_id(initial, token);
@@ -237,7 +279,9 @@ pub(crate) fn founders(list: &[InitialMember], token: &str) -> Result<(ClusterId
         }
     }
     let ids: Vec<u8> = members.keys().flat_map(|id| id.0.to_be_bytes()).collect();
-    Ok((ClusterId(stable_hash(&[&ids, token.as_bytes()])), members.into_values().collect()))
+    let factor = factor.map(|factor| factor.to_string());
+    let parts: Vec<&[u8]> = [&ids, token.as_bytes()].into_iter().chain(factor.as_deref().map(str::as_bytes)).collect();
+    Ok((ClusterId(stable_hash(&parts)), members.into_values().collect()))
 }
 
 fn member_id(member: &InitialMember, token: &str) -> NodeId {
@@ -272,5 +316,27 @@ mod tests {
         assert_eq!(member_id(&member, "etcd-cluster"), NodeId(0x5e12_0a6a_cbe6_505a));
         assert_ne!(member_id(&member, "other"), member_id(&member, "etcd-cluster"));
         assert_ne!(stable_hash(&[b"ab", b"c"]), stable_hash(&[b"a", b"bc"]));
+    }
+
+    #[test]
+    fn each_replication_factor_gives_another_cluster_id() {
+        let list = [InitialMember { name: "a".into(), peer_urls: vec!["http://127.0.0.1:2380".into()] }];
+        let cluster = |factor| founders(&list, "etcd-cluster", factor).expect("distinct members").0.0;
+        let ids = 0x5e12_0a6a_cbe6_505a_u64.to_be_bytes();
+        assert_eq!(cluster(None), stable_hash(&[&ids, b"etcd-cluster"]));
+        assert_eq!(cluster(Some(Factor::Three)), stable_hash(&[&ids, b"etcd-cluster", b"3"]));
+        assert_eq!(cluster(Some(Factor::All)), stable_hash(&[&ids, b"etcd-cluster", b"all"]));
+    }
+
+    #[test]
+    fn a_reported_member_stays_until_the_log_removes_it() {
+        let record = |id, removed| MemberRecord { id: NodeId(id), removed, ..MemberRecord::default() };
+        let list = MemberList::empty(ClusterId(1), NodeId(1));
+        let ids = || list.members().iter().map(|member| member.id.0).collect::<Vec<_>>();
+        list.meet(vec![record(3, false).into()]);
+        list.load(vec![record(1, false), record(2, false)]);
+        assert_eq!(ids(), [1, 2, 3]);
+        list.load(vec![record(1, false), record(2, true), record(3, true)]);
+        assert_eq!(ids(), [1]);
     }
 }

@@ -85,6 +85,13 @@ pub(crate) fn overlap(one: &[String], other: &[String]) -> bool {
     !addresses(one).is_disjoint(&addresses(other))
 }
 
+/// Whether only the machine itself can connect to these URLs. Does not resolve names.
+pub(crate) fn are_local(urls: &[String]) -> bool {
+    let is_local =
+        |url: &PeerUrl| url.host == "localhost" || url.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    places(urls).iter().all(|url| is_local(url) || !url.is_reachable())
+}
+
 /// The URLs with host names replaced by IP addresses. Calls the system's resolver, which may take seconds.
 pub(crate) fn with_ip_addresses(urls: &[String]) -> Vec<String> {
     let urls = places(urls);

@@ -9,14 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kernel::{Protocol, Recovered};
-use placement::{BadPartitioning, Partitioning};
+use placement::{BadPartitioning, Factor, Partitioning, Topology};
 use storage::disk::SyncMode;
 use storage::{DataDir, FirstMembers, Identity, KnownPeers, OsDisk};
 use tracing::{info, warn};
 
 use crate::clock::random;
 use crate::config::{ClusterState, Config, INITIAL_CLUSTER_TOKEN, TlsMode};
-use crate::peer::join;
+use crate::peer::{enrolment, join};
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::{Member, MemberList, founders};
 use crate::shared::peer_url;
@@ -31,6 +31,8 @@ pub(crate) struct MemberIdentity {
     pub(crate) protocol: Option<Protocol>,
     /// How the cluster's keys are partitioned.
     pub(crate) partitioning: Partitioning,
+    /// The topology from the join response, if this node is joining a managed cluster.
+    pub(crate) topology: Option<Topology>,
     /// The initial members, if the data directory does not name them yet.
     pub(crate) unwritten: Option<FirstMembers>,
 }
@@ -43,29 +45,62 @@ pub fn knows_its_cluster(data_dir: &Path) -> bool {
     !matches!(DataDir::identity_of(data_dir), Ok(None))
 }
 
+/// The first peer URL with which this member was created, if there is a data directory that records it.
+///
+/// # Errors
+/// The data directory cannot be read.
+pub fn first_peer_url(data_dir: &Path) -> Result<Option<String>, StartError> {
+    let Some(identity) = DataDir::identity_of(data_dir)? else { return Ok(None) };
+    let first = FirstMembers::read(&OsDisk::new(data_dir, SyncMode::Durable))?.unwrap_or_default();
+    let me = first.members.into_iter().find(|member| member.id == identity.node);
+    Ok(me.and_then(|me| me.peer_urls.into_iter().next()))
+}
+
 /// Determines which member this node is.
 pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<MemberIdentity, StartError> {
     if let Some(identity) = DataDir::identity_of(&config.data_dir)? {
         return identify_from_data_dir(config, &identity);
     }
+    if !config.join.is_empty() {
+        let incarnation = DataDir::reserve_incarnation(&config.data_dir, random())?;
+        let joined = enrolment::enrol(config, certificates, incarnation).map_err(StartError::Config)?;
+        return identify_from_cluster(config, incarnation, joined);
+    }
     let incarnation = random();
-    let (member_list, token, protocol, partitioning) = match config.initial_cluster_state {
-        ClusterState::New => {
-            let member_list = MemberList::founding(config).map_err(StartError::Config)?;
-            let partitioning = config.partitioning.clone().unwrap_or_default();
-            (member_list, Some(config.initial_cluster_token.clone()), None, partitioning)
-        }
-        ClusterState::Existing => {
-            let joined = join::ask(config, certificates, incarnation).map_err(StartError::Config)?;
-            info!(id = %format_args!("{:x}", joined.node.0), "joining the cluster");
-            let member_list = MemberList::known(config, joined.cluster, joined.node, joined.members, false);
-            let partitioning = parse_partitioning(joined.partitioning.as_deref()).map_err(StartError::Config)?;
-            refuse_other_partitions(config, &partitioning)?;
-            (member_list, None, Protocol::from_id(joined.protocol), partitioning)
-        }
-    };
-    let unwritten = Some(FirstMembers { token, members: member_list.records() });
-    Ok(MemberIdentity { member_list: Arc::new(member_list), incarnation, protocol, partitioning, unwritten })
+    if config.initial_cluster_state == ClusterState::Existing {
+        let joined = join::ask(config, certificates, incarnation).map_err(StartError::Config)?;
+        return identify_from_cluster(config, incarnation, joined);
+    }
+    let member_list = MemberList::founding(config).map_err(StartError::Config)?;
+    let token = Some(config.initial_cluster_token.clone());
+    Ok(MemberIdentity {
+        unwritten: Some(FirstMembers { token, members: member_list.records() }),
+        member_list: Arc::new(member_list),
+        incarnation,
+        protocol: None,
+        partitioning: config.partitioning.clone().unwrap_or_default(),
+        topology: None,
+    })
+}
+
+/// Identifies a new node by the response of its cluster.
+fn identify_from_cluster(
+    config: &Config,
+    incarnation: u64,
+    joined: join::Joined,
+) -> Result<MemberIdentity, StartError> {
+    info!(id = %format_args!("{:x}", joined.node.0), "joining the cluster");
+    let member_list = MemberList::known(config, joined.cluster, joined.node, joined.members, false);
+    let partitioning = parse_partitioning(joined.partitioning.as_deref()).map_err(StartError::Config)?;
+    refuse_other_partitions(config, &partitioning)?;
+    Ok(MemberIdentity {
+        unwritten: Some(FirstMembers { token: None, members: member_list.records() }),
+        member_list: Arc::new(member_list),
+        incarnation,
+        protocol: Protocol::from_id(joined.protocol),
+        partitioning,
+        topology: joined.managed.map(|managed| managed.topology),
+    })
 }
 
 /// Parses the partitioning from another member or from the data directory; `None` is the default.
@@ -110,20 +145,27 @@ fn identify_from_data_dir(config: &Config, identity: &Identity) -> Result<Member
         None => {
             let peers = KnownPeers::open(disk)?;
             let is_known = |member: &Member| member.id == identity.node || peers.noted().contains_key(&member.id);
-            let listed = founders(&config.initial_cluster, &config.initial_cluster_token);
+            let listed = founders(&config.initial_cluster, &config.initial_cluster_token, None);
             (listed.map(|(_, members)| members.into_iter().filter(is_known).collect()).unwrap_or_default(), false)
         }
     };
     let member_list = Arc::new(MemberList::known(config, identity.cluster, identity.node, members, is_founder));
     let partitioning = parse_partitioning(identity.partitioning.as_deref()).map_err(StartError::Config)?;
     refuse_other_partitions(config, &partitioning)?;
-    Ok(MemberIdentity { member_list, incarnation: identity.incarnation, protocol: None, partitioning, unwritten })
+    Ok(MemberIdentity {
+        member_list,
+        incarnation: identity.incarnation,
+        protocol: None,
+        partitioning,
+        topology: None,
+        unwritten,
+    })
 }
 
 /// The initial members according to the flags, if the cluster of this directory was founded with exactly these.
 fn founded_by(config: &Config, identity: &Identity) -> Option<FirstMembers> {
     [&*config.initial_cluster_token, INITIAL_CLUSTER_TOKEN].into_iter().find_map(|token| {
-        let (cluster, members) = founders(&config.initial_cluster, token).ok()?;
+        let (cluster, members) = founders(&config.initial_cluster, token, None).ok()?;
         let matches = cluster == identity.cluster && members.iter().any(|member| member.id == identity.node);
         let members = members.into_iter().map(Member::into).collect();
         matches.then(|| FirstMembers { token: Some(token.to_owned()), members })
@@ -167,6 +209,17 @@ pub(crate) fn find_others(
     Ok(())
 }
 
+/// Logs that `--replication-factor` has no effect, if the cluster has another one. The flag only founds a cluster.
+pub(crate) fn compare_factor(config: &Config, topology: &Topology) {
+    let actual = topology.factor.unwrap_or(Factor::All);
+    if let Some(given) = config.replication_factor.filter(|given| *given != actual) {
+        warn!(
+            "--replication-factor {given} is ignored: the cluster's factor is {actual}; to change it, run: sinew node \
+             set --replication-factor {given}"
+        );
+    }
+}
+
 /// Compares the flags with the data directory, and refuses those of another member: the directory may be a copy. Two
 /// nodes that act as one member would violate the consensus protocol's guarantees, and no other member can distinguish
 /// a copy from its original.
@@ -189,7 +242,7 @@ pub(crate) fn compare(config: &Config, member_list: &MemberList, identity: &Iden
         )));
     }
     let listed = peer_url::places(config.initial_cluster.iter().flat_map(|member| &member.peer_urls));
-    if listed != peer_url::places(members.iter().flat_map(|member| &member.peer_urls)) {
+    if config.join.is_empty() && listed != peer_url::places(members.iter().flat_map(|member| &member.peer_urls)) {
         info!("--initial-cluster is ignored: it differs from the member list in the data directory");
     }
     let known = members.iter().find(|member| member.id == me).map(|member| &member.peer_urls);

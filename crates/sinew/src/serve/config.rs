@@ -3,7 +3,7 @@
 //! Each error names the flag, the problem and the fix.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base::limits;
@@ -12,8 +12,9 @@ use connect::rlimit;
 use server::{AccessConfig, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, TokenKind};
 
 use super::flags::ServeFlags;
+use super::join::{self, ThisMachine};
 use super::tls_flags::{self, Urls};
-use super::urls::{self, Url};
+use super::urls::{self, Addresses, CLIENT_PORT, PEER_PORT, Url};
 
 /// Minimum retention in periodic mode.
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
@@ -21,8 +22,6 @@ const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
 const CLIENT_PING_MIN: Duration = Duration::from_secs(1);
 /// The costs that bcrypt supports.
 const BCRYPT_COSTS: std::ops::RangeInclusive<u32> = 4..=31;
-/// Default port for members.
-const PEER_PORT: u16 = 2380;
 
 /// Members by name, with their peer URLs.
 type Cluster = BTreeMap<String, Vec<Url>>;
@@ -32,12 +31,15 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     check_name(&flags.name)?;
     check_limits(flags)?;
     let (heartbeat_interval, election_timeout) = timing(flags)?;
+    check_placement(flags)?;
 
-    let client_urls = urls::parse_list("listen-client-urls", &flags.listen_client_urls)?;
-    let peer_urls = match &flags.listen_peer_urls {
-        Some(text) => urls::parse_list("listen-peer-urls", text)?,
-        None => vec![urls::loopback(PEER_PORT)],
+    let data_dir = flags.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.sinew", flags.name)));
+    let (addresses, cluster) = match flags.join.as_deref().filter(|text| !text.is_empty()) {
+        Some(join) => (joining_addresses(flags, join, &data_dir)?, Cluster::new()),
+        None => founding_addresses(flags, &data_dir)?,
     };
+    let Addresses { name, join, listen_peer: peer_urls, advertise_peer, listen_client: client_urls, advertise_client } =
+        addresses;
     let listen_client = urls::listen_addresses("listen-client-urls", &client_urls)?;
     let http_urls = http_urls(flags);
     let listen_http = listen_http(&http_urls, &listen_client)?;
@@ -51,24 +53,13 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         }
     }
 
-    let advertise_client = advertised_client_urls(flags, client_urls.clone())?;
-    let data_dir = flags.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.sinew", flags.name)));
-    let (advertise_peer, cluster) = match initial_cluster(flags, peer_urls.clone()) {
-        Ok(initial) => initial,
-        Err(problem) if server::knows_its_cluster(&data_dir) => {
-            tracing::warn!(%problem, "ignoring the initial cluster flags: the data directory already belongs to a cluster");
-            Default::default()
-        }
-        Err(problem) => return Err(problem),
-    };
-
     let probes: Vec<Url> = http_urls.into_iter().flat_map(|(_, urls)| urls).collect();
     let advertised: Vec<Url> = advertise_client.iter().chain(&advertise_peer).cloned().collect();
     let tls_urls = Urls { client: &client_urls, probes: &probes, peer: &peer_urls, advertised: &advertised };
     let (client_tls, peer_tls) = tls_flags::settings(&flags.tls, &tls_urls, &data_dir)?;
 
     Ok(Config {
-        name: flags.name.clone(),
+        name,
         data_dir,
         client_tls,
         peer_tls,
@@ -89,8 +80,12 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         partitioning: flags.partitions.partitioning()?,
         commit_protocol: flags.partitions.commit_protocol,
         leader_priority: flags.leader_priority,
-        spread_partitions: flags.spread_partitions || flags.partition_replicas.is_some(),
-        partition_replicas: flags.partition_replicas,
+        spread_partitions: flags.spread_partitions,
+        replication_factor: flags.replication_factor,
+        zone: flags.zone.clone().unwrap_or_default(),
+        weight: flags.weight,
+        join: texts(&join),
+        join_token: flags.join_token.as_deref().map(|token| token.trim().to_owned()),
         heartbeat_interval,
         election_timeout,
         max_request_bytes: flags.max_request_bytes,
@@ -112,6 +107,51 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         access: access(flags)?,
         unsafe_no_fsync: flags.unsafe_no_fsync,
     })
+}
+
+/// The addresses of a member without `--join`, and the initial members.
+fn founding_addresses(flags: &ServeFlags, data_dir: &Path) -> Result<(Addresses, Cluster), String> {
+    let listened = |flag, text: &Option<String>, port| match text {
+        Some(text) => urls::parse_list(flag, text),
+        None => Ok(vec![urls::loopback(port)]),
+    };
+    let listen_client = listened("listen-client-urls", &flags.listen_client_urls, CLIENT_PORT)?;
+    let listen_peer = listened("listen-peer-urls", &flags.listen_peer_urls, PEER_PORT)?;
+    let advertise_client = advertised_client_urls(flags, listen_client.clone())?;
+    let has_token = flags.join_token.as_ref().is_some_and(|token| !token.is_empty());
+    if has_token && flags.initial_cluster.is_none() && !server::knows_its_cluster(data_dir) {
+        // This node would otherwise found a cluster of its own, which its data directory could never leave.
+        return Err(String::from("--join-token needs --join: specify the peer address of a member of the cluster"));
+    }
+    let (advertise_peer, cluster) = match initial_cluster(flags, listen_peer.clone()) {
+        Ok(initial) => initial,
+        Err(problem) if server::knows_its_cluster(data_dir) => {
+            tracing::warn!(%problem, "ignoring the initial cluster flags: the data directory already belongs to a cluster");
+            Default::default()
+        }
+        Err(problem) => return Err(problem),
+    };
+    let name = flags.name.clone();
+    Ok((Addresses { name, join: Vec::new(), listen_peer, advertise_peer, listen_client, advertise_client }, cluster))
+}
+
+/// The addresses of a member with `--join`.
+fn joining_addresses(flags: &ServeFlags, join: &str, data_dir: &Path) -> Result<Addresses, String> {
+    if flags.initial_cluster.is_some() && !server::knows_its_cluster(data_dir) {
+        return Err(String::from(
+            "--join and --initial-cluster are mutually exclusive: use --initial-cluster to create a cluster, and --join \
+             to add a node to one",
+        ));
+    }
+    let registered = server::first_peer_url(data_dir).map_err(|error| error.to_string())?;
+    let registered = registered.map(|url| urls::parse("data-dir", &url)).transpose()?;
+    join::addresses(flags, join, registered.as_ref(), &ThisMachine)
+}
+
+fn check_placement(flags: &ServeFlags) -> Result<(), String> {
+    let zone = flags.zone.as_deref().unwrap_or_default();
+    placement::admin::check_zone(zone).map_err(|refusal| format!("--zone: {refusal}"))?;
+    placement::admin::check_weight(flags.weight).map_err(|refusal| format!("--weight: {refusal}"))
 }
 
 /// The authentication settings.
@@ -586,6 +626,11 @@ mod tests {
         refused(&["--auth-token=magic"], "--auth-token: 'magic' is neither");
         refused(&["--auth-token=jwt,sign-method=RS256,priv-key=nowhere"], "priv-key: cannot read nowhere");
         assert_eq!(convert(&["--bcrypt-cost=99"]).expect("fine").access.bcrypt_cost, 10, "as in etcd");
+        refused(&["--replication-factor=2"], "use 1, 3, 5 or all");
+        refused(&["--weight=0"], "--weight: ");
+        refused(&[&format!("--zone={}", "z".repeat(100))], "--zone: ");
+        refused(&["--join-token=t"], "--join-token needs --join");
+        refused(&["--join=127.0.0.1:1", "--initial-cluster=default=http://127.0.0.1:2"], "mutually exclusive");
         refused(&["--name="], "is empty");
         refused(&["--name=a=b"], "letters and digits");
         refused(&["--max-request-bytes=0"], "not between 1");

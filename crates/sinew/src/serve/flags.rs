@@ -8,6 +8,7 @@ use clap::Args;
 use connect::flags::go_duration;
 use ctl::PartitionFlags;
 use kernel::Protocol;
+use placement::Factor;
 use server::AccessConfig;
 
 use super::tls_flags::TlsFlags;
@@ -32,6 +33,8 @@ Examples:
     --initial-cluster one=http://10.0.0.1:2380,two=http://10.0.0.2:2380,three=http://10.0.0.3:2380
       Run the first of three members. Start the other two with their own names
       and addresses.
+  sinew serve --name four --join 10.0.0.1:2380 --join-token TOKEN
+      Add this machine to that cluster, with a token from `sinew node token`.
 
 Signals:
   SIGINT, SIGTERM   Transfer leadership and shut down. A second signal exits
@@ -44,8 +47,8 @@ Exit codes:
   2    Invalid usage
   130  Terminated by a second signal")]
 pub(crate) struct ServeFlags {
-    /// Name of this member; must be unique in the cluster
-    #[arg(long, default_value = "default")]
+    /// Name of this member; must be unique in the cluster. With --join, the default stands for its peer address
+    #[arg(long, default_value = DEFAULT_NAME)]
     pub(crate) name: String,
     /// Path to the data directory [default: ./NAME.sinew]
     #[arg(long, value_name = "DIR")]
@@ -60,9 +63,10 @@ pub(crate) struct ServeFlags {
     #[arg(long)]
     pub(crate) version: bool,
 
-    /// URLs to listen on for client traffic
-    #[arg(long, value_name = "URL,...", default_value = "http://127.0.0.1:2379", help_heading = "Addresses")]
-    pub(crate) listen_client_urls: String,
+    /// URLs to listen on for client traffic [default: http://127.0.0.1:2379; with --join, the peer address with the
+    /// port below it]
+    #[arg(long, value_name = "URL,...", help_heading = "Addresses")]
+    pub(crate) listen_client_urls: Option<String>,
     /// Client URLs of this member to advertise to clients and other members
     /// [default: the value of --listen-client-urls]
     #[arg(long, value_name = "URL,...", help_heading = "Addresses")]
@@ -73,7 +77,8 @@ pub(crate) struct ServeFlags {
     /// Equivalent to --listen-metrics-urls; etcd uses it to serve HTTP separately from gRPC
     #[arg(long, value_name = "URL,...", hide = true)]
     pub(crate) listen_client_http_urls: Option<String>,
-    /// URLs to listen on for traffic from other members [default: http://127.0.0.1:2380]
+    /// URLs to listen on for traffic from other members [default: http://127.0.0.1:2380; with --join, the address from
+    /// which this machine reaches the cluster, and the first free port of 2380, 2390, ...]
     #[arg(long, value_name = "URL,...", help_heading = "Addresses")]
     pub(crate) listen_peer_urls: Option<String>,
     /// Peer URLs of this member to advertise to other members
@@ -107,16 +112,33 @@ pub(crate) struct ServeFlags {
     /// For tests and benchmarks: spread the partitions' leaders, and treat partitions led elsewhere as remote
     #[arg(long, hide = true)]
     pub(crate) spread_partitions: bool,
-    /// For tests and benchmarks: store each partition on only this many members of a new cluster, whose members then
-    /// cannot change. Implies --spread-partitions
-    #[arg(long, hide = true, value_name = "NUMBER")]
-    pub(crate) partition_replicas: Option<std::num::NonZeroUsize>,
     /// Interval between the leader's heartbeats, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = limits::HEARTBEAT_INTERVAL.as_millis() as u64, help_heading = "Cluster")]
     pub(crate) heartbeat_interval: u64,
     /// Time without contact from a leader before a member starts an election, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = limits::ELECTION_TIMEOUT.as_millis() as u64, help_heading = "Cluster")]
     pub(crate) election_timeout: u64,
+
+    /// Join the running cluster that has a member at one of these peer addresses, each HOST:PORT or a URL. The same
+    /// command line also restarts this member
+    #[arg(long, value_name = "ADDRESS,...", help_heading = "Scaling")]
+    pub(crate) join: Option<String>,
+    /// Token from `sinew node token` that admits this node. Required at the first start with --join, unless the cluster
+    /// verifies its peers with --peer-trusted-ca-file
+    #[arg(long, value_name = "TOKEN", help_heading = "Scaling")]
+    pub(crate) join_token: Option<String>,
+    /// Number of replicas of each partition in a new cluster: 1, 3, 5 or all. Must be the same on all initial members;
+    /// change it later with `sinew node set` [default: all, until the first --join sets 3, or 5 with five or more
+    /// voters]
+    #[arg(long, value_name = "FACTOR", help_heading = "Scaling")]
+    pub(crate) replication_factor: Option<Factor>,
+    /// Failure domain of this member, such as a rack or an availability zone. The replicas of each partition are spread
+    /// over the zones
+    #[arg(long, value_name = "NAME", help_heading = "Scaling")]
+    pub(crate) zone: Option<String>,
+    /// Share of the replicas that this member holds, relative to the weights of the other members
+    #[arg(long, value_name = "NUMBER", default_value_t = placement::WEIGHT, help_heading = "Scaling")]
+    pub(crate) weight: u32,
 
     /// Maximum size of a client request, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = limits::REQUEST_BYTES_MAX, help_heading = "Limits")]
@@ -216,6 +238,8 @@ pub(crate) struct ServeFlags {
     pub(crate) debug: bool,
 }
 
+/// Default of `--name`.
+pub(super) const DEFAULT_NAME: &str = "default";
 /// Default of `--cache-bytes`.
 const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// Default of `--log-rotation-config-json`, as in etcd: old files are never removed.

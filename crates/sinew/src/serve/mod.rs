@@ -8,6 +8,7 @@ mod compatibility;
 mod config;
 mod file;
 mod flags;
+mod join;
 mod ready;
 mod sources;
 mod systemd;
@@ -80,7 +81,7 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     let member = Member::start(config).map_err(Failure::Request)?;
     let manager = Arc::new(ServiceManager::from_environment());
     ready::announce(member.readiness(), member.client_addresses().to_vec(), Arc::clone(&manager))?;
-    signals.watch(&flags.name, member.ended())?;
+    signals.monitor.watch(&flags.name, member.ended())?;
     let reason = signals.wait();
     manager.stopping();
     if reason == StopReason::Signal {

@@ -91,6 +91,11 @@ impl TlsFlags {
     pub(super) fn has_client_port_certificate(&self) -> bool {
         self.auto_tls || self.cert_file.as_ref().is_some_and(|file| !file.as_os_str().is_empty())
     }
+
+    /// Whether there is a certificate for the ports of members.
+    pub(super) fn has_peer_port_certificate(&self) -> bool {
+        self.peer_auto_tls || self.peer_cert_file.as_ref().is_some_and(|file| !file.as_os_str().is_empty())
+    }
 }
 
 /// The flags of one kind of port, without their prefix.

@@ -6,6 +6,24 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
 use server::{Listen, TlsMode};
 
+/// The default port for clients.
+pub(super) const CLIENT_PORT: u16 = 2379;
+/// The default port for members.
+pub(super) const PEER_PORT: u16 = 2380;
+
+/// The URLs of a member, with their defaults filled in.
+#[derive(Debug)]
+pub(super) struct Addresses {
+    /// Its name, which may follow from its URLs.
+    pub(super) name: String,
+    /// The cluster to join, if any.
+    pub(super) join: Vec<Url>,
+    pub(super) listen_peer: Vec<Url>,
+    pub(super) advertise_peer: Vec<Url>,
+    pub(super) listen_client: Vec<Url>,
+    pub(super) advertise_client: Vec<Url>,
+}
+
 /// One checked URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Url {
@@ -16,8 +34,28 @@ pub(super) struct Url {
 }
 
 impl Url {
+    /// The URL of an IP address and a port.
+    pub(super) fn at(address: SocketAddr, is_secure: bool) -> Self {
+        let host = if address.is_ipv4() { address.ip().to_string() } else { format!("[{}]", address.ip()) };
+        Self { host, port: address.port(), is_secure }
+    }
+
+    /// The URL of another port on the same host.
+    pub(super) fn with_port(&self, port: u16, is_secure: bool) -> Self {
+        Self { host: self.host.clone(), port, is_secure }
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Whether only this machine can connect to it.
+    pub(super) fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    }
+
     /// `host:port`, for the resolver.
-    fn authority(&self) -> String {
+    pub(super) fn authority(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 

@@ -16,8 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 /// Precedes the hello of a call connection: "SINEWR" and the format version.
 pub(crate) const MAGIC: &[u8; 7] = b"SINEWR\x01";
 /// The maximum number of inbound call connections, and of outbound ones that wait to be opened. Each member
-/// opens one, and their descriptors come out of [`base::limits::DESCRIPTORS_RESERVED`].
-const CONNECTIONS_MAX: usize = 64;
+/// opens one, and may replace it before the old one is closed here.
+const CONNECTIONS_MAX: usize = 2 * placement::admin::NODES_MAX;
 
 /// A socket that has passed the handshake, on its way to another thread.
 pub(crate) struct Detached(Socket);

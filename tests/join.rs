@@ -1,0 +1,305 @@
+//! Joining with `--join` and its refusals, and etcd's membership calls in a cluster that places its replicas itself.
+
+use api::sinew::v1::node::{Role, State};
+use api::sinew::v1::nodes_client::NodesClient;
+use api::sinew::v1::partition_placement::Health;
+use api::sinew::v1::{
+    ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, ListNodesRequest, ListNodesResponse,
+    RecoverPartitionRequest, RemoveNodeRequest,
+};
+use tonic::Code;
+use tonic::transport::Channel;
+
+use crate::cluster::{Cluster, free_ports, is_reference, unused_url};
+use crate::members::{NOT_ENOUGH, listed, peer_url, renew, set, votes};
+use crate::tls::{Certificates, PEER_URLS, with_tls};
+use crate::{eventually, run};
+
+const READY: &str = "ready to serve client requests";
+
+fn nodes(cluster: &Cluster, at: usize) -> NodesClient<Channel> {
+    NodesClient::new(cluster.client(at).channel())
+}
+
+async fn list(cluster: &Cluster, at: usize) -> ListNodesResponse {
+    nodes(cluster, at).list(ListNodesRequest {}).await.expect("a list").into_inner()
+}
+
+async fn token(cluster: &Cluster, ttl_ms: u64) -> String {
+    nodes(cluster, 0).token(JoinTokenRequest { ttl_ms }).await.expect("a token").into_inner().token
+}
+
+async fn logs(cluster: &Cluster, at: usize, expected: &str) {
+    eventually(expected, || async {
+        let log = cluster.output(at);
+        if log.contains(expected) { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
+/// Starts a node that must fail with this message.
+async fn is_refused(cluster: &mut Cluster, at: usize, expected: &str) {
+    let before = cluster.output(at).len();
+    cluster.restart(at);
+    assert_eq!(cluster.wait_exit(at).await.code(), Some(1));
+    let output = cluster.output(at);
+    assert!(output[before..].contains(expected), "expected {expected:?} in: {output}");
+}
+
+/// Lays out a node that is given its peer port and no other address.
+fn prepare_with_defaults(cluster: &mut Cluster, flags: &[&str]) -> usize {
+    let at = cluster.prepare_node(flags);
+    let node = &mut cluster.nodes[at];
+    node.client_port = free_ports(2);
+    node.peer_port = node.client_port + 1;
+    set(&mut node.flags, "--listen-peer-urls", &format!("http://127.0.0.1:{}", node.peer_port));
+    for flag in ["--listen-client-urls", "--advertise-client-urls", "--initial-advertise-peer-urls"] {
+        let found = node.flags.iter().position(|found| found == flag).expect("the flag is there");
+        node.flags.drain(found..found + 2);
+    }
+    at
+}
+
+#[test]
+fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let flags = ["--partitions=4", "--partition-rule=a/=keys", "--consensus=multi-paxos"];
+        let mut cluster = Cluster::start_with(3, &flags).await;
+        cluster.client(0).put("a/1", "1").await.expect("a put");
+        let (expired, valid) = (token(&cluster, 1).await, token(&cluster, 0).await);
+        // Nobody listens at the first address.
+        let addresses = format!("{},127.0.0.1:{}", unused_url(), cluster.nodes[1].peer_port);
+        let new = prepare_with_defaults(&mut cluster, &["--join", &addresses, "--join-token", ""]);
+        is_refused(&mut cluster, new, "a join token is required").await;
+        for (token, name, expected) in [
+            ("wrong", "n3", "sinew node token"),
+            (&expired, "n3", "sinew node token"),
+            (&valid, "n0", "another --name"),
+        ] {
+            set(&mut cluster.nodes[new].flags, "--join-token", token);
+            set(&mut cluster.nodes[new].flags, "--name", name);
+            is_refused(&mut cluster, new, expected).await;
+        }
+        let before = list(&cluster, 1).await;
+        assert!(!before.settings.expect("settings").managed, "tokens and refusals change no placement");
+        assert_eq!((before.nodes.len(), before.partitions.len(), before.settled), (3, 4, true));
+
+        // The node is admitted, and stops before it has created its data directory.
+        set(&mut cluster.nodes[new].flags, "--name", "n3");
+        cluster.nodes[new].flags.push("--consensus=raft".to_owned());
+        is_refused(&mut cluster, new, "has set the replication factor to 3").await;
+        logs(&cluster, 1, "has set the replication factor to 3").await;
+        let admitted = list(&cluster, 1).await.nodes.pop().expect("nodes");
+        assert_eq!((admitted.name.as_str(), admitted.state()), ("n3", State::Joining));
+        cluster.nodes[new].flags.pop();
+        cluster.nodes[new].flags.extend(["--zone=b", "--weight=200", "--replication-factor=5"].map(String::from));
+        set(&mut cluster.nodes[new].flags, "--join-token", &expired);
+        cluster.restart(new);
+        logs(&cluster, new, READY).await;
+        assert_eq!(cluster.client(new).id().await, admitted.id);
+        assert_eq!(cluster.client(new).get("a/1").await.expect("a read").kvs.len(), 1);
+        let settled = cluster.settled().await;
+        assert!(settled.partitions.iter().all(|partition| partition.voters.len() == 3), "{settled:?}");
+        let node = settled.nodes.last().expect("nodes");
+        assert_eq!((node.zone.as_str(), node.weight, node.state()), ("b", 200, State::Serving));
+        assert_eq!(node.client_urls, [format!("http://{}", cluster.nodes[new].endpoint())]);
+        assert!(node.replicas > 0, "{node:?}");
+
+        cluster.kill(new);
+        cluster.restart(new);
+        cluster.wait_ready().await;
+        assert_eq!(cluster.client(new).id().await, admitted.id);
+        logs(&cluster, new, "--replication-factor 5 is ignored").await;
+
+        // A wiped node follows the advice, and becomes another member.
+        cluster.kill(new);
+        std::fs::remove_dir_all(&cluster.nodes[new].data_dir).expect("a data directory");
+        set(&mut cluster.nodes[new].flags, "--join-token", &valid);
+        is_refused(&mut cluster, new, &format!("sinew member remove {:x}", admitted.id)).await;
+        cluster.client(1).remove(admitted.id).await.expect("a removal");
+        cluster.restart(new);
+        cluster.wait_ready().await;
+        assert_ne!(cluster.client(new).id().await, admitted.id);
+    });
+}
+
+#[test]
+fn a_verified_certificate_replaces_the_token() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let certificates = Certificates::new();
+        let mut cluster = Cluster::prepare(1, &[]);
+        let address = format!("127.0.0.1:{}", cluster.nodes[0].peer_port);
+        let new = cluster.prepare_node(&["--join", &address]);
+        for node in &mut cluster.nodes {
+            with_tls(&mut node.flags, &[PEER_URLS[0], PEER_URLS[1], "--initial-cluster"]);
+        }
+        // Encryption alone verifies nobody. The node starts first, and waits for the cluster.
+        cluster.nodes.iter_mut().for_each(|node| node.flags.push("--peer-auto-tls".to_owned()));
+        cluster.restart(new);
+        logs(&cluster, new, "cannot join the cluster yet").await;
+        cluster.restart(0);
+        assert_eq!(cluster.wait_exit(new).await.code(), Some(1));
+        logs(&cluster, new, "a join token is required").await;
+        cluster.kill(0);
+        for at in [0, new] {
+            cluster.nodes[at].flags.pop();
+            cluster.nodes[at].flags.extend(certificates.flags("peer-"));
+            cluster.restart(at);
+        }
+        logs(&cluster, new, READY).await;
+        cluster.client(new).put("a", "1").await.expect("a put");
+    });
+}
+
+#[test]
+fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start_with(1, &["--partitions=2", "--replication-factor=1"]).await;
+        let absent = cluster.join(&[]).await;
+        let drain = DrainNodeRequest { node: "n1".to_owned(), ..Default::default() };
+        nodes(&cluster, 0).drain(drain).await.expect("a drain");
+        cluster.wait_placement("n1 is drained", |list| list.nodes[1].state() == State::Drained).await;
+        cluster.kill(absent);
+        let successor = cluster.join(&[]).await;
+        let remove = RemoveNodeRequest { node: format!("{:x}", cluster.client(0).id().await), dry_run: false };
+        assert_eq!(nodes(&cluster, successor).remove(remove).await.expect("a removal").into_inner().node_name, "n0");
+        cluster.wait_exit(0).await;
+        cluster.client(successor).put("a", "1").await.expect("a put");
+
+        let address = peer_url(&cluster, successor);
+        set(&mut cluster.nodes[absent].flags, "--join", &address);
+        cluster.restart(absent);
+        cluster.wait_ready().await;
+        assert_eq!(cluster.client(absent).get("a").await.expect("a read").kvs.len(), 1);
+    });
+}
+
+#[test]
+fn etcd_membership_calls_work_in_a_managed_cluster() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=3"]).await;
+        let client = cluster.client(0);
+        client.put("a", "1").await.expect("a put");
+        let taken = client.add(&peer_url(&cluster, 1), false).await.expect_err("another member is there");
+        assert_eq!(taken.message(), "etcdserver: Peer URLs already exists");
+        // Members that never start neither block each other nor the start of a third.
+        let mut absent = Vec::new();
+        for _ in 0..3 {
+            absent.push(client.add(&unused_url(), false).await.expect("a member").member.expect("a member").id);
+        }
+        let new = cluster.prepare_node(&["--initial-cluster", "", "--initial-cluster-state", ""]);
+        let added = client.add(&peer_url(&cluster, new), true).await.expect("a learner");
+        let id = added.member.as_ref().expect("a member").id;
+        let second = client.add(&unused_url(), true).await.expect_err("--max-learners is 1");
+        assert_eq!(second.message(), "etcdserver: too many learner members in cluster");
+        let early = client.promote(id).await.expect_err("it has not started");
+        assert!(early.message().ends_with("in sync with leader"), "{early}");
+
+        let mut named = added.clone();
+        named.members.retain(|member| !absent.contains(&member.id));
+        for at in 1..3 {
+            listed(&cluster.client(at), "the learner is known", |members| members.len() == 7).await;
+        }
+        renew(&mut cluster, new, &named);
+        cluster.restart(new);
+        logs(&cluster, new, "as a learner").await;
+        assert_eq!(list(&cluster, 0).await.nodes.iter().find(|node| node.id == id).expect("listed").replicas, 0);
+        eventually("a promotion", || async { client.promote(id).await.map_err(|status| status.to_string()) }).await;
+        let again = client.promote(id).await.expect_err("no learner any more");
+        assert_eq!(again.message(), "etcdserver: can only promote a learner member");
+        client.update(absent[0], &unused_url()).await.expect("an update");
+        for id in absent {
+            client.remove(id).await.expect("a removal");
+        }
+        assert_eq!(client.remove(404).await.expect_err("no such member").code(), Code::NotFound);
+        let settled = cluster.settled().await;
+        assert_eq!(settled.nodes.iter().filter(|node| node.role() == Role::NonVoter).count(), 1, "{settled:?}");
+        listed(&client, "nobody is a learner", |all| all.len() == 4 && all.iter().all(|one| votes(all, one.id))).await;
+
+        // A member confirms its own removal.
+        client.remove(client.id().await).await.expect("a removal");
+        cluster.wait_exit(0).await;
+        cluster.settled().await;
+        let client = cluster.client(new);
+        assert_eq!(client.get("a").await.expect("a read").kvs.len(), 1);
+        cluster
+            .wait_placement("three voters", |list| list.nodes.iter().all(|node| node.role() != Role::NonVoter))
+            .await;
+        let live = cluster.client(1).id().await;
+        cluster.kill(2);
+        eventually("a refusal", || async {
+            let refused = client.remove(live).await.expect_err("one of two voters would be left");
+            if refused.message() == NOT_ENOUGH { Ok(()) } else { Err(refused.to_string()) }
+        })
+        .await;
+    });
+}
+
+#[test]
+fn settings_and_dry_runs_leave_an_unmanaged_cluster_alone() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
+        let mut client = nodes(&cluster, 0);
+        let configure = |factor: Option<&str>, dry_run| ConfigureNodesRequest {
+            replication_factor: factor.map(str::to_owned),
+            paused: Some(true),
+            grace_period_ms: Some(5000),
+            dry_run,
+        };
+        let forecast = client.configure(configure(Some("1"), true)).await.expect("a dry run").into_inner();
+        assert_eq!(forecast.settings.expect("settings").replication_factor, "1");
+        assert_eq!(list(&cluster, 0).await.version, 0);
+        client.configure(configure(None, false)).await.expect("new settings");
+        let drain = |node: &str| DrainNodeRequest { node: node.to_owned(), cancel: true, dry_run: false };
+        let recover = RecoverPartitionRequest { partition: 1, dry_run: true };
+        for (status, code) in [
+            (client.configure(configure(Some("2"), false)).await.err(), Code::InvalidArgument),
+            (client.configure(ConfigureNodesRequest::default()).await.err(), Code::InvalidArgument),
+            (client.token(JoinTokenRequest { ttl_ms: u64::MAX }).await.err(), Code::InvalidArgument),
+            (client.recover_partition(recover).await.err(), Code::InvalidArgument),
+            (client.drain(drain("n9")).await.err(), Code::NotFound),
+            (client.drain(drain("n1")).await.err(), Code::FailedPrecondition),
+        ] {
+            assert_eq!(status.as_ref().map(tonic::Status::code), Some(code), "{status:?}");
+        }
+
+        // The list needs no majority.
+        cluster.kill(1);
+        cluster.pause(2);
+        let list = list(&cluster, 0).await;
+        let settings = list.settings.expect("settings");
+        assert_eq!((settings.managed, settings.paused, settings.grace_period_ms), (false, true, 5000));
+        assert_eq!(list.nodes.iter().map(|node| node.reachable).collect::<Vec<_>>(), [true, false, false]);
+        let partitions: Vec<_> =
+            list.partitions.iter().map(|one| (one.number, one.voters.len(), one.health())).collect();
+        assert_eq!(partitions, [(0, 3, Health::Unavailable)]);
+    });
+}
+
+#[test]
+fn founders_with_different_replication_factors_refuse_each_other() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::prepare(2, &[]);
+        cluster.nodes[0].flags.push("--replication-factor=3".to_owned());
+        (0..2).for_each(|at| cluster.restart(at));
+        logs(&cluster, 1, "another --replication-factor").await;
+    });
+}
