@@ -18,6 +18,14 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The error's text, for a caller that reports it and continues.
+    pub fn reason(self) -> String {
+        match self {
+            Self::Request(reason) | Self::Usage(reason) => reason,
+            Self::Silent | Self::Exit(_) => "unknown".to_owned(),
+        }
+    }
+
     /// The server error that caused this failure, if it is a known one.
     pub fn server_error(&self) -> Option<ServerError> {
         match self {

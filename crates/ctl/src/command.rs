@@ -7,7 +7,8 @@ use crate::print::Output;
 use crate::snapshot::SnapshotFiles;
 use crate::streams::Streams;
 use crate::{
-    admin, endpoint, explain, history, job, kv, lease, lock, member, partition, role, snapshot, txn, users, watch,
+    admin, endpoint, explain, history, job, kv, lease, lock, member, nodes, partition, role, snapshot, txn, users,
+    watch,
 };
 
 /// The version of the etcd API that the subcommands use.
@@ -42,7 +43,9 @@ pub enum Command {
     Endpoint(endpoint::EndpointArgs),
     /// List, add, remove, promote and update members
     Member(member::MemberArgs),
-    /// Show partitions and manage key placement rules
+    /// List, admit, drain and remove nodes, and set the replication factor
+    Node(nodes::NodeArgs),
+    /// Show and recover partitions, and manage key placement rules
     Partition(partition::PartitionArgs),
     /// Enable or disable authentication
     Auth(users::AuthArgs),
@@ -150,6 +153,7 @@ pub(crate) async fn run(
         Command::Job(arguments) => job::run(arguments, &settings, streams).await,
         Command::Endpoint(arguments) => endpoint::run(&arguments, settings, streams).await,
         Command::Member(arguments) => member::run(&arguments, &settings, streams).await,
+        Command::Node(arguments) => nodes::run(arguments, &settings, streams).await,
         Command::Partition(arguments) => partition::run(&arguments, &settings, streams).await,
         Command::Auth(arguments) => users::auth(&arguments, &settings, streams).await,
         Command::User(arguments) => users::user(&arguments, &settings, streams).await,

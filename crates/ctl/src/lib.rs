@@ -15,6 +15,7 @@ mod kv;
 mod lease;
 mod lock;
 mod member;
+mod nodes;
 mod partition;
 mod partition_flags;
 mod print;
@@ -34,6 +35,7 @@ use std::io;
 use connect::{Failure, Globals};
 
 pub use command::Command;
+pub use nodes::Listing;
 pub use partition_flags::PartitionFlags;
 pub use print::SnapshotSummary;
 pub use snapshot::{Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};

@@ -1,14 +1,15 @@
-//! `partition list`, `show` and `rule`: the placement of keys in partitions.
+//! `partition list`, `show` and `rule`: the placement of keys in partitions, and of partitions on nodes.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use api::sinew::v1::{ListPartitionsResponse, LocateResponse};
+use api::sinew::v1::{ListPartitionsResponse, LocateResponse, Partition, ReplicaMove};
 use clap::{Args, Subcommand};
 use connect::{Client, Failure, Format, Settings};
 use serde_json::{Value, json};
 
 use crate::kv::bytes_of;
+use crate::nodes::{Listing, recover};
 use crate::streams::Streams;
 
 /// Arguments of `partition`.
@@ -30,7 +31,7 @@ pub struct PartitionArgs {
 
 #[derive(Debug, Subcommand)]
 enum PartitionCommand {
-    /// List the partitions with their leader, key count, revision, and any unresponsive or lagging replicas
+    /// List the partitions with their leader, key count, revision, missing replicas, holders and moves
     List,
     /// Show the partition of each key and the rule that places it there
     Show {
@@ -41,6 +42,8 @@ enum PartitionCommand {
     /// Manage the rules that determine which keys are stored together
     #[command(subcommand)]
     Rule(RuleCommand),
+    /// Recover a partition that has lost its majority; this can lose acknowledged writes
+    Recover(recover::RecoverArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -69,11 +72,11 @@ pub(crate) async fn run(
     let client = Client::new(settings);
     match &arguments.subcommand {
         PartitionCommand::List => {
-            let listed = client.partitions().await?;
+            let (listed, listing) = tokio::try_join!(client.partitions(), Listing::fetch_if_supported(&client))?;
             if is_json {
-                writeln!(streams.out, "{}", list_json(&listed))?
+                writeln!(streams.out, "{}", list_json(&listed, listing.as_ref()))?
             } else {
-                write!(streams.out, "{}", list(&listed))?
+                write!(streams.out, "{}", list(&listed, listing.as_ref()))?
             }
         }
         PartitionCommand::Rule(RuleCommand::Add { rule }) => {
@@ -90,6 +93,7 @@ pub(crate) async fn run(
                 false => rules.iter().try_for_each(|rule| writeln!(streams.out, "{rule}"))?,
             }
         }
+        PartitionCommand::Recover(arguments) => recover::run(arguments, settings, streams).await?,
         PartitionCommand::Show { keys } => {
             let located = client.locate(keys.iter().map(|key| bytes_of(key).into()).collect()).await?;
             if is_json {
@@ -102,8 +106,13 @@ pub(crate) async fn run(
     Ok(())
 }
 
-fn list(listed: &ListPartitionsResponse) -> String {
-    let mut out = format!("{:<10} {:<17} {:>10} {:>12}  missing replicas\n", "partition", "leader", "keys", "revision");
+/// Scripts read the columns by position, so those of `listing` follow the others.
+fn list(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> String {
+    let first = format!("{:<10} {:<17} {:>10} {:>12}  missing replicas", "partition", "leader", "keys", "revision");
+    let mut rows = vec![vec![first]];
+    if listing.is_some() {
+        rows[0].extend(["leader name", "replicas", "moving"].map(str::to_owned));
+    }
     for partition in &listed.partitions {
         let leader = if partition.leader == 0 { "none".to_owned() } else { format!("{:x}", partition.leader) };
         let [leader, keys, revision] = [leader, partition.keys.to_string(), partition.revision.to_string()]
@@ -113,25 +122,59 @@ fn list(listed: &ListPartitionsResponse) -> String {
             [] => "none".to_owned(),
             members => members.iter().map(|member| format!("{member:x}")).collect::<Vec<_>>().join(", "),
         };
-        // Writing to a `String` cannot fail.
-        let _ = writeln!(out, "{:<10} {leader:<17} {keys:>10} {revision:>12}  {missing}", partition.number);
+        let mut row = vec![format!("{:<10} {leader:<17} {keys:>10} {revision:>12}  {missing}", partition.number)];
+        row.extend(listing.into_iter().flat_map(|listing| placement_columns(partition, listing)));
+        rows.push(row);
     }
     let rules =
         if listed.rules.is_empty() { "keys with the same first part".to_owned() } else { listed.rules.join(", ") };
-    let _ = writeln!(out, "together: {rules}");
-    out
+    format!("{}together: {rules}\n", align(&rows))
 }
 
-fn list_json(listed: &ListPartitionsResponse) -> Value {
+/// The name of the leader, the names of the voters, and the moves.
+fn placement_columns(partition: &Partition, listing: &Listing) -> [String; 3] {
+    let Some(placement) = listing.partition(partition.number) else { return ["unknown"; 3].map(str::to_owned) };
+    let leader = match partition.leader {
+        _ if partition.unreachable => "unknown".to_owned(),
+        0 => "none".to_owned(),
+        leader => listing.name(leader),
+    };
+    let describe =
+        |one: &ReplicaMove| format!("{}{}", listing.describe_route(one), if one.running { "" } else { " (planned)" });
+    let moves: Vec<String> = placement.moves.iter().map(describe).collect();
+    [leader, listing.names(&placement.voters), if moves.is_empty() { "no".to_owned() } else { moves.join(", ") }]
+}
+
+/// Left-aligned columns, two spaces apart.
+fn align(rows: &[Vec<String>]) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let line = |row: &Vec<String>| {
+        let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:<0$}", width(column)));
+        format!("{}\n", cells.collect::<Vec<_>>().join("  ").trim_end())
+    };
+    rows.iter().map(line).collect()
+}
+
+fn list_json(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> Value {
     let partitions = listed.partitions.iter().map(|partition| {
         let is_known = !partition.unreachable;
-        json!({
+        let mut json = json!({
             "number": partition.number,
             "leader": is_known.then_some(partition.leader),
             "keys": is_known.then_some(partition.keys),
             "revision": is_known.then_some(partition.revision),
             "missing": partition.leader_answered.then_some(&partition.missing),
-        })
+        });
+        if let Some(listing) = listing
+            && let Some(placement) = listing.partition(partition.number)
+        {
+            json["leader_name"] = json!(listing.node(partition.leader).map(|node| &node.name));
+            json["replicas"] = listing.nodes_json(&placement.voters);
+            json["learners"] = listing.nodes_json(&placement.learners);
+            json["size_bytes"] = json!(placement.bytes);
+            json["moves"] = placement.moves.iter().map(|one| listing.move_json(one)).collect();
+        }
+        json
     });
     json!({
         "member": listed.member_id,
@@ -170,7 +213,7 @@ fn show_json(keys: &[OsString], located: &LocateResponse) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use api::sinew::v1::{Location, Partition};
+    use api::sinew::v1::Location;
 
     use super::*;
 
@@ -197,7 +240,7 @@ mod tests {
             clock: 0xab,
         };
         assert_eq!(
-            list(&listed),
+            list(&listed, None),
             "partition  leader                  keys     revision  missing replicas\n\
              1          ab                         3           77  none\n\
              2          none                       3           77  unknown\n\
@@ -205,9 +248,18 @@ mod tests {
              4          unknown              unknown      unknown  unknown\n\
              together: users/=keys\n"
         );
+        let listing = Listing::example(4, &[&[1, 2, 3]]).with_move(1, (3, 4), 1, 1).with_move(1, (2, 0), 0, 0);
+        let first = ListPartitionsResponse { partitions: vec![partition(1, 2, vec![])], ..listed };
+        assert_eq!(
+            list(&first, Some(&listing)),
+            "partition  leader                  keys     revision  missing replicas  leader name  replicas  moving\n\
+             1          2                          3           77  none              m2           m1,m2,m3  \
+             m3 -> m4, drop m2 (planned)\n\
+             together: users/=keys\n"
+        );
         let place =
             |directory: &'static str| Location { partition: 2, rule: "=1".to_owned(), directory: directory.into() };
-        let located = LocateResponse { locations: vec![place("a/"), place("")], placement: Vec::new() };
+        let located = LocateResponse { locations: vec![place("a/"), place("")] };
         assert_eq!(
             show(&["a/1".into(), "b".into()], &located),
             "a/1: partition 2, with all of a/, by rule =1\nb: partition 2, by itself, by rule =1\n"

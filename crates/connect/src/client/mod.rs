@@ -269,6 +269,18 @@ impl Client {
         self.call(Kind::Read, LocateRequest { keys }).await
     }
 
+    /// Sends a request of the `Nodes` service. A refusal is a sentence for the operator, so its code is not shown.
+    pub async fn administer<M: UnaryRequest>(&self, kind: Kind, request: M) -> Result<M::Response, Failure> {
+        self.try_call(kind, request, RECEIVE_BYTES_DEFAULT).await.map_err(|error| match error {
+            AttemptError::Refused(status)
+                if matches!(status.code(), Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition) =>
+            {
+                Failure::Request(status.message().to_owned())
+            }
+            other => other.into(),
+        })
+    }
+
     /// Lists the alarms.
     pub async fn alarms(&self) -> Result<AlarmResponse, Failure> {
         self.call(Kind::Read, AlarmRequest::default()).await

@@ -1,8 +1,8 @@
 //! `sinew status`: a summary of the cluster's health for operators.
 //!
 //! It reports availability, the number of further failures tolerated, the leader, lagging members and problems. The
-//! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`) and from one linearizable read, so
-//! availability is observed and not inferred.
+//! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`, `Nodes.List`) and from one
+//! linearizable read, so availability is observed and not inferred.
 //!
 //! Scripts match the labels and the lines of the report, in text and in JSON, so their wording must not change.
 
@@ -13,14 +13,16 @@ use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
-use api::sinew::v1::Holders;
+use api::sinew::v1::partition_placement::Health;
 use bytes::Bytes;
 use connect::client::AttemptError;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 use tokio::time::Instant;
 
+use crate::nodes::Listing;
 use crate::print::{Object, bytes, duration, grid, list};
+use crate::quote::printable;
 use alarms::Alarm;
 
 /// A member that is more entries behind than this is lagging. A healthy one is within a few batches.
@@ -48,8 +50,8 @@ pub(crate) async fn run(settings: &Settings, out: &mut dyn Write) -> Result<(), 
 struct Report {
     cluster: u64,
     members: Vec<MemberStatus>,
-    /// The holders of each partition; empty if every member holds all of them.
-    placement: Result<Vec<Holders>, String>,
+    /// The replicas and votes of the members; `None` if the server does not report them.
+    placement: Result<Option<Listing>, String>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -92,16 +94,11 @@ impl Report {
                 Ok(_) => Ok(started.elapsed()),
                 // Permissions are checked through the quorum, so a denial also proves availability.
                 Err(failure) if failure.server_error() == Some(ServerError::PermissionDenied) => Ok(started.elapsed()),
-                Err(failure) => Err(reason(failure)),
+                Err(failure) => Err(failure.reason()),
             }
         };
-        let (statuses, read, located) = tokio::join!(statuses, read, client.locate(Vec::new()));
-        let placement = match located {
-            Ok(located) => Ok(located.placement),
-            // A server that lacks the method has no placement table.
-            Err(failure) if failure.server_error() == Some(ServerError::Unimplemented) => Ok(Vec::new()),
-            Err(failure) => Err(reason(failure)),
-        };
+        let (statuses, read, placement) = tokio::join!(statuses, read, Listing::fetch_if_supported(&client));
+        let placement = placement.map_err(Failure::reason);
         let members = members
             .into_iter()
             .zip(urls)
@@ -133,21 +130,57 @@ impl Report {
         self.alarms().iter().any(|alarm| matches!(alarm, Alarm::NoSpace(_)))
     }
 
+    fn listing(&self) -> Option<&Listing> {
+        self.placement.as_ref().ok()?.as_ref()
+    }
+
+    /// The placement, if the cluster manages it. Otherwise every voter of the member list votes in every partition.
+    fn managed(&self) -> Option<&Listing> {
+        self.listing().filter(|listing| listing.settings().managed)
+    }
+
+    /// The placement, if it says more than that every member holds the only partition.
+    fn shown_placement(&self) -> Option<&Listing> {
+        self.listing().filter(|listing| listing.settings().managed || listing.response.partitions.len() > 1)
+    }
+
+    /// The voters of group 0.
+    fn voter_ids(&self) -> Vec<u64> {
+        match self.managed() {
+            Some(listing) => listing.voters().collect(),
+            None => self.members.iter().filter(|entry| !entry.member.is_learner).map(|entry| entry.member.id).collect(),
+        }
+    }
+
+    /// The voters of group 0, followed by those of each partition that has its own.
+    fn groups(&self) -> Vec<Vec<u64>> {
+        let partitions = self.managed().into_iter().flat_map(|listing| &listing.response.partitions);
+        std::iter::once(self.voter_ids()).chain(partitions.map(|partition| partition.voters.clone())).collect()
+    }
+
+    fn count_alive(&self, ids: &[u64]) -> usize {
+        self.members.iter().filter(|entry| ids.contains(&entry.member.id) && entry.status.is_ok()).count()
+    }
+
     fn voters(&self) -> usize {
-        self.members.iter().filter(|entry| !entry.member.is_learner).count()
+        self.voter_ids().len()
     }
 
     fn voters_alive(&self) -> usize {
-        self.members.iter().filter(|entry| !entry.member.is_learner && entry.status.is_ok()).count()
+        self.count_alive(&self.voter_ids())
     }
 
     /// How many more voters may fail before the cluster or one of its partitions stops.
     fn failures_left(&self) -> usize {
-        let spare = |alive: usize, voters: usize| alive.saturating_sub(voters / 2 + 1);
-        let is_alive = |id: &&u64| self.members.iter().any(|entry| entry.member.id == **id && entry.status.is_ok());
-        let of_partition =
-            |holders: &Holders| spare(holders.members.iter().filter(is_alive).count(), holders.members.len());
-        self.placement.iter().flatten().map(of_partition).fold(spare(self.voters_alive(), self.voters()), usize::min)
+        let spare = |voters: &Vec<u64>| self.count_alive(voters).saturating_sub(voters.len() / 2 + 1);
+        self.groups().iter().map(spare).min().unwrap_or(0)
+    }
+
+    /// The number of partitions without a majority and of all partitions, if the other partitions still serve.
+    fn partly_lost(&self) -> Option<(usize, usize)> {
+        let listing = self.managed()?;
+        let (lost, all) = (listing.partitions_with(Health::Unavailable).len(), listing.response.partitions.len());
+        (0 < lost && lost < all && self.voters_alive() > self.voters() / 2).then_some((lost, all))
     }
 
     fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
@@ -178,10 +211,10 @@ impl Report {
 
     fn name(&self, id: u64) -> String {
         let known = self.members.iter().find(|entry| entry.member.id == id && !entry.member.name.is_empty());
-        known.map_or_else(|| format!("{id:x}"), |entry| entry.member.name.clone())
+        known.map_or_else(|| format!("{id:x}"), |entry| printable(&entry.member.name))
     }
 
-    /// Learners and lagging members, one line each.
+    /// Learners, lagging members and moving replicas, one line each.
     fn movements(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for entry in &self.members {
@@ -193,6 +226,7 @@ impl Report {
                 lines.push(format!("{name} catches up, {lag} entries behind"));
             }
         }
+        lines.extend(self.managed().into_iter().flat_map(Listing::movements));
         lines
     }
 
@@ -219,6 +253,7 @@ impl Report {
                 }
             }
         }
+        lines.extend(self.managed().into_iter().flat_map(Listing::problems));
         if let (Ok(_), Err(reason)) = (&self.read, &self.placement) {
             lines.push(format!("the holders of the partitions are unknown, so fewer members may be spare: {reason}"));
         }
@@ -233,7 +268,11 @@ impl Report {
     fn availability(&self) -> String {
         let (alive, voters) = (self.voters_alive(), self.voters());
         let voters_up = format!("{alive} of {voters} voters answer");
+        let lacks_a_voter = self.groups().iter().any(|voters| self.count_alive(voters) < voters.len());
         match &self.read {
+            Err(_) if let Some((lost, all)) = self.partly_lost() => {
+                format!("IN PARTS, {voters_up}; no majority in {lost} of {all} partitions")
+            }
             Err(reason) => format!("NO, {voters_up}; {reason}"),
             Ok(_) if self.refuses_writes() => {
                 format!("FOR READS ONLY, {voters_up}; writes that need space are refused, see below")
@@ -241,7 +280,7 @@ impl Report {
             Ok(_) if let Some(partitions) = self.leaderless_partitions() => {
                 format!("IN PARTS, {voters_up}; {partitions}")
             }
-            Ok(_) if alive < voters && self.failures_left() == 0 => {
+            Ok(_) if lacks_a_voter && self.failures_left() == 0 => {
                 format!("AT RISK, {voters_up}; requests succeed until the next member fails")
             }
             Ok(took) => format!("yes, {voters_up}; a read through the quorum took {}", duration(*took)),
@@ -253,7 +292,7 @@ impl Report {
         let left = match (self.read.is_ok(), self.failures_left()) {
             (false, _) => "none".to_owned(),
             (true, 0) if self.voters() == 1 => "none: there is only one voter".to_owned(),
-            (true, 0) if self.placement.as_ref().is_ok_and(|holders| !holders.is_empty()) => {
+            (true, 0) if self.managed().is_some_and(|listing| listing.response.partitions.len() > 1) => {
                 "none: the next failed member may stop a partition".to_owned()
             }
             (true, 0) => "none: the next failed member stops the cluster".to_owned(),
@@ -268,6 +307,14 @@ impl Report {
             self.cluster,
             self.revision()
         );
+        if let Some(listing) = self.shown_placement() {
+            let (count, settings) = (listing.response.partitions.len(), listing.settings());
+            let paused = if settings.paused { ", moves are paused" } else { "" };
+            text.push_str(&format!(
+                "Partitions      {count}, replication factor {}{paused}\n",
+                settings.replication_factor
+            ));
+        }
         let mut lines = |title: &str, lines: Vec<String>, none: &str| {
             let lines = if lines.is_empty() { vec![none.to_owned()] } else { lines };
             for (number, line) in lines.iter().enumerate() {
@@ -283,11 +330,16 @@ impl Report {
 
     fn table(&self) -> String {
         let rows: Vec<Vec<String>> = self.members.iter().map(|entry| self.row(entry)).collect();
-        grid(&["NAME", "ID", "ROLE", "VERSION", "DB SIZE", "IN USE", "APPLIED", "LAG", "ENDPOINT"], &rows)
+        let mut titles = vec!["NAME", "ID", "ROLE", "VERSION", "DB SIZE", "IN USE", "APPLIED", "LAG", "ENDPOINT"];
+        if self.shown_placement().is_some() {
+            titles.extend(["VOTER", "REPLICAS"]);
+        }
+        grid(&titles, &rows)
     }
 
     fn row(&self, entry: &MemberStatus) -> Vec<String> {
-        let mut row = vec![entry.member.name.clone(), format!("{:x}", entry.member.id), self.role(entry).to_owned()];
+        let mut row =
+            vec![printable(&entry.member.name), format!("{:x}", entry.member.id), self.role(entry).to_owned()];
         match &entry.status {
             Ok(status) => row.extend([
                 status.version.clone(),
@@ -299,6 +351,10 @@ impl Report {
             Err(_) => row.extend(std::iter::repeat_n("-".to_owned(), 5)),
         }
         row.push(entry.url.clone());
+        if let Some(listing) = self.shown_placement() {
+            row.push(if self.voter_ids().contains(&entry.member.id) { "yes" } else { "no" }.to_owned());
+            row.push(listing.node(entry.member.id).map_or_else(|| "-".to_owned(), |node| node.replicas.to_string()));
+        }
         row
     }
 
@@ -333,6 +389,10 @@ impl Report {
         object.raw("failures_left", Some(left.to_string()));
         object.raw("leader", Some(self.leader().map_or("null".to_owned(), |leader| format!("\"{leader:x}\""))));
         object.raw("revision", Some(self.revision().to_string()));
+        if let Some(listing) = self.listing() {
+            object.raw("partitions", Some(listing.response.partitions.len().to_string()));
+            object.always_text("replication_factor", &listing.settings().replication_factor);
+        }
         object.raw("moving", Some(strings(self.movements())));
         object.raw("trouble", Some(strings(self.problems())));
         let members = list(self.members.iter().map(|entry| self.member_json(entry)));
@@ -348,6 +408,9 @@ impl Report {
         object.always_text("name", &entry.member.name);
         object.always_text("endpoint", &entry.url);
         object.always_text("role", self.role(entry));
+        object.raw("voter", Some(self.voter_ids().contains(&entry.member.id).to_string()));
+        let node = self.listing().and_then(|listing| listing.node(entry.member.id));
+        object.raw("replicas", node.map(|node| node.replicas.to_string()));
         if let Ok(status) = &entry.status {
             object.always_text("version", &status.version);
             object.raw("db_size_bytes", Some(status.db_size.to_string()));
@@ -367,13 +430,6 @@ fn with_advice(failure: Failure) -> Failure {
             Failure::Request(format!("{reason}; authentication is enabled: add --user NAME, or set SINEW_USER"))
         }
         other => other,
-    }
-}
-
-fn reason(failure: Failure) -> String {
-    match failure {
-        Failure::Request(reason) | Failure::Usage(reason) => reason,
-        Failure::Silent | Failure::Exit(_) => "unknown".to_owned(),
     }
 }
 
@@ -404,7 +460,7 @@ mod tests {
 
     fn report(members: Vec<MemberStatus>, available: bool) -> Report {
         let read = if available { Ok(Duration::from_millis(2)) } else { Err("etcdserver: no leader".to_owned()) };
-        Report { cluster: 0xc, members, placement: Ok(Vec::new()), read }
+        Report { cluster: 0xc, members, placement: Ok(None), read }
     }
 
     #[test]
@@ -442,15 +498,28 @@ Trouble         none
         assert_eq!((with_learner.voters(), with_learner.failures_left()), (1, 0));
     }
 
+    /// Seven members, of which the first three vote in group 0.
+    fn managed(down: u64, placement: &[&[u64]]) -> Report {
+        let members = (1..=7).map(|id| member(id, (id != down).then_some(9), false)).collect();
+        Report { placement: Ok(Some(Listing::example(7, placement))), ..report(members, true) }
+    }
+
     #[test]
-    fn failures_left_is_limited_by_the_weakest_partition() {
-        let failures_left = |down, placement: &[&[u64]]| {
-            let members = (1..=7).map(|id| member(id, (id != down).then_some(9), false)).collect();
-            let placement = placement.iter().map(|members| Holders { members: members.to_vec() }).collect();
-            Report { placement: Ok(placement), ..report(members, true) }.failures_left()
-        };
-        assert_eq!([7, 4].map(|down| failures_left(down, &[&[1, 2, 3], &[2, 3, 4]])), [1, 0]);
-        assert_eq!(failures_left(7, &[&[1], &[2]]), 0);
+    fn failures_left_is_limited_by_the_weakest_group() {
+        assert_eq!([7, 4].map(|down| managed(down, &[&[1, 2, 3], &[2, 3, 4]]).failures_left()), [1, 0]);
+        assert_eq!(managed(7, &[&[1], &[2]]).failures_left(), 0);
+        assert_eq!([0, 1].map(|down| managed(down, &[&[3, 4, 5, 6, 7]]).failures_left()), [1, 0]);
+    }
+
+    #[test]
+    fn a_failed_member_without_a_vote_in_group_0_affects_its_partitions() {
+        let mut report = managed(4, &[&[1, 2, 3], &[2, 3, 4]]);
+        assert!(report.availability().starts_with("AT RISK, 3 of 3"), "{}", report.availability());
+        let listing = report.placement.as_mut().ok().and_then(Option::as_mut).expect("a listing");
+        listing.response.partitions[1].set_health(Health::Unavailable);
+        report.read = Err("context deadline exceeded".to_owned());
+        assert_eq!(report.availability(), "IN PARTS, 3 of 3 voters answer; no majority in 1 of 2 partitions");
+        assert!(report.problems()[1].starts_with("partition 2: no majority") && !report.is_available());
     }
 
     #[test]

@@ -1,0 +1,360 @@
+//! The nodes and replicas of a cluster as one member reports them, in text and in JSON.
+//!
+//! Invariant: names and zones are chosen by users, so text output escapes their control characters.
+
+use std::time::Duration;
+
+use api::sinew::v1::node::{Role, State};
+use api::sinew::v1::partition_placement::Health;
+use api::sinew::v1::{ListNodesRequest, ListNodesResponse, Node, PartitionPlacement, PlacementSettings, ReplicaMove};
+use connect::client::Kind;
+use connect::server_error::ServerError;
+use connect::{Client, Failure};
+use serde_json::{Value, json};
+
+use crate::print::{bytes, duration, grid};
+use crate::quote::printable;
+
+/// The state of placement.
+#[derive(Debug, Clone)]
+pub struct Listing {
+    /// The member's response.
+    pub response: ListNodesResponse,
+}
+
+impl Listing {
+    /// Requests the listing from any member.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub async fn fetch(client: &Client) -> Result<Self, Failure> {
+        Ok(Self { response: client.call(Kind::Read, ListNodesRequest {}).await? })
+    }
+
+    /// Like [`Listing::fetch`]; `None` if the server is etcd or an older release.
+    pub(crate) async fn fetch_if_supported(client: &Client) -> Result<Option<Self>, Failure> {
+        match Self::fetch(client).await {
+            Err(failure) if failure.server_error() == Some(ServerError::Unimplemented) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    /// The placement settings.
+    pub fn settings(&self) -> PlacementSettings {
+        self.response.settings.clone().unwrap_or_default()
+    }
+
+    /// The node with this ID, if it is a member.
+    pub fn node(&self, id: u64) -> Option<&Node> {
+        self.response.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// The partition with this number.
+    pub fn partition(&self, number: u32) -> Option<&PartitionPlacement> {
+        self.response.partitions.iter().find(|partition| partition.number == number)
+    }
+
+    /// The printable name of a node, or its ID if it has none.
+    pub fn name(&self, id: u64) -> String {
+        let named = self.node(id).filter(|node| !node.name.is_empty());
+        named.map_or_else(|| format!("{id:x}"), |node| printable(&node.name))
+    }
+
+    /// The names of nodes, sorted and separated by commas.
+    pub fn names(&self, ids: &[u64]) -> String {
+        let mut names: Vec<String> = ids.iter().map(|id| self.name(*id)).collect();
+        names.sort();
+        names.join(",")
+    }
+
+    /// The state of a node, in one word unless it is also unreachable.
+    pub fn describe_state(node: &Node) -> String {
+        match (node.state(), node.reachable) {
+            (state @ State::Dead, _) | (state, true) => state_name(state).to_owned(),
+            (State::Serving, false) => "unreachable".to_owned(),
+            (state, false) => format!("{}, unreachable", state_name(state)),
+        }
+    }
+
+    /// The nodes that vote in group 0.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = u64> {
+        self.response.nodes.iter().filter(|node| matches!(node.role(), Role::Voter | Role::Leader)).map(|node| node.id)
+    }
+
+    /// The moves that are running or planned.
+    pub(crate) fn moves(&self) -> impl Iterator<Item = &ReplicaMove> {
+        self.response.partitions.iter().flat_map(|partition| &partition.moves)
+    }
+
+    /// The numbers of the partitions with this health.
+    pub(crate) fn partitions_with(&self, health: Health) -> Vec<u32> {
+        let partitions = self.response.partitions.iter().filter(|partition| partition.health() == health);
+        partitions.map(|partition| partition.number).collect()
+    }
+
+    /// One line for each running move, and a summary of all. Empty if nothing is moving.
+    pub(crate) fn movements(&self) -> Vec<String> {
+        let mut lines: Vec<String> =
+            self.moves().filter(|one| one.running).map(|one| self.describe_move(one)).collect();
+        if self.moves().next().is_some() {
+            lines.push(summarize(self.moves()));
+        }
+        if !self.response.waiting.is_empty() {
+            lines.push(format!("waiting: {}", printable(&self.response.waiting)));
+        }
+        lines
+    }
+
+    /// The unavailable and the under-replicated partitions, one line for each kind.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let line = |health, text: &str| {
+            let numbers: Vec<String> = self.partitions_with(health).iter().map(u32::to_string).collect();
+            let noun = if numbers.len() == 1 { "partition" } else { "partitions" };
+            (!numbers.is_empty()).then(|| format!("{noun} {}: {text}", numbers.join(", ")))
+        };
+        let lost =
+            "no majority of the replicas is reachable; start the missing nodes, or see `sinew partition recover`";
+        line(Health::Unavailable, lost).into_iter().chain(line(Health::UnderReplicated, "under-replicated")).collect()
+    }
+
+    /// The source and the destination of a move.
+    pub(crate) fn describe_route(&self, one: &ReplicaMove) -> String {
+        match (one.from, one.to) {
+            (0, to) => format!("add {}", self.name(to)),
+            (from, 0) => format!("drop {}", self.name(from)),
+            (from, to) => format!("{} -> {}", self.name(from), self.name(to)),
+        }
+    }
+
+    pub(super) fn describe_move(&self, one: &ReplicaMove) -> String {
+        let size = match (one.to, one.running) {
+            (0, _) => String::new(),
+            (_, true) => {
+                format!(", {} of {}", bytes(one.bytes_done), bytes(one.bytes_done.saturating_add(one.bytes_left)))
+            }
+            (_, false) => format!(", {}", bytes(one.bytes_left)),
+        };
+        format!("partition {}: {}{size}", one.partition, self.describe_route(one))
+    }
+
+    /// The output of `node list`.
+    pub fn text(&self) -> String {
+        let rows: Vec<Vec<String>> = self.response.nodes.iter().map(row).collect();
+        let titles = ["NAME", "ID", "STATE", "ZONE", "WEIGHT", "GROUP 0", "REPLICAS", "LEADERS", "SIZE", "ENDPOINT"];
+        let lines = [vec![describe_settings(&self.settings())], self.movements(), self.problems()].concat();
+        format!("{}{}\n", grid(&titles, &rows), lines.join("\n"))
+    }
+
+    /// The output of `node list -w json`.
+    pub(super) fn json(&self) -> Value {
+        let node = |node: &Node| {
+            json!({
+                "id": format!("{:x}", node.id),
+                "name": node.name,
+                "state": state_name(node.state()),
+                "reachable": node.reachable,
+                "zone": node.zone,
+                "weight": node.weight,
+                "group_0": role_name(node.role()),
+                "replicas": node.replicas,
+                "leaders": node.leaders,
+                "used_bytes": node.reachable.then_some(node.bytes),
+                "quota_bytes": (node.quota_bytes != 0).then_some(node.quota_bytes),
+                "peer_urls": node.peer_urls,
+                "client_urls": node.client_urls,
+            })
+        };
+        json!({
+            "settings": settings_json(&self.settings()),
+            "settled": self.response.settled,
+            "waiting": (!self.response.waiting.is_empty()).then_some(&self.response.waiting),
+            "nodes": self.response.nodes.iter().map(node).collect::<Vec<_>>(),
+            "moves": self.moves().map(|one| self.move_json(one)).collect::<Vec<_>>(),
+            "unavailable_partitions": self.partitions_with(Health::Unavailable),
+            "under_replicated_partitions": self.partitions_with(Health::UnderReplicated),
+        })
+    }
+
+    /// A reference to a node; null for the ID 0. IDs are strings, because many parsers round large numbers.
+    pub(crate) fn node_json(&self, id: u64) -> Value {
+        match id {
+            0 => Value::Null,
+            _ => json!({ "id": format!("{id:x}"), "name": self.node(id).map(|node| &node.name) }),
+        }
+    }
+
+    pub(crate) fn nodes_json(&self, ids: &[u64]) -> Value {
+        ids.iter().map(|id| self.node_json(*id)).collect()
+    }
+
+    pub(crate) fn move_json(&self, one: &ReplicaMove) -> Value {
+        json!({
+            "partition": one.partition,
+            "from": self.node_json(one.from),
+            "to": self.node_json(one.to),
+            "running": one.running,
+            "copied_bytes": one.bytes_done,
+            "remaining_bytes": one.bytes_left,
+        })
+    }
+}
+
+/// The number of moves and the bytes that they have yet to copy.
+pub(super) fn summarize<'a>(moves: impl IntoIterator<Item = &'a ReplicaMove>) -> String {
+    let add = |(count, left): (usize, u64), one: &ReplicaMove| (count + 1, left.saturating_add(one.bytes_left));
+    match moves.into_iter().fold((0, 0), add) {
+        (0, _) => "no replica to move".to_owned(),
+        (1, left) => format!("1 replica to move, {} to copy", bytes(left)),
+        (count, left) => format!("{count} replicas to move, {} to copy", bytes(left)),
+    }
+}
+
+pub(super) fn describe_settings(settings: &PlacementSettings) -> String {
+    let provisional = if settings.replication_factor_chosen { "" } else { " (until a node joins with --join)" };
+    format!(
+        "replication factor {}{provisional}, grace period {}{}",
+        settings.replication_factor,
+        duration(Duration::from_millis(settings.grace_period_ms)),
+        if settings.paused { ", moves are paused" } else { "" }
+    )
+}
+
+pub(super) fn settings_json(settings: &PlacementSettings) -> Value {
+    json!({
+        "managed": settings.managed,
+        "replication_factor": settings.replication_factor,
+        "paused": settings.paused,
+        "grace_period_ms": settings.grace_period_ms,
+    })
+}
+
+fn row(node: &Node) -> Vec<String> {
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { printable(text) };
+    vec![
+        or_dash(&node.name),
+        format!("{:x}", node.id),
+        Listing::describe_state(node),
+        or_dash(&node.zone),
+        node.weight.to_string(),
+        role_name(node.role()).to_owned(),
+        node.replicas.to_string(),
+        node.leaders.to_string(),
+        if node.reachable { bytes(node.bytes) } else { "-".to_owned() },
+        or_dash(node.client_urls.first().map_or("", String::as_str)),
+    ]
+}
+
+const fn state_name(state: State) -> &'static str {
+    match state {
+        State::Serving => "serving",
+        State::Joining => "joining",
+        State::Learner => "learner",
+        State::Draining => "draining",
+        State::Drained => "drained",
+        State::Leaving => "leaving",
+        State::Dead => "dead",
+    }
+}
+
+const fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::None => "none",
+        Role::NonVoter => "non-voter",
+        Role::Voter => "voter",
+        Role::Leader => "leader",
+    }
+}
+
+#[cfg(test)]
+impl Listing {
+    /// Nodes `m1` and so on, of which the first three vote, and partitions from 1 on with these voters.
+    pub(crate) fn example(nodes: u64, voters: &[&[u64]]) -> Self {
+        let node = |id| Node {
+            id,
+            name: format!("m{id}"),
+            weight: 100,
+            reachable: true,
+            role: if id <= 3 { Role::Voter } else { Role::NonVoter }.into(),
+            replicas: voters.iter().filter(|voters| voters.contains(&id)).count() as u32,
+            ..Node::default()
+        };
+        let partition = |(number, voters): (u32, &&[u64])| PartitionPlacement {
+            number,
+            voters: voters.to_vec(),
+            leader: voters[0],
+            ..PartitionPlacement::default()
+        };
+        let settings = PlacementSettings {
+            managed: true,
+            replication_factor: "3".to_owned(),
+            replication_factor_chosen: true,
+            paused: false,
+            grace_period_ms: 600_000,
+        };
+        let response = ListNodesResponse {
+            settings: Some(settings),
+            nodes: (1..=nodes).map(node).collect(),
+            partitions: (1..).zip(voters).map(partition).collect(),
+            leader: 1,
+            ..ListNodesResponse::default()
+        };
+        Self { response }
+    }
+
+    /// Adds a move, which is running if it has copied anything.
+    pub(crate) fn with_move(
+        mut self,
+        partition: u32,
+        (from, to): (u64, u64),
+        bytes_done: u64,
+        bytes_left: u64,
+    ) -> Self {
+        let one = ReplicaMove { partition, from, to, running: bytes_done > 0, bytes_done, bytes_left };
+        self.response.partitions[partition as usize - 1].moves.push(one);
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_moves_and_problems_are_listed() {
+        let mut listing = Listing::example(4, &[&[1, 2, 3], &[1, 2, 4]]).with_move(1, (2, 4), 1_000, 3_000).with_move(
+            2,
+            (2, 3),
+            0,
+            9_000,
+        );
+        listing.response.nodes[1].set_state(State::Draining);
+        listing.response.nodes[2].reachable = false;
+        listing.response.partitions[0].set_health(Health::UnderReplicated);
+        let expected = "\
++------+----+-------------+------+--------+-----------+----------+---------+------+----------+
+| NAME | ID |    STATE    | ZONE | WEIGHT |  GROUP 0  | REPLICAS | LEADERS | SIZE | ENDPOINT |
++------+----+-------------+------+--------+-----------+----------+---------+------+----------+
+|   m1 |  1 |     serving |    - |    100 |     voter |        2 |       0 |  0 B |        - |
+|   m2 |  2 |    draining |    - |    100 |     voter |        2 |       0 |  0 B |        - |
+|   m3 |  3 | unreachable |    - |    100 |     voter |        1 |       0 |    - |        - |
+|   m4 |  4 |     serving |    - |    100 | non-voter |        1 |       0 |  0 B |        - |
++------+----+-------------+------+--------+-----------+----------+---------+------+----------+
+replication factor 3, grace period 10m0s
+partition 1: m2 -> m4, 1.0 kB of 4.0 kB
+2 replicas to move, 12 kB to copy
+partition 1: under-replicated
+";
+        assert_eq!(listing.text(), expected);
+    }
+
+    #[test]
+    fn names_and_zones_stay_text() {
+        let mut listing = Listing::example(2, &[&[1]]).with_move(1, (1, 2), 1, 1);
+        (listing.response.nodes[0].name, listing.response.nodes[0].zone) = ("a\n\u{1b}[2J\"".into(), "007".into());
+        let text = listing.text();
+        assert!(!text.contains('\u{1b}') && text.lines().count() == 9, "{text}");
+        let json = listing.json();
+        assert_eq!(json["moves"][0]["from"]["name"], "a\n\u{1b}[2J\"");
+        assert_eq!(json["nodes"][0]["zone"], "007");
+    }
+}

@@ -1,0 +1,104 @@
+//! `sinew partition recover`: founds a partition again after it has lost its majority.
+//!
+//! Invariant: what may be lost is printed before anything changes, and nothing changes without `--unsafe`.
+
+use api::sinew::v1::{RecoverPartitionRequest, RecoverPartitionResponse};
+use clap::Args;
+use connect::client::Kind;
+use connect::{Client, Failure, Format, Settings};
+use serde_json::json;
+
+use super::advise;
+use super::listing::Listing;
+use super::wait::{Goal, wait};
+use crate::print::bytes;
+use crate::streams::Streams;
+
+/// Arguments of `partition recover`.
+#[derive(Debug, Args)]
+#[command(after_help = "Use this only if a majority of the partition's nodes is lost for good. Remove those
+nodes with `sinew node remove` first, so that they cannot return. The partition
+continues from its most advanced surviving replica, or starts empty if there is
+none. Without --unsafe, the command only prints what may be lost.
+
+Examples:
+  sinew partition recover 7 --dry-run
+  sinew partition recover 7 --unsafe")]
+pub(crate) struct RecoverArgs {
+    /// Number of the partition
+    number: u32,
+    /// Recover the partition, accepting that acknowledged writes may be lost
+    #[arg(long = "unsafe")]
+    accepts_loss: bool,
+    /// Only print what may be lost
+    #[arg(long)]
+    dry_run: bool,
+    /// Return as soon as the recovery is recorded, without waiting for the partition to serve
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Runs `partition recover`.
+pub(crate) async fn run(
+    arguments: &RecoverArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let RecoverArgs { number: partition, accepts_loss, dry_run, no_wait } = *arguments;
+    let (client, is_json) = (Client::new(settings), settings.style.format == Format::Json);
+    let listing = Listing::fetch(&client).await.map_err(advise)?;
+    let mut recovery = client.administer(Kind::Read, RecoverPartitionRequest { partition, dry_run: true }).await?;
+    // With JSON, standard output has only the result.
+    let warnings = if is_json { &mut *streams.err } else { &mut *streams.out };
+    write!(warnings, "{}", describe_loss(partition, &recovery, &listing))?;
+    warnings.flush()?;
+    let acts = accepts_loss && !dry_run;
+    if acts {
+        recovery = client.administer(Kind::Write, RecoverPartitionRequest { partition, dry_run: false }).await?;
+        if !no_wait {
+            wait(Goal::Available(partition), recovery.version, &listing, settings, streams.err).await?;
+        }
+    }
+    if is_json {
+        let json = json!({
+            "partition": partition,
+            "dry_run": !acts,
+            "finished": acts && !no_wait,
+            "node": listing.node_json(recovery.node_id),
+            "has_survivor": recovery.has_survivor,
+            "last_index": recovery.last_index,
+            "size_bytes": recovery.bytes,
+            "lost": listing.nodes_json(&recovery.lost),
+            "discarded": listing.nodes_json(&recovery.discarded),
+            "revision": acts.then_some(recovery.revision),
+        });
+        writeln!(streams.out, "{json}")?;
+    } else if acts {
+        let (verb, name) = (if no_wait { "is being" } else { "is" }, listing.name(recovery.node_id));
+        writeln!(streams.out, "partition {partition} {verb} recovered on {name}, at revision {}", recovery.revision)?;
+    } else if dry_run {
+        writeln!(streams.out, "dry run, nothing was changed")?;
+    }
+    match accepts_loss || dry_run {
+        true => Ok(()),
+        false => Err(Failure::Usage("nothing was changed; add --unsafe to accept this loss".to_owned())),
+    }
+}
+
+fn describe_loss(partition: u32, recovery: &RecoverPartitionResponse, listing: &Listing) -> String {
+    let name = listing.name(recovery.node_id);
+    let mut lines = vec![format!("Partition {partition} has lost its replicas on {}.", listing.names(&recovery.lost))];
+    if recovery.has_survivor {
+        let (size, index) = (bytes(recovery.bytes), recovery.last_index);
+        lines.push(format!("Recovery continues from the replica on {name} ({size}, log index {index})."));
+        lines.push("Acknowledged writes that it has not received are LOST, and unacknowledged ones may appear.".into());
+    } else {
+        lines.push(format!("No replica survives. Recovery starts it empty on {name}: ALL ITS KEYS ARE LOST."));
+    }
+    if !recovery.discarded.is_empty() {
+        lines.push(format!("The replicas on {} are deleted.", listing.names(&recovery.discarded)));
+    }
+    lines.push("Transactions that also wrote to other partitions may remain partly applied.".to_owned());
+    lines.push("The partition's history is compacted, so its watchers must read their keys again.\n".to_owned());
+    lines.join("\n")
+}
