@@ -46,6 +46,11 @@ impl Member {
     pub(crate) fn stop(self) {
         self.server.shutdown();
     }
+
+    /// Stops without transferring leadership. Blocks until done.
+    pub(crate) fn kill(self) {
+        self.server.kill();
+    }
 }
 
 /// Disables transparent huge pages for this process.

@@ -24,8 +24,14 @@ pub(crate) enum StopReason {
 
 /// The installed handlers.
 pub(crate) struct Signals {
-    sender: mpsc::Sender<StopReason>,
+    pub(crate) monitor: Monitor,
     received: mpsc::Receiver<StopReason>,
+}
+
+/// Reports the faults of members to [`Signals::wait`].
+#[derive(Clone)]
+pub(crate) struct Monitor {
+    sender: mpsc::Sender<StopReason>,
 }
 
 impl Signals {
@@ -54,10 +60,17 @@ impl Signals {
             });
         };
         thread::Builder::new().name("signals".to_owned()).spawn(listen).map_err(cannot)?;
-        Ok(Self { sender, received })
+        Ok(Self { monitor: Monitor { sender }, received })
     }
 
-    /// Also monitors the member `name`. `ended` must block until that member stops.
+    /// Blocks until there is a reason to stop.
+    pub(crate) fn wait(&self) -> StopReason {
+        self.received.recv().expect("a sender lives as long as the receiver")
+    }
+}
+
+impl Monitor {
+    /// Monitors the member `name`. `ended` must block until that member stops.
     ///
     /// # Errors
     /// Fails if the thread cannot be spawned.
@@ -75,11 +88,6 @@ impl Signals {
         };
         let spawned = thread::Builder::new().name("watch".to_owned()).spawn(watch);
         spawned.map(drop).map_err(|error| Failure::Request(format!("cannot monitor the member: {error}")))
-    }
-
-    /// Blocks until there is a reason to stop.
-    pub(crate) fn wait(&self) -> StopReason {
-        self.received.recv().expect("a sender lives as long as the receiver")
     }
 }
 

@@ -1,0 +1,140 @@
+//! The commands that the demo reads from standard input.
+//!
+//! Invariant: the demo keeps running whatever happens to its input. It sends no request of its own before the first
+//! command.
+
+use std::io::{self, BufRead as _, Read as _};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use api::sinew::v1::{ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, RemoveNodeRequest};
+use connect::Failure;
+use connect::client::{Kind, UnaryRequest};
+use ctl::Listing;
+use parking_lot::Mutex;
+use rustix::{process, termios};
+use tokio::runtime::Builder;
+
+use super::members::Members;
+use super::moves::{self, Follower};
+use super::output::report;
+
+const HELP: &str = "\
+add [ZONE]    add a node; replicas move to it
+drain NODE    move all replicas off a node
+remove NODE   drain a node, and remove it from the cluster
+kill NODE     stop a node as a crash would; the other nodes replace its replicas
+start NODE    start a killed node again
+list          show the nodes and the partitions that they hold";
+
+/// Replaces the default grace period, which is too long to watch.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The lifetime of the token of one `add`.
+const TOKEN_TTL: Duration = Duration::from_secs(60);
+/// A longer line is read in parts.
+const LINE_BYTES_MAX: u64 = 1024;
+/// How often a terminal is checked for input.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Executes commands on a background thread, until the input ends.
+pub(super) fn spawn(members: Arc<Mutex<Members>>) -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let mut console = Console { members, is_following: false };
+    let work = move || {
+        while let Some(line) = read_line() {
+            if let Err(failure) = runtime.block_on(console.execute(&line.split_whitespace().collect::<Vec<_>>())) {
+                report(&format!("error: {}", failure.reason()));
+            }
+        }
+    };
+    thread::Builder::new().name("console".to_owned()).spawn(work).map(drop)
+}
+
+/// The next line; `None` if the input has ended or cannot be read, as under `nohup`.
+fn read_line() -> Option<String> {
+    let input = io::stdin();
+    // The system suspends a background job that reads from its terminal, so only read what is known to be there.
+    while let Ok(foreground) = termios::tcgetpgrp(&input)
+        && (foreground != process::getpgrp() || rustix::io::ioctl_fionread(&input) == Ok(0))
+    {
+        thread::sleep(POLL_INTERVAL);
+    }
+    let mut line = Vec::new();
+    let read = input.lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+    let count = read.inspect_err(|error| tracing::info!(%error, "cannot read commands from standard input")).ok()?;
+    (count > 0).then(|| String::from_utf8_lossy(&line).into_owned())
+}
+
+struct Console {
+    members: Arc<Mutex<Members>>,
+    is_following: bool,
+}
+
+impl Console {
+    async fn execute(&mut self, arguments: &[&str]) -> Result<(), Failure> {
+        match *arguments {
+            [] => {}
+            ["help"] => report(HELP),
+            ["list"] => {
+                let listing = self.list().await?;
+                report(&format!("{}\n{}", listing.text(), moves::map(&listing)));
+            }
+            ["add"] => self.add("").await?,
+            ["add", zone] => self.add(zone).await?,
+            ["drain", node] => {
+                self.follow().await?;
+                self.call(DrainNodeRequest { node: node.to_owned(), ..Default::default() }).await?;
+            }
+            ["remove", node] => {
+                self.follow().await?;
+                let removed = self.call(RemoveNodeRequest { node: node.to_owned(), dry_run: false }).await?;
+                self.members.lock().on_removal(&removed.node_name)?;
+            }
+            ["kill", node] => {
+                self.follow().await?;
+                self.members.lock().kill(node)?;
+                report(&format!("killed {node}"));
+            }
+            ["start", node] => {
+                self.members.lock().restart(node)?;
+                report(&format!("started {node}"));
+            }
+            _ => return Err(Failure::Usage(format!("unknown command {:?}; type `help`", arguments.join(" ")))),
+        }
+        Ok(())
+    }
+
+    async fn add(&mut self, zone: &str) -> Result<(), Failure> {
+        placement::admin::check_zone(zone).map_err(|refusal| Failure::Usage(refusal.to_string()))?;
+        self.follow().await?;
+        if Duration::from_millis(self.list().await?.settings().grace_period_ms) == placement::GRACE_PERIOD {
+            let grace_period_ms = Some(GRACE_PERIOD.as_millis() as u64);
+            self.call(ConfigureNodesRequest { grace_period_ms, ..Default::default() }).await?;
+            report(&format!("set the grace period for lost nodes to {GRACE_PERIOD:?}"));
+        }
+        let token = self.call(JoinTokenRequest { ttl_ms: TOKEN_TTL.as_millis() as u64 }).await?.token;
+        let (name, url) = self.members.lock().add(zone.to_owned(), token)?;
+        report(&format!("added {name}  {url}"));
+        Ok(())
+    }
+
+    /// Starts reporting the changes of placement from now on.
+    async fn follow(&mut self) -> Result<(), Failure> {
+        if !self.is_following {
+            Follower::start(Arc::clone(&self.members)).await?;
+            self.is_following = true;
+        }
+        Ok(())
+    }
+
+    async fn list(&self) -> Result<Listing, Failure> {
+        let client = self.members.lock().client()?;
+        Listing::fetch(&client).await
+    }
+
+    async fn call<M: UnaryRequest>(&self, request: M) -> Result<M::Response, Failure> {
+        let client = self.members.lock().client()?;
+        client.administer(Kind::Write, request).await
+    }
+}

@@ -1,0 +1,133 @@
+//! Reports the changes of placement in the demo: the states of nodes, finished moves, and a map once all has settled.
+//!
+//! It compares successive listings, so it also reports a move that starts and finishes between two of them.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use api::sinew::v1::{Node, PartitionPlacement};
+use ctl::Listing;
+use parking_lot::Mutex;
+use tokio::runtime::Builder;
+
+use super::members::Members;
+use super::output::report;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Polls the cluster and prints what has changed.
+pub(super) struct Follower {
+    members: Arc<Mutex<Members>>,
+    last: Option<Listing>,
+    /// Whether replicas have moved since the last map.
+    has_moved: bool,
+    is_failing: bool,
+}
+
+impl Follower {
+    /// Records the current placement, and follows it on a background thread until the demo stops.
+    pub(super) async fn start(members: Arc<Mutex<Members>>) -> io::Result<()> {
+        let mut follower = Self { members, last: None, has_moved: false, is_failing: false };
+        follower.poll().await;
+        let work = move || match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime.block_on(async {
+                while !follower.members.lock().is_stopping() {
+                    follower.poll().await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }),
+            Err(error) => report(&format!("cannot follow the moves: {error}")),
+        };
+        thread::Builder::new().name("moves".to_owned()).spawn(work).map(drop)
+    }
+
+    async fn poll(&mut self) {
+        let client = self.members.lock().client();
+        let fetched = async { Listing::fetch(&client?).await }.await;
+        if self.members.lock().is_stopping() {
+            return;
+        }
+        let was_failing = std::mem::replace(&mut self.is_failing, fetched.is_err());
+        match fetched {
+            Ok(listing) => self.on_listing(listing),
+            Err(_) if was_failing => {}
+            Err(failure) => report(&format!("cannot list the nodes: {}", failure.reason())),
+        }
+    }
+
+    fn on_listing(&mut self, listing: Listing) {
+        if let Some(last) = &self.last {
+            // Another member has responded, which lags.
+            if listing.response.version < last.response.version {
+                return;
+            }
+            let moves = finished_moves(last, &listing);
+            self.has_moved |= !moves.is_empty();
+            state_changes(last, &listing).iter().chain(&moves).for_each(|line| report(line));
+        }
+        if listing.response.settled && std::mem::take(&mut self.has_moved) {
+            report(&format!("all moves have finished\n{}", map(&listing)));
+        }
+        self.last = Some(listing);
+    }
+}
+
+/// A row for each node and a column for each partition.
+pub(super) fn map(listing: &Listing) -> String {
+    let partitions = &listing.response.partitions;
+    let line = |title: &str, cells: Vec<String>| {
+        cells.iter().fold(format!("{title:<9}"), |line, cell| format!("{line} {cell:>2}"))
+    };
+    let row = |node: &Node| {
+        let cell = |partition: &PartitionPlacement| match node.id {
+            id if partition.leader == id => "L",
+            id if partition.voters.contains(&id) => "o",
+            _ => ".",
+        };
+        line(&listing.name(node.id), partitions.iter().map(|partition| cell(partition).to_owned()).collect())
+    };
+    let mut lines = vec![line("partition", partitions.iter().map(|partition| partition.number.to_string()).collect())];
+    lines.extend(listing.response.nodes.iter().map(row));
+    lines.push("(L: leader, o: other voting replica)".to_owned());
+    lines.join("\n")
+}
+
+fn state_changes(before: &Listing, after: &Listing) -> Vec<String> {
+    let mut lines = Vec::new();
+    let factor = after.settings().replication_factor;
+    if factor != before.settings().replication_factor {
+        lines.push(format!("the replication factor is now {factor}"));
+    }
+    for node in after.response.nodes.iter().filter(|node| !node.name.is_empty()) {
+        let state = Listing::describe_state(node);
+        if before.node(node.id).is_none_or(|was| Listing::describe_state(was) != state) {
+            lines.push(format!("{} is {state}", after.name(node.id)));
+        }
+    }
+    let removed = before.response.nodes.iter().filter(|node| after.node(node.id).is_none());
+    lines.extend(removed.map(|node| format!("{} is removed", before.name(node.id))));
+    if !after.response.waiting.is_empty() && after.response.waiting != before.response.waiting {
+        lines.push(format!("waiting: {}", after.response.waiting));
+    }
+    lines
+}
+
+fn finished_moves(before: &Listing, after: &Listing) -> Vec<String> {
+    let only_in = |one: &PartitionPlacement, other: &PartitionPlacement| -> Vec<u64> {
+        one.voters.iter().copied().filter(|voter| !other.voters.contains(voter)).collect()
+    };
+    let describe = |now: &PartitionPlacement| {
+        let was = before.partition(now.number)?;
+        let (from, to) = (before.names(&only_in(was, now)), after.names(&only_in(now, was)));
+        let change = match (from.is_empty(), to.is_empty()) {
+            (true, true) => return None,
+            (true, false) => format!("added to {to}"),
+            (false, true) => format!("dropped from {from}"),
+            (false, false) => format!("moved from {from} to {to}"),
+        };
+        Some(format!("partition {} {change}", now.number))
+    };
+    after.response.partitions.iter().filter_map(describe).collect()
+}
