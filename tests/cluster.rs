@@ -139,7 +139,7 @@ fn assert_room(folder: &Path) {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     /// Holds data and logs; goes with the cluster.
-    _folder: tempfile::TempDir,
+    folder: tempfile::TempDir,
 }
 
 impl Cluster {
@@ -165,55 +165,52 @@ impl Cluster {
         let ports: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
         let mut members: Vec<String> =
             ports.iter().enumerate().map(|(at, (_, peer))| format!("n{at}=http://127.0.0.1:{peer}")).collect();
-        let mut nodes = Vec::new();
-        for (at, (client_port, peer_port)) in ports.into_iter().enumerate() {
-            let (client, peer) = (format!("http://127.0.0.1:{client_port}"), format!("http://127.0.0.1:{peer_port}"));
-            let data_dir = folder.path().join(format!("n{at}"));
-            let name = format!("n{at}");
-            let pairs = [
-                ("--name", name.as_str()),
-                ("--data-dir", data_dir.to_str().expect("a path in UTF-8")),
-                ("--listen-client-urls", &client),
-                ("--advertise-client-urls", &client),
-                ("--listen-peer-urls", &peer),
-                ("--initial-advertise-peer-urls", &peer),
-                ("--initial-cluster", &members.join(",")),
-                ("--initial-cluster-state", "new"),
-            ];
-            let own = pairs.iter().flat_map(|(flag, value)| [(*flag).to_owned(), (*value).to_owned()]);
+        let mut cluster = Self { nodes: Vec::new(), folder };
+        for ports in ports {
+            let founding = ["--initial-cluster", &members.join(","), "--initial-cluster-state", "new"];
             let more = std::env::var("SINEW_TEST_FLAGS").unwrap_or_default();
             // A scenario's own number of partitions takes precedence.
             // The added flags come last, because some scenarios read the others in pairs.
             let is_count = |flag: &&str| flag.starts_with("--partitions");
             let more = more.split_whitespace().filter(|flag| !is_count(flag) || !flags.iter().any(is_count));
-            let more = flags.iter().copied().chain(more);
-            let flags = own.chain(more.map(ToOwned::to_owned)).collect();
-            let log = folder.path().join(format!("n{at}.log"));
-            let (host, program, wrapper) = ("127.0.0.1".to_owned(), None, Vec::new());
-            nodes.push(Node {
-                name,
-                data_dir,
-                host,
-                client_port,
-                peer_port,
-                log,
-                program,
-                flags,
-                wrapper,
-                process: None,
-            });
+            cluster.push_node(ports, &[&founding, flags, &more.collect::<Vec<_>>()].concat());
             // Every node is told the members in another order: identity must not depend on it.
             members.rotate_left(1);
         }
-        Self { nodes, _folder: folder }
+        cluster
+    }
+
+    /// Lays out another node without starting it, and returns its position. `flags` must say how it finds the cluster.
+    pub(crate) fn prepare_node(&mut self, flags: &[&str]) -> usize {
+        self.push_node((free_port(), free_port()), flags);
+        self.nodes.len() - 1
+    }
+
+    fn push_node(&mut self, (client_port, peer_port): (u16, u16), flags: &[&str]) {
+        let (client, peer) = (format!("http://127.0.0.1:{client_port}"), format!("http://127.0.0.1:{peer_port}"));
+        let name = format!("n{}", self.nodes.len());
+        let (data_dir, log) = (self.folder.path().join(&name), self.folder.path().join(format!("{name}.log")));
+        let pairs = [
+            ["--name", name.as_str()],
+            ["--data-dir", data_dir.to_str().expect("a path in UTF-8")],
+            ["--listen-client-urls", &client],
+            ["--advertise-client-urls", &client],
+            ["--listen-peer-urls", &peer],
+            ["--initial-advertise-peer-urls", &peer],
+        ];
+        let flags = pairs.iter().flatten().chain(flags).map(|flag| (*flag).to_owned()).collect();
+        let (host, program, wrapper, process) = ("127.0.0.1".to_owned(), None, Vec::new(), None);
+        self.nodes.push(Node { name, data_dir, host, client_port, peer_port, log, program, flags, wrapper, process });
+    }
+
+    /// The positions of the nodes that were started and have not been seen to stop.
+    pub(crate) fn running(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].process.is_some()).collect()
     }
 
     /// Waits until every running node answers a linearizable read.
     pub(crate) async fn wait_ready(&mut self) {
-        for at in 0..self.nodes.len() {
-            if self.nodes[at].process.is_none() {
-                continue;
-            }
+        for at in self.running() {
             let client = self.client(at);
             let deadline = Instant::now() + TIMEOUT;
             while let Err(status) = client.get("ready").await {
@@ -270,6 +267,10 @@ impl Cluster {
     /// Lets a frozen node go on.
     pub(crate) fn resume(&self, at: usize) {
         self.signal(at, Signal::CONT);
+    }
+
+    pub(crate) fn pid(&self, at: usize) -> u32 {
+        self.nodes[at].process.as_ref().expect("the node is running").id()
     }
 
     /// Asks a node to stop (SIGTERM).

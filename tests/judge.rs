@@ -5,7 +5,7 @@
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
-use ::check::history::{Lock, Operation, Request, Response};
+use ::check::history::{Lock, Operation, Outcome, Request, Response};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -14,6 +14,12 @@ use crate::{TIMEOUT, eventually};
 
 /// Longer than any scenario; it is ended by Ctrl-C.
 const DURATION: &str = "10m";
+/// A request to an unresponsive node must not hold its client until the scenario is over.
+const FAULT_TIMEOUT: &str = "2s";
+/// The errors that the load provokes, by letting its leases expire and its locks pass to others.
+const PROVOKED_ERRORS: [&str; 2] = ["lease not found", "fence"];
+/// A request for a lock that waits longer may outlive its lease, which the load records as an unknown outcome.
+const LOCK_WAIT_NS_MAX: u64 = 1_000_000_000;
 /// Acknowledged writes that make a verdict worth something.
 const WRITES_MIN: usize = 50;
 
@@ -27,19 +33,23 @@ pub(crate) struct Judge {
 impl Judge {
     /// Starts the load against `endpoints`, and waits until it runs.
     pub(crate) async fn start(endpoints: &[String], seed: u64) -> Self {
-        Self::start_with(endpoints, seed, &[]).await
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &[]).await
     }
 
     /// The same with mostly transactions over several keys.
     pub(crate) async fn of_transactions(endpoints: &[String], seed: u64) -> Self {
-        Self::start_with(endpoints, seed, &["--transactions"]).await
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &["--transactions"]).await
     }
 
-    async fn start_with(endpoints: &[String], seed: u64, flags: &[&str]) -> Self {
+    /// The same for a scenario without faults, in which no request is abandoned for being slow.
+    pub(crate) async fn of_planned_changes(endpoints: &[String], seed: u64) -> Self {
+        Self::start_with(endpoints, seed, "30s", &["--transactions"]).await
+    }
+
+    async fn start_with(endpoints: &[String], seed: u64, timeout: &str, flags: &[&str]) -> Self {
         let mut command = Command::new(binary());
         command.args(["check", "cluster", "--duration", DURATION, "--rate", "200", "--clients", "6", "-w", "json"]);
-        // A request to a node that says nothing must not hold its client until the scenario is over.
-        command.args(["--command-timeout", "2s", "--dial-timeout", "1s", "--seed", &seed.to_string()]);
+        command.args(["--command-timeout", timeout, "--dial-timeout", "1s", "--seed", &seed.to_string()]);
         command.args(flags).args(["--endpoints", &endpoints.join(",")]);
         let files = tempfile::tempdir().expect("a temporary directory");
         command.arg("--record").arg(files.path().join("history"));
@@ -58,12 +68,16 @@ impl Judge {
         fs::read_to_string(self.files.path().join("words")).unwrap_or_default()
     }
 
+    fn operations(&self) -> Vec<Operation> {
+        let history = fs::read_to_string(self.files.path().join("history")).unwrap_or_default();
+        // The first line is the header, and the last one may be incomplete.
+        history.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    }
+
     /// Whether the history so far has enough writes, and something to judge for every property.
     fn has_enough(&self) -> Result<(), String> {
-        let history = fs::read_to_string(self.files.path().join("history")).unwrap_or_default();
         let (mut writes, mut locks, mut events) = (0, 0, 0);
-        // The first line is the header, and the last one may be incomplete.
-        for operation in history.lines().filter_map(|line| serde_json::from_str::<Operation>(line).ok()) {
+        for operation in self.operations() {
             let Some(response) = operation.response() else { continue };
             writes += usize::from(operation.request.may_write());
             match (&operation.request, response) {
@@ -81,6 +95,25 @@ impl Judge {
 
     /// Ends the load once it has done enough. Fails the test unless a correct store could have given all answers.
     pub(crate) async fn verdict(mut self) -> Value {
+        self.finish().await
+    }
+
+    /// Like [`Judge::verdict`], and also fails the test if a request had an unknown outcome or an unprovoked error.
+    pub(crate) async fn verdict_without_errors(mut self) {
+        self.finish().await;
+        let mut errors = self.operations();
+        errors.retain(|operation| match &operation.outcome {
+            Outcome::Done { .. } => false,
+            Outcome::Failed { reason } => !PROVOKED_ERRORS.iter().any(|provoked| reason.contains(provoked)),
+            Outcome::Unknown => {
+                let has_waited = operation.returned.is_some_and(|at| at - operation.invoked > LOCK_WAIT_NS_MAX);
+                !(has_waited && matches!(operation.request, Request::Lock(Lock::Acquire { .. })))
+            }
+        });
+        assert!(errors.is_empty(), "{} errors, starting with {:?}", errors.len(), &errors[..errors.len().min(10)]);
+    }
+
+    async fn finish(&mut self) -> Value {
         // Faults that follow each other quickly leave the clients little time between two elections.
         eventually("the load does enough to be judged", || async { self.has_enough() }).await;
         let process = self.process.take().expect("judged once");
