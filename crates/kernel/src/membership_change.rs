@@ -8,6 +8,7 @@ use base::planted::{Defect, planted};
 use base::{Ballot, Index, Instant, ReplicaId};
 
 use crate::entry::EntryKind;
+use crate::leader::Transfer;
 use crate::membership::{Member, Membership, change_payload};
 use crate::message::Body;
 use crate::ready::Refusal;
@@ -67,7 +68,9 @@ impl Replica {
         self.append_own(EntryKind::Config, payload);
     }
 
-    /// A leader outside the committed membership transfers leadership and steps down.
+    /// A leader that does not vote in the committed membership transfers leadership and steps down. One that remains a
+    /// learner first refuses proposals until a voter has its whole log, so that no entry is lost and no timer is
+    /// needed.
     pub(crate) fn maybe_depart(&mut self) {
         let RoleState::Leader(leadership) = &self.role else { return };
         let current = self.timeline.effective();
@@ -79,6 +82,13 @@ impl Replica {
         let successor = current.voters.iter().copied().find(caught_up);
         if let Some(to) = successor {
             self.send(to, self.promised, Body::TimeoutNow { last });
+        } else if let Some(&to) = current.voters.first().filter(|_| current.contains(self.id())) {
+            let deadline = self.now + self.config.election_timeout;
+            if let RoleState::Leader(leadership) = &mut self.role {
+                // Any voter that catches up is notified above, so this transfer only holds back the proposals.
+                leadership.transfer.get_or_insert(Transfer { to, deadline, told: false });
+            }
+            return;
         }
         self.step_down();
     }

@@ -265,6 +265,9 @@ impl Replica {
     /// Whether a host-level request from `node` confirms this leader by itself, like a follower's read index request.
     /// It does if the replica there had promised `ballot` when it was sent, and the two are a quorum. The confirmation
     /// holds only for that request.
+    ///
+    /// The request names no replica. That is safe because a successor on the same node can get this ballot only from a
+    /// message or a snapshot that is addressed to it, and its sender then no longer counts the predecessor.
     #[must_use]
     pub fn is_confirmed_by(&self, node: NodeId, ballot: Ballot) -> bool {
         let (own, membership) = (self.id(), self.timeline.effective());

@@ -278,6 +278,11 @@ impl Replica {
         self.log.evict_to(bytes_max);
     }
 
+    /// Stops preferring this replica as the leader. Returns whether it had a priority.
+    pub fn clear_leader_priority(&mut self) -> bool {
+        std::mem::take(&mut self.config.leader_priority) > 0
+    }
+
     /// Whether this replica knows that it was removed.
     #[must_use]
     pub const fn is_removed(&self) -> bool {
@@ -339,6 +344,18 @@ impl Replica {
     #[must_use]
     pub fn last_index(&self) -> Index {
         self.log.last()
+    }
+
+    /// The position of the last entry in the log, decided or not.
+    #[must_use]
+    pub fn last_position(&self) -> crate::entry::Position {
+        self.log.last_position()
+    }
+
+    /// This replica's ID.
+    #[must_use]
+    pub const fn replica_id(&self) -> ReplicaId {
+        self.config.replica
     }
 
     /// How far the log is known to be decided.
