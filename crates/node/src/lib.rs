@@ -9,6 +9,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `node` | dispatches events to the parts below, and fixes the order of a turn |
+//! | `replicas` | creates and deletes the replicas of this node as the topology requires |
+//! | `elastic` | runs the planner on the leader of group 0, reports to it, and carries out its orders |
 //! | `requests` | client requests: writes, reads, leases, membership changes, and forwarding to the leader |
 //! | `partitioned` | what only several partitions need: revisions, transactions, lease copies, quiescence, colocation |
 //! | `snapshot`, `cluster_version` | snapshot transfers to replicas that lag; raising the cluster version |
@@ -18,6 +20,7 @@
 //! | `peer_liveness` | which other nodes are connected and alive |
 //! | `group` | one replica and the requests that wait for it; the set of all groups and their shared limits |
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
+//! | [`moves`] | the steps of a move outside the planner, which the model checker shares |
 //!
 //! Six modules are independent of [`Node`], and the hosts call them directly: [`procedure`] runs requests that take
 //! several steps, [`routing`] finds the partitions of a request, [`remote`] calls the members that hold them,
@@ -28,15 +31,19 @@ pub mod backup;
 mod cluster_version;
 mod config;
 pub mod consistency;
+mod elastic;
 mod group;
 mod lease;
+pub mod moves;
 mod node;
 mod partitioned;
 mod peer_liveness;
 pub mod procedure;
 pub mod protocol;
 pub mod recipe;
+pub mod refound;
 pub mod remote;
+mod replicas;
 mod requests;
 pub mod revision_oracle;
 pub mod routing;
@@ -50,6 +57,6 @@ pub use partitioned::TxnCounts;
 pub use protocol::{
     CommittedCommand, Condition, Effect, Event, ForwardAnswer, LeaseAsk, LeaseReply, LeaseTimes, PeerMessage,
     Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView,
-    TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty,
+    TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
 };
 pub use snapshot::SnapshotCounts;

@@ -3,18 +3,22 @@
 //! Each part owns its state and receives the shared [`Turn`].
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, Synced};
+use base::{Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, ReplicaId, Synced};
 use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
+use placement::{Report, Topology};
 
 use crate::cluster_version::{self, PeerVersions};
 use crate::config::{GroupStart, NodeConfig, PartitionConfig};
+use crate::elastic::Elastic;
 use crate::group::{Group, Groups, Incoming, LeaderHints, Load, Queued, Reader, compact_logs};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts};
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Event, PeerMessage, ReplyTo, Request, Response, Ticket};
+use crate::replicas::Replicas;
 use crate::requests::{self, LeaseRequests, Writes, membership, reads};
 use crate::snapshot::{self, SnapshotCounts};
 use crate::turn::Turn;
@@ -34,6 +38,8 @@ pub struct Node {
     leases: LeaseRequests,
     versions: PeerVersions,
     snapshots: snapshot::Transfers,
+    elastic: Elastic,
+    replicas: Replicas,
     /// Present if the cluster has several partitions.
     partitioned: Option<Box<Partitioned>>,
     /// How often the leader or the ballot of any group has changed.
@@ -69,6 +75,7 @@ impl Node {
         let turn = Turn {
             now,
             groups: Groups::start(groups, config.log_retained_bytes, now)?,
+            placement: config.topology.table(),
             config,
             peers: Peers::new(silence_max, heartbeat_interval),
             hints: LeaderHints::new(silence_max),
@@ -81,6 +88,8 @@ impl Node {
             leases: LeaseRequests::new(seed),
             versions: PeerVersions::default(),
             snapshots: snapshot::Transfers::new(seed, now),
+            elastic: Elastic::default(),
+            replicas: Replicas::default(),
             partitioned: None,
             leader_changes: 0,
             next_lsn: first_lsn,
@@ -117,6 +126,7 @@ impl Node {
         turn.now = now;
         turn.config.partitions = Some(config);
         turn.config.restrict_leader_priority(&mut added);
+        self.replicas = Replicas::default();
         turn.groups.add(added, turn.config.log_retained_bytes, now)?;
         self.partitioned = Some(Box::new(Partitioned::new(turn, config)));
         self.leader_changes += 1;
@@ -125,14 +135,31 @@ impl Node {
 
     /// Handles one event. The next [`Node::finish_turn`] returns its effects.
     pub fn handle(&mut self, now: Instant, event: Event) {
-        let (turn, partitioned) = (&mut self.turn, self.partitioned.as_deref_mut());
+        let (turn, mut partitioned) = (&mut self.turn, self.partitioned.as_deref_mut());
         turn.now = now;
         match event {
             Event::Tick => self.on_tick(),
             Event::PeerConnected(node) => self.on_peer_connected(node),
             Event::PeerLost(node) => self.on_peer_lost(node),
             Event::Peer(from, message) => self.on_peer_message(from, message),
+            Event::TopologyChanged(topology) => {
+                if crate::moves::is_newer(&topology, &turn.config.topology) {
+                    (turn.placement, turn.config.topology) = (topology.table(), topology);
+                    if let Some(partitioned) = &mut partitioned {
+                        partitioned.follow_table(turn);
+                    }
+                    self.elastic.on_topology(turn, partitioned);
+                }
+            }
+            Event::ReplicaChanged { group, start } => {
+                if let Some(partitioned) = partitioned {
+                    self.replicas.on_changed(turn, partitioned, group, start.map(|start| *start));
+                    self.leader_changes += 1;
+                }
+            }
+            Event::UsageMeasured(usage) => self.elastic.on_usage(usage),
             Event::ConditionChanged(condition) => {
+                self.elastic.on_condition(condition);
                 if let Some(partitioned) = partitioned {
                     partitioned.colocation.balance.on_condition(condition);
                 }
@@ -202,12 +229,15 @@ impl Node {
             (Request::ReadPartitions { groups }, Some(partitioned)) => {
                 partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups);
             }
+            (Request::SkipRevisions, Some(partitioned)) => {
+                partitioned.oracle.on_skip(turn.now, Reader { ticket, deadline })
+            }
             (Request::Transact(transact), Some(partitioned)) => {
                 partitioned.transactions.on_request(turn, ticket, *transact);
             }
             (Request::Transactions(query), Some(partitioned)) => partitioned.transactions.report(turn, ticket, query),
             (Request::EndTransaction(id), Some(partitioned)) => partitioned.transactions.end(turn, ticket, id),
-            (Request::ReadPartitions { .. } | Request::Transact(_), None) => {
+            (Request::ReadPartitions { .. } | Request::SkipRevisions | Request::Transact(_), None) => {
                 turn.reply(ticket, Response::Refused(Refusal::NotLeader(None)));
             }
             (Request::Transactions(_) | Request::EndTransaction(_), None) => {
@@ -235,12 +265,14 @@ impl Node {
                 self.leases.on_reply(turn, partitioned, from, id, answer);
             }
             (PeerMessage::Understands(version), _) => self.versions.on_announced(turn.now, from, version),
-            (PeerMessage::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last }, _) => {
-                let offered = Incoming::new(id, from, ballot, mark, turn.now);
+            (PeerMessage::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last }, _) => {
+                let to = to.unwrap_or(ReplicaId(turn.config.id.0));
+                let offered = Incoming::new(id, from, to, ballot, mark, turn.now);
                 self.snapshots.on_chunk(turn, group, offered, sequence, chunk, last);
             }
             (PeerMessage::SnapshotAck { id, next }, _) => self.snapshots.on_ack(turn, from, id, next),
             (PeerMessage::SnapshotRefused { id }, _) => self.snapshots.on_refused(turn, from, id),
+            (PeerMessage::Report(report), _) => self.elastic.on_report(turn, from, *report),
             // The host has already handled it.
             (PeerMessage::Host(_), _) => {}
             (PeerMessage::Oracle { promised, auth_index, message }, Some(partitioned)) => {
@@ -362,6 +394,7 @@ impl Node {
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.colocation.reconcile(&mut self.turn);
         }
+        self.elastic.poll(&mut self.turn, self.partitioned.as_deref());
         self.snapshots.on_poll();
     }
 
@@ -395,9 +428,10 @@ impl Node {
         let dirty = turn.groups.dirty();
         debug_assert!(dirty.is_empty(), "{dirty:?} are still dirty after {BATCHES_MAX} batches");
         if let Some(partitioned) = &mut self.partitioned {
+            self.leader_changes += u64::from(self.replicas.follow(turn, partitioned, &mut self.snapshots));
             partitioned.finish_turn(turn);
         }
-        turn.load = Load::measure(&turn.groups);
+        turn.load = Load::measure(&turn.groups, |group| turn.is_absent(group));
         turn.groups.sleep_if_idle(turn.config.version_max);
         effects.append(&mut turn.effects);
         effects
@@ -484,6 +518,7 @@ impl Node {
         let (turn, partitioned) = (&self.turn, self.partitioned.as_deref());
         let has_waiters = self.writes.has_waiters()
             || self.leases.has_waiters()
+            || self.elastic.is_busy()
             || self.snapshots.has_waiters(&turn.peers)
             || partitioned.is_some_and(Partitioned::has_waiters)
             || turn.groups.awake().any(Group::has_waiters);
@@ -518,14 +553,29 @@ impl Node {
 
     /// The status of group 0, for operators. A member that does not yet vote in all partitions is shown as a learner,
     /// because it cannot replace another member. So is a removed member that some partitions still contain, because
-    /// they may need its vote to remove it.
+    /// they may need its vote to remove it. Under a managed topology the roles in group 0 are internal, and every
+    /// member that serves clients is shown as a voter.
     #[must_use]
     pub fn cluster_status(&self) -> Option<Status> {
         let mut status = self.status(GroupId::META)?;
-        if let Some(partitioned) = &self.partitioned {
-            partitioned.colocation.merge_memberships(&self.turn, &mut status);
+        match &self.partitioned {
+            _ if self.topology().is_managed => crate::elastic::show_roles(self.topology(), &mut status),
+            Some(partitioned) => partitioned.colocation.merge_memberships(&self.turn, &mut status),
+            None => {}
         }
         Some(status)
+    }
+
+    /// The newest topology that this node knows.
+    #[must_use]
+    pub const fn topology(&self) -> &Arc<Topology> {
+        &self.turn.config.topology
+    }
+
+    /// The state of this node and its replicas, as the planner gets it.
+    #[must_use]
+    pub fn report(&self) -> Report {
+        self.elastic.report(&self.turn)
     }
 
     /// The leader of each group that this node holds, as far as it knows.

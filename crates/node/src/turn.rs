@@ -4,6 +4,7 @@
 
 use base::{GroupId, Instant, NodeId};
 use kernel::ReadId;
+use placement::Table;
 
 use crate::config::NodeConfig;
 use crate::group::{Groups, LeaderHints, Load};
@@ -17,6 +18,8 @@ pub(crate) struct Turn {
     pub(crate) config: NodeConfig,
     pub(crate) groups: Groups,
     pub(crate) peers: Peers,
+    /// The holders of each partition according to the topology, if that has rows.
+    pub(crate) placement: Option<Table>,
     /// Empty unless there is a placement table.
     pub(crate) hints: LeaderHints,
     /// As measured at the end of the previous turn.
@@ -42,16 +45,21 @@ impl Turn {
 
     /// All partitions of the cluster, whether or not this node holds them, in ascending order.
     pub(crate) fn all_partitions(&self) -> Vec<GroupId> {
-        match &self.config.placement {
+        match &self.placement {
             Some(table) => table.partitions().collect(),
             None => self.groups.partitions().map(|group| group.id).collect(),
         }
     }
 
-    /// Whether a group is a partition of the cluster of which this node has no replica.
+    /// Whether a group is a partition of the cluster of which this node has no replica that it can rely on. A replica
+    /// that is joining or leaving may lag arbitrarily, so it counts only if it leads, or if it votes according to both
+    /// the row and its own log. What it has applied is still true.
     pub(crate) fn is_absent(&self, group: GroupId) -> bool {
-        let is_listed = self.config.placement.as_ref().is_some_and(|table| !table.holders(group).is_empty());
-        is_listed && self.groups.get(group).is_none()
+        let Some(row) = self.config.topology.rows.get(&group) else { return false };
+        let Some(replica) = self.groups.get(group).map(|group| &group.replica) else { return true };
+        let id = replica.replica_id();
+        let votes_in_row = row.members().iter().any(|member| member.id == id && member.is_voter);
+        !(replica.is_leader() || votes_in_row && replica.membership().is_voter(id) && !replica.is_removed())
     }
 
     /// The leader of any group, as far as this node knows. For an absent partition, it also starts a search; what was
@@ -61,10 +69,12 @@ impl Turn {
             return self.groups.leader(group);
         }
         self.hints.search(self.now);
-        self.hints.leader(group)
+        let replica = self.groups.get(group).map(|group| &group.replica);
+        let followed = replica.filter(|replica| replica.leader().is_some()).map(kernel::Replica::ballot);
+        self.hints.ballot(group).max(followed).map(|ballot| ballot.node)
     }
 
-    /// Sends a message to the leader of an absent partition, if that is known and connected. The caller resends it.
+    /// Sends a message to the leader of a partition, if that is a connected peer. The caller resends it.
     pub(crate) fn send_to_leader(&mut self, partition: GroupId, message: PeerMessage) {
         if let Some(leader) = self.find_leader(partition).filter(|leader| self.peers.is_connected(*leader)) {
             self.send(leader, message);

@@ -1,7 +1,8 @@
 //! Refuses writes and entries while the groups of a node together hold too many unapplied bytes.
 //!
 //! Invariant: all partitions together may hold about as much as a single group. Group 0 has its own limit, so that the
-//! revision oracle and leases keep working under overload.
+//! revision oracle and leases keep working under overload. So has a replica that is being filled, so that a move does
+//! not cause the writes of other partitions to be refused.
 
 use base::{GroupId, limits};
 
@@ -17,8 +18,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn measure(groups: &Groups) -> Self {
-        let partitions = groups.awake().filter(|group| group.id != GroupId::META);
+    pub(crate) fn measure(groups: &Groups, is_absent: impl Fn(GroupId) -> bool) -> Self {
+        let partitions = groups.awake().filter(|group| group.id != GroupId::META && !is_absent(group.id));
         partitions.fold(Self::default(), |load, group| Self {
             pending_bytes: load.pending_bytes + group.replica.unapplied_bytes() + group.parked_bytes,
             backlog_bytes: load.backlog_bytes + group.backlog_bytes,

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Ballot, GroupId, Instant, NodeId};
+use base::{Ballot, GroupId, Instant};
 
 /// How long a search continues after the last use of a hint. It exceeds the longest resend timeout of a coordinator.
 const SEARCH_DURATION: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ struct Search {
     next_round: Instant,
 }
 
-/// The last known leader of each absent partition.
+/// The last known leader of each partition that another node leads. Only those of absent partitions are used.
 #[derive(Debug)]
 pub(crate) struct LeaderHints {
     hints: BTreeMap<GroupId, Hint>,
@@ -43,9 +43,9 @@ impl LeaderHints {
         Self { hints: BTreeMap::new(), search: None, validity: election_timeout.min(VALIDITY_MAX) }
     }
 
-    /// The last known leader of a partition.
-    pub(crate) fn leader(&self, partition: GroupId) -> Option<NodeId> {
-        self.hints.get(&partition).map(|hint| hint.ballot.node)
+    /// The ballot of the last known leader of a partition.
+    pub(crate) fn ballot(&self, partition: GroupId) -> Option<Ballot> {
+        self.hints.get(&partition).map(|hint| hint.ballot)
     }
 
     /// Whether the leader of a partition has reported recently. This is meaningful only during a search.
@@ -53,9 +53,10 @@ impl LeaderHints {
         self.hints.get(&partition).is_some_and(|hint| now < hint.reported_at + self.validity)
     }
 
-    /// Records a report. The highest ballot wins. Returns whether the partition has a new leader.
+    /// Records a report, and returns whether the partition has a new leader. The highest ballot wins, also after a
+    /// recovery, which starts above all earlier ones.
     pub(crate) fn on_report(&mut self, now: Instant, partition: GroupId, ballot: Ballot) -> bool {
-        let known = self.hints.get(&partition).map(|hint| hint.ballot);
+        let known = self.ballot(partition);
         if known <= Some(ballot) {
             self.hints.insert(partition, Hint { ballot, reported_at: now });
         }

@@ -78,6 +78,8 @@ pub(crate) struct Group {
     parked: VecDeque<LocalWrite>,
     parked_bytes: usize,
     pub(crate) transfers: Vec<Transfer>,
+    /// The writes that this replica has proposed and the read rounds that it has started, as a measure of its load.
+    pub(crate) requests: u64,
     /// The cluster version in effect.
     pub(crate) version: ClusterVersion,
     /// The last entry proposed here to raise the version.
@@ -117,6 +119,7 @@ impl Group {
             parked: VecDeque::new(),
             parked_bytes: 0,
             transfers: Vec::new(),
+            requests: 0,
             version: ClusterVersion::FIRST,
             version_proposed_at: None,
             retention: Retention::new(log_retained_bytes),
@@ -181,6 +184,7 @@ impl Group {
             }
         };
         self.proposed = index;
+        self.requests += 1;
         match write.reply {
             ReplyTo::Local(ticket) => {
                 let added = self.proposals.add(index, origin, ticket, write.deadline);
@@ -200,6 +204,7 @@ impl Group {
         let id = *next;
         self.replica.read(now, id).ok()?;
         next.0 += 1;
+        self.requests += 1;
         Some(id)
     }
 
@@ -242,6 +247,17 @@ impl Group {
         for transfer in self.transfers.extract_if(.., |transfer| is_futile || transfer.deadline <= now) {
             effects.push(Effect::Reply(transfer.ticket, Response::TimedOut));
         }
+    }
+
+    /// Responds to all waiting requests, because the replica is deleted. Only a proposal may have been applied.
+    pub(crate) fn close(mut self, effects: &mut Vec<Effect>) {
+        let unknown = |ticket| Effect::Reply(ticket, Response::Unknown(Uncertainty::LeaderFailed));
+        effects.extend(self.proposals.into_tickets().map(unknown));
+        let readers = self.reads.expire(Instant(u64::MAX)).into_iter().map(|reader| reader.ticket);
+        let parked = self.parked.iter().map(|write| write.ticket);
+        let local = readers.chain(parked).chain(self.transfers.iter().map(|transfer| transfer.ticket));
+        let waiting = local.map(ReplyTo::Local).chain(self.queue.iter().map(|write| write.reply));
+        effects.extend(waiting.map(|reply| reply.refused(Refusal::NotLeader(None))));
     }
 
     /// Whether a turn may have work to do here. `version_max` is the cluster version that this node supports.

@@ -69,6 +69,11 @@ impl Proposals {
         done.into_values().flatten().map(|pending| pending.ticket).collect()
     }
 
+    /// All proposals that still wait.
+    pub(crate) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
+        self.by_index.into_values().flatten().map(|pending| pending.ticket)
+    }
+
     /// Proposals that waited too long; they may still be committed later.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Ticket> {
         let mut expired = Vec::new();

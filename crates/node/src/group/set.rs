@@ -50,6 +50,13 @@ impl Groups {
         Ok(())
     }
 
+    /// Takes a group out of the set. The caller must close it.
+    pub(crate) fn remove(&mut self, id: GroupId) -> Option<Group> {
+        self.dirty.remove(&id);
+        self.awake.remove(&id);
+        self.all.remove(&id)
+    }
+
     pub(crate) fn get(&self, id: GroupId) -> Option<&Group> {
         self.all.get(&id)
     }

@@ -171,6 +171,8 @@ impl Outgoing {
 pub(crate) struct Incoming {
     pub(crate) id: SnapshotId,
     pub(crate) from: NodeId,
+    /// The replica that the sender means.
+    pub(crate) to: ReplicaId,
     pub(crate) ballot: Ballot,
     pub(crate) mark: Mark,
     /// Chunks below this are handed to the host.
@@ -185,10 +187,11 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    pub(crate) fn new(id: SnapshotId, from: NodeId, ballot: Ballot, mark: Mark, now: Instant) -> Self {
+    pub(crate) fn new(id: SnapshotId, from: NodeId, to: ReplicaId, ballot: Ballot, mark: Mark, now: Instant) -> Self {
         Self {
             id,
             from,
+            to,
             ballot,
             mark,
             handed: 0,
@@ -303,7 +306,7 @@ mod tests {
 
     #[test]
     fn the_receiver_stores_each_chunk_once_and_in_order() {
-        let mut incoming = Incoming::new(SnapshotId(1), NodeId(1), Ballot::ZERO, Mark::default(), START);
+        let mut incoming = Incoming::new(SnapshotId(1), NodeId(1), ReplicaId(2), Ballot::ZERO, Mark::default(), START);
         assert!(!incoming.accept(1, false, START), "early");
         assert!(incoming.accept(0, false, START));
         assert!(!incoming.accept(0, false, START), "repeated");

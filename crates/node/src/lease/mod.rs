@@ -39,7 +39,7 @@ impl LeaseRequest {
             LeaseReply::NotFound => Response::Lease(None),
             LeaseReply::Refused(refusal) => Response::Refused(refusal),
             // A correct leader sends this only for `EnsureCopy`, and `lease_copies` handles that case.
-            LeaseReply::Noted(_) => Response::Refused(Refusal::NotReady),
+            LeaseReply::Noted(_) => Response::Refused(Refusal::NotLeader(None)),
         };
         turn.reply(ticket, response);
     }

@@ -31,7 +31,7 @@ impl Reports {
     /// Sends the reports that are owed, and requests those of all peers if the search is due for a round.
     pub(super) fn send(&mut self, turn: &mut Turn, newest: Revision) {
         let owed = std::mem::take(&mut self.0);
-        if turn.config.placement.is_none() {
+        if turn.placement.is_none() {
             return;
         }
         if turn.hints.take_due_round(turn.now, turn.peers.heartbeat_interval) {
@@ -69,8 +69,10 @@ impl Partitioned {
     fn on_leaders(&mut self, turn: &mut Turn, from: NodeId, newest: Revision, led: &[(GroupId, u64)]) {
         let mut has_new_leader = false;
         for (group, round) in led {
-            has_new_leader |=
-                turn.is_absent(*group) && turn.hints.on_report(turn.now, *group, Ballot::new(*round, from));
+            // The hint of a partition that this node holds is needed as soon as its replica is demoted.
+            let is_listed = turn.config.topology.rows.contains_key(group);
+            let is_new = is_listed && turn.hints.on_report(turn.now, *group, Ballot::new(*round, from));
+            has_new_leader |= is_new && turn.is_absent(*group);
         }
         self.transactions.on_leaders(newest);
         if has_new_leader {

@@ -28,7 +28,7 @@ mod transactions;
 use base::{GroupId, Instant};
 
 use crate::config::PartitionConfig;
-use crate::group::{Groups, Queued};
+use crate::group::{Group, Groups, Queued};
 use crate::turn::Turn;
 use colocation::Colocation;
 use holders::Reports;
@@ -69,6 +69,35 @@ impl Partitioned {
             colocation: Colocation::new(&turn.config),
             reports: Reports::default(),
         }
+    }
+
+    /// The topology has changed, so other partitions may be absent now.
+    pub(crate) fn follow_table(&mut self, turn: &mut Turn) {
+        if turn.placement.is_none() {
+            return;
+        }
+        if self.transactions.become_placed() {
+            // The table chooses the leaders from now on, and priorities would undo that.
+            turn.groups.update_all(|group| group.id != GroupId::META && group.replica.clear_leader_priority());
+        }
+        self.pings.on_status_changed();
+    }
+
+    /// The node has started a new replica of a partition.
+    pub(crate) fn add_partition(&mut self, turn: &Turn, id: GroupId) {
+        let group = turn.groups.get(id).expect("the group was just started");
+        self.oracle.add_partition(id, group.replica.mark());
+        self.transactions.add_partition(turn.now, id);
+        self.lease_copies.add_partition(id);
+    }
+
+    /// The node has dropped its replica of a partition. Refuses the requests that waited for it.
+    pub(crate) fn remove_partition(&mut self, turn: &mut Turn, group: &Group) {
+        let id = group.id;
+        quiescence::report_dropped(turn, group);
+        let unlocked = self.transactions.remove_partition(id);
+        self.oracle.remove_partition(turn, id, unlocked);
+        self.lease_copies.remove_partition(turn, id);
     }
 
     /// Ticks the groups that are due, and keeps up the contact with other nodes.

@@ -100,6 +100,27 @@ impl OracleDriver {
         }
     }
 
+    /// This node has a new replica of a partition, whose state is at `mark`.
+    pub(super) fn add_partition(&mut self, group: GroupId, mark: &Mark) {
+        self.oracle.add_partition(group);
+        self.on_installed(group, mark);
+    }
+
+    /// Refuses the reads and writes of a partition that is dropped. `unlocked` are those that waited for locks.
+    pub(super) fn remove_partition(&mut self, turn: &mut Turn, group: GroupId, unlocked: Vec<Write>) {
+        self.unapplied_origins.remove(&group);
+        let (writes, readers) = self.oracle.remove_partition(group);
+        for write in writes.into_iter().chain(unlocked) {
+            self.release(&write);
+            if let Write::Client(queued) = write {
+                turn.effects.push(queued.reply.refused(Refusal::NotLeader(None)));
+            }
+        }
+        for reader in readers {
+            turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
+        }
+    }
+
     pub(crate) const fn waiting_bytes(&self) -> usize {
         self.waiting_bytes
     }
@@ -127,6 +148,12 @@ impl OracleDriver {
         }
         self.pace.wait(turn.now);
         self.oracle.read(reader, groups);
+    }
+
+    /// Starts a request for a revision that no write gets.
+    pub(crate) fn on_skip(&mut self, now: Instant, reader: Reader) {
+        self.pace.wait(now);
+        self.oracle.skip(reader);
     }
 
     pub(crate) fn on_message(&mut self, turn: &Turn, from: NodeId, promised: Ballot, auth: Index, message: Message) {

@@ -57,8 +57,7 @@ impl Pings {
 
 /// Whether all members support pings. Releases without them do not support a placement table either.
 pub(super) fn has_pings(turn: &Turn) -> bool {
-    turn.config.placement.is_some()
-        || turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
+    turn.placement.is_some() || turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
 }
 
 /// The peers with which only pings keep up the contact.
@@ -69,7 +68,7 @@ fn monitored(turn: &Turn, transactions: &Transactions, colocation: &Colocation) 
     };
     // With spread leaders, every node reports how many voters of group 0 it reaches. Under a placement table, any of
     // them may coordinate a transaction here without sharing a partition with this node.
-    let monitors_all = colocation.spreads(turn) || turn.config.placement.is_some();
+    let monitors_all = colocation.spreads(turn) || turn.placement.is_some();
     let groups = turn.groups.partitions().filter(|group| group.leads()).chain(monitors_all.then_some(meta));
     peers.extend(groups.flat_map(|group| group.replica.membership().nodes.values()));
     peers.extend(transactions.open_coordinators());

@@ -186,6 +186,15 @@ impl Quiescence {
     }
 }
 
+/// Notifies the followers of a replica that is deleted. They would otherwise keep relying on this node.
+pub(super) fn report_dropped(turn: &mut Turn, group: &Group) {
+    for node in group.replica.membership().nodes.values() {
+        if group.replica.is_leader() && turn.peers.is_connected(*node) {
+            turn.send(*node, PeerMessage::Quiesced { accepted: Vec::new(), awake: vec![group.id] });
+        }
+    }
+}
+
 /// Whether a replica needs to know the state of `peer`: as its leader, as its follower, or to find a leader.
 fn relies_on(group: &Group, peer: NodeId) -> bool {
     match group.replica.leader() {

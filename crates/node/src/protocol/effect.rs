@@ -5,11 +5,15 @@
 //! of a group run in order, but concurrently with everything else. If an effect fails with a [`Fault`](base::Fault),
 //! the host stops the node.
 
+use std::sync::Arc;
+
 use base::{GroupId, Lsn, NodeId, Revision};
 use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Record, Refusal};
+use placement::Topology;
 
 use super::{ForwardAnswer, PeerMessage, SnapshotId, Ticket, TxnView};
+use crate::moves::ReplicaChange;
 
 /// Where the response to a request goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,7 +100,8 @@ pub enum Response {
     Done,
     /// The lease's times as the leader has them; `None` if there is no such lease.
     Lease(Option<LeaseTimes>),
-    /// Not applied.
+    /// Not applied. For a request about a partition, `NotLeader(None)` means that this node has no replica of it, or
+    /// has just dropped it; another holder may serve the request.
     Refused(Refusal),
     /// Not applied: no leader was found in time.
     TimedOut,
@@ -159,4 +164,16 @@ pub enum Effect {
     },
     /// Delete a partly received snapshot.
     SnapshotDiscard(SnapshotId),
+    /// Create, delete or recover the replica of a partition, then report [`crate::Event::ReplicaChanged`]. The node has
+    /// already dropped the old replica, and issues no other effect for this group meanwhile. Earlier effects of the
+    /// group complete first, so their clients get their outcomes.
+    ChangeReplica {
+        /// The partition.
+        group: GroupId,
+        /// What to do.
+        change: ReplicaChange,
+        /// The topology that requires it. The host stores it durably, in one step with its list of replicas, unless it
+        /// has stored a newer one.
+        topology: Arc<Topology>,
+    },
 }

@@ -1,12 +1,17 @@
 //! The inputs of a node: [`Event`], and the client [`Request`]s that it carries.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use base::{ClusterVersion, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Synced};
 use bytes::Bytes;
 use kernel::{Entry, Mark};
 use mvcc::{Lease, LeaseChange, TxnRecords, TxnStep};
+use placement::Topology;
 use txn::TxnId;
 
 use super::{PeerMessage, Transact, TxnQuery};
+use crate::config::GroupStart;
 
 /// Identifies a client request on this node. The host chooses it; the request gets exactly one response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -39,6 +44,10 @@ pub enum Request {
         /// Partitions that this node holds. If there are none, the response is the oracle's current revision.
         groups: Vec<GroupId>,
     },
+    /// Allocate [`crate::revision_oracle::SKIPPED`] revisions that no write gets. The response is
+    /// [`crate::Response::ReadReadyAt`] with the last of them, which is the revision of a partition that is founded
+    /// again. Requires several partitions.
+    SkipRevisions,
     /// Run a cross-partition transaction. The response is [`crate::Response::Committed`], or
     /// [`crate::Response::Aborted`] if it cannot run. Requires several partitions.
     Transact(Box<Transact>),
@@ -57,7 +66,7 @@ pub enum Request {
         to: Option<NodeId>,
     },
     /// Change the members of a group. Only its leader accepts this, and responds as soon as the change has started.
-    /// It is refused under a placement table.
+    /// It is refused under a managed topology, where the planner chooses the members.
     Reconfigure {
         /// The group.
         group: GroupId,
@@ -120,6 +129,24 @@ pub enum Condition {
     DiskFull,
     /// It is shutting down. No later condition replaces this one.
     Stopping,
+}
+
+impl Condition {
+    /// The condition after the host has reported `next`.
+    pub(crate) fn followed_by(self, next: Self) -> Self {
+        if self == Self::Stopping { self } else { next }
+    }
+}
+
+/// The disk space that a node uses.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Usage {
+    /// The storage quota; 0 if there is none.
+    pub quota_bytes: u64,
+    /// The part of the quota that is in use.
+    pub used_bytes: u64,
+    /// An estimate of the size of each replica, including the received part of a snapshot.
+    pub replica_bytes: BTreeMap<GroupId, u64>,
 }
 
 /// An input of a node.
@@ -194,6 +221,19 @@ pub enum Event {
         group: GroupId,
         /// The version.
         version: ClusterVersion,
+    },
+    /// Group 0 has applied a topology, or installed a snapshot with one. The host sends this before the
+    /// [`Event::Applied`] or [`Event::SnapshotInstalled`] that covers it. The node ignores one that is not newer.
+    TopologyChanged(Arc<Topology>),
+    /// The host has measured its disk usage. It does so about once per second.
+    UsageMeasured(Usage),
+    /// The response to [`crate::Effect::ChangeReplica`]. No event about the old replica follows it. If there is a new
+    /// replica, the host next sends its leases, transactions, reservation and cluster version, as it does at startup.
+    ReplicaChanged {
+        /// The partition.
+        group: GroupId,
+        /// The new replica, unless the change was a deletion.
+        start: Option<Box<GroupStart>>,
     },
     /// The response to [`crate::Effect::Load`]: entries of the log for a follower that lags.
     Loaded {

@@ -1,4 +1,4 @@
-//! The plain data that enters and leaves a node. This module imports nothing else of the crate.
+//! The plain data that enters and leaves a node. Of the crate, it imports only `config` and `moves`.
 //!
 //! - `event`: all inputs, including client requests.
 //! - `effect`: all outputs, including responses.
@@ -16,7 +16,7 @@ mod wire;
 
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
-pub use event::{Condition, Event, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket};
+pub use event::{Condition, Event, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket, Usage};
 pub use holder_message::Message as HolderMessage;
 pub use oracle_message::{End, Message as OracleMessage};
 pub use transaction::{

@@ -4,9 +4,10 @@
 //! message needs a new [`ClusterVersion`]: older members would disconnect.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId, Reader};
+use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId, Reader, ReplicaId};
 use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
+use placement::Report;
 
 use super::{HolderMessage, LeaseAsk, LeaseTimes, OracleMessage, SnapshotId};
 
@@ -38,6 +39,8 @@ pub enum PeerMessage {
     SnapshotChunk {
         /// The group.
         group: GroupId,
+        /// The receiving replica, unless it has the ID of its node, as all do without a managed topology.
+        to: Option<ReplicaId>,
         /// The sending leader's ballot.
         ballot: Ballot,
         /// The snapshot transfer.
@@ -116,6 +119,8 @@ pub enum PeerMessage {
     },
     /// About a partition of which the sender or the receiver has no replica. It is sent only under a placement table.
     Holder(HolderMessage),
+    /// The state of the sender, for the planner on the leader of group 0. It is sent only under a managed topology.
+    Report(Box<Report>),
 }
 
 /// The state in which a group is to quiesce.
@@ -180,6 +185,8 @@ const QUIESCED: u8 = 12;
 const PING: u8 = 16;
 const PONG: u8 = 17;
 const HOLDER: u8 = 18;
+const REPORT: u8 = 19;
+const SNAPSHOT_CHUNK_TO: u8 = 20;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -200,8 +207,9 @@ impl PeerMessage {
                 put_varint(out, *id);
                 answer.encode(out);
             }
-            Self::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last } => {
-                out.push(SNAPSHOT_CHUNK);
+            Self::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last } => {
+                out.push(if to.is_some() { SNAPSHOT_CHUNK_TO } else { SNAPSHOT_CHUNK });
+                to.iter().for_each(|to| put_varint(out, to.0));
                 put_varint(out, group.0);
                 put_varint(out, ballot.round);
                 put_varint(out, ballot.node.0);
@@ -255,6 +263,10 @@ impl PeerMessage {
                 out.push(HOLDER);
                 message.encode(out);
             }
+            Self::Report(report) => {
+                out.push(REPORT);
+                report.encode(out);
+            }
             Self::Ping => out.push(PING),
             Self::Pong { reach } => {
                 out.push(PONG);
@@ -295,7 +307,8 @@ impl PeerMessage {
             FORWARD_REPLY => {
                 Self::ForwardReply { id: reader.varint("forward id")?, answer: ForwardAnswer::decode(&mut reader)? }
             }
-            SNAPSHOT_CHUNK => Self::SnapshotChunk {
+            kind @ (SNAPSHOT_CHUNK | SNAPSHOT_CHUNK_TO) => Self::SnapshotChunk {
+                to: (kind == SNAPSHOT_CHUNK_TO).then(|| reader.varint("replica").map(ReplicaId)).transpose()?,
                 group: GroupId(reader.varint("group")?),
                 ballot: Ballot::new(reader.varint("ballot")?, NodeId(reader.varint("ballot")?)),
                 id: SnapshotId(reader.varint("snapshot id")?),
@@ -323,6 +336,7 @@ impl PeerMessage {
                 message: OracleMessage::decode(&mut reader)?,
             },
             HOLDER => Self::Holder(HolderMessage::decode(&mut reader)?),
+            REPORT => Self::Report(Box::new(Report::decode(&mut reader)?)),
             PING => Self::Ping,
             PONG => Self::Pong { reach: reader.varint("reach")? },
             QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
@@ -485,6 +499,7 @@ fn refusal(reader: &mut Reader) -> Result<Refusal, DecodeError> {
 #[cfg(test)]
 mod tests {
     use base::Revision;
+    use placement::{LeaderReport, ReplicaReport};
 
     use super::*;
 
@@ -519,6 +534,38 @@ mod tests {
         for (message, golden) in messages {
             check(PeerMessage::Holder(message), golden);
         }
+    }
+
+    #[test]
+    fn a_snapshot_chunk_names_its_replica_only_if_that_has_an_id_of_its_own() {
+        let mut mark = Vec::new();
+        kernel::wire::encode_mark(&Mark::default(), &mut mark);
+        let fields = [&[5, 2, 3, 7, 1, 1, mark.len() as u8][..], &mark, &[2, b'a', b'b']].concat();
+        for (to, header) in [(None, &[4][..]), (Some(ReplicaId(300)), &[20, 0xac, 0x02])] {
+            let (group, ballot, id) = (GroupId(5), Ballot::new(2, NodeId(3)), SnapshotId(7));
+            let (mark, chunk) = (Mark::default(), Bytes::from_static(b"ab"));
+            let message = PeerMessage::SnapshotChunk { group, to, ballot, id, sequence: 1, mark, chunk, last: true };
+            check(message, &[header, &fields].concat());
+        }
+    }
+
+    #[test]
+    fn golden_bytes_of_a_report() {
+        let members = vec![placement::Replica { id: ReplicaId(300), node: NodeId(3), is_voter: true }];
+        let leadership = LeaderReport { membership: Some((Index(8), members)), missing: vec![NodeId(4)], requests: 6 };
+        let (partition, id, last) = (GroupId(5), ReplicaId(300), (2, Index(9)));
+        let report = Report {
+            zone: "a".to_owned(),
+            weight: 100,
+            is_healthy: true,
+            topology_version: 7,
+            quota_bytes: 90,
+            used_bytes: 40,
+            replicas: vec![ReplicaReport { partition, id, bytes: 30, last, leadership: Some(leadership) }],
+        };
+        let node = [19, 1, b'a', 1, 100, 7, 90, 40];
+        let (replica, leader) = ([1, 5, 0xac, 0x02, 30, 2, 9], [1, 1, 8, 1, 0xac, 0x02, 3, 1, 1, 4, 6]);
+        check(PeerMessage::Report(Box::new(report)), &[&node[..], &replica, &leader].concat());
     }
 
     #[test]

@@ -93,14 +93,20 @@ impl Writes {
         let Some(Forwarded { group, request, .. }) = self.forwards.take(id, from) else { return };
         let LocalWrite { ticket, deadline, .. } = request;
         let unknown = Response::Unknown(Uncertainty::LeaderFailed);
-        let Some(group) = turn.groups.touch(group) else { return turn.reply(ticket, unknown) };
+        let group = turn.groups.touch(group);
         match answer {
-            ForwardAnswer::Accepted { index, origin }
-                if index > group.handed && group.proposals.add(index, origin, ticket, deadline) => {}
-            // The entry committed before this response arrived, or its position belongs to another command.
-            ForwardAnswer::Accepted { .. } => turn.reply(ticket, unknown),
-            // Not applied: retry when a leader is elected, or at the next poll.
-            ForwardAnswer::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => group.park(request),
+            ForwardAnswer::Accepted { index, origin } => {
+                // Otherwise the replica is deleted, the entry committed before this response arrived, or its position
+                // belongs to another command.
+                if !group.is_some_and(|it| index > it.handed && it.proposals.add(index, origin, ticket, deadline)) {
+                    turn.reply(ticket, unknown);
+                }
+            }
+            ForwardAnswer::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => match group {
+                // Not applied: retry when a leader is elected, or at the next poll.
+                Some(group) => group.park(request),
+                None => turn.reply(ticket, Response::Refused(Refusal::NotLeader(None))),
+            },
             ForwardAnswer::UsersChanged => turn.reply(ticket, Response::UsersChanged),
             ForwardAnswer::Refused(refusal) => turn.reply(ticket, Response::Refused(refusal)),
         }

@@ -43,6 +43,10 @@ pub use frontier::Frontier;
 use partition::Partition;
 use reads::{Read, Round};
 
+/// The revisions that are left unused before a partition is founded again. Its compaction floor is then clearly above
+/// every watcher's cursor, and its transaction floor above every begin revision, which may be slightly in the future.
+pub const SKIPPED: u32 = 1024;
+
 /// This node leads a group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Leadership {
@@ -112,6 +116,21 @@ impl<W, R> RevisionOracle<W, R> {
         }
     }
 
+    /// This node has a new replica of a partition.
+    pub(crate) fn add_partition(&mut self, group: GroupId) {
+        self.partitions.insert(group, Partition::new());
+    }
+
+    /// This node no longer has a partition. Returns its commands, which are certainly not in the log, and its reads.
+    pub(crate) fn remove_partition(&mut self, group: GroupId) -> (Vec<W>, Vec<R>) {
+        self.busy.remove(&group);
+        let commands = self.partitions.remove(&group).map(|mut partition| partition.take_where(&mut |_| true));
+        for round in self.rounds.values_mut() {
+            round.unsettled.remove(&group);
+        }
+        (commands.unwrap_or_default(), self.take_reads_where(|read| read.groups.contains(&group)))
+    }
+
     /// This node leads a group, or does not. Returns the commands that it cannot append any more: they are certainly
     /// not in the log.
     pub fn lead(&mut self, group: GroupId, leads: Option<Leadership>) -> Vec<W> {
@@ -147,7 +166,12 @@ impl<W, R> RevisionOracle<W, R> {
 
     /// Queues a read of these partitions.
     pub fn read(&mut self, reader: R, groups: Vec<GroupId>) {
-        self.waiting.push(Read { reader, groups });
+        self.waiting.push(Read { reader, groups, skipped: 0 });
+    }
+
+    /// Queues a read of no partition at the last of [`SKIPPED`] new revisions.
+    pub fn skip(&mut self, reader: R) {
+        self.waiting.push(Read { reader, groups: Vec::new(), skipped: SKIPPED });
     }
 
     /// Whether [`RevisionOracle::request_revisions`] has anything to request.
@@ -198,7 +222,8 @@ impl<W, R> RevisionOracle<W, R> {
     /// Sends one request for all waiting commands and reads. Returns their number.
     pub fn request_revisions(&mut self, actions: &mut Vec<Action<W, R>>) -> usize {
         let number = self.next_number;
-        let mut count = 0;
+        let skipped = self.waiting.iter().map(|read| read.skipped).max().unwrap_or(0);
+        let mut count = u64::from(skipped);
         let mut shares = Vec::new();
         for group in &self.busy {
             let partition = self.partitions.get_mut(group).expect("a partition of this node");
@@ -209,14 +234,14 @@ impl<W, R> RevisionOracle<W, R> {
             }
         }
         let reads = std::mem::take(&mut self.waiting);
-        let carried = usize::try_from(count).unwrap_or(usize::MAX).saturating_add(reads.len());
+        let carried = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX).saturating_add(reads.len());
         if carried == 0 {
             return 0;
         }
         self.next_number += 1;
         self.in_flight.insert(number, shares);
         if !reads.is_empty() {
-            let round = Round::new(reads);
+            let round = Round::new(reads, skipped);
             if planted(Defect::ReadInParallel) {
                 settle(number, &round, actions);
             }
@@ -261,14 +286,16 @@ impl<W, R> RevisionOracle<W, R> {
     fn on_time(&mut self, number: u64, mut before: Revision, actions: &mut Vec<Action<W, R>>) {
         let Some(shares) = self.in_flight.remove(&number) else { return };
         if let Some(round) = self.rounds.get_mut(&number) {
+            before.0 = before.0.saturating_add(i64::from(round.skipped));
             round.revision = Some(before);
             if !planted(Defect::ReadInParallel) {
                 settle(number, round, actions);
             }
         }
         for (group, count) in shares {
-            let partition = self.partitions.get_mut(&group).expect("asked for a partition of this node");
-            let appends = partition.answered(number, before);
+            // The revisions of a partition that was removed meanwhile stay unused.
+            let partition = self.partitions.get_mut(&group);
+            let appends = partition.map_or_else(Vec::new, |partition| partition.answered(number, before));
             actions.extend(appends.into_iter().map(|(revision, command)| Action::Append(group, revision, command)));
             before.0 = before.0.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
         }
@@ -346,9 +373,13 @@ impl<W, R> RevisionOracle<W, R> {
 
     /// Removes and returns the reads that match.
     pub fn take_reads(&mut self, matches: impl Fn(&R) -> bool) -> Vec<R> {
+        self.take_reads_where(|read| matches(&read.reader))
+    }
+
+    fn take_reads_where(&mut self, matches: impl Fn(&Read<R>) -> bool) -> Vec<R> {
         let rounds = self.rounds.values_mut().map(|round| &mut round.reads);
         let all = rounds.chain([&mut self.waiting]);
-        let taken = all.flat_map(|reads| reads.extract_if(.., |read| matches(&read.reader)).collect::<Vec<_>>());
+        let taken = all.flat_map(|reads| reads.extract_if(.., |read| matches(read)).collect::<Vec<_>>());
         taken.map(|read| read.reader).collect()
     }
 }

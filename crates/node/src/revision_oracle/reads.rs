@@ -15,6 +15,8 @@ use super::End;
 pub(super) struct Read<R> {
     pub(super) reader: R,
     pub(super) groups: Vec<GroupId>,
+    /// How many revisions must be left unused before its own.
+    pub(super) skipped: u32,
 }
 
 /// Reads that share a revision.
@@ -25,12 +27,14 @@ pub(super) struct Round<R> {
     /// Partitions that are not settled here, with the end of their logs if that is known.
     pub(super) unsettled: BTreeMap<GroupId, Option<End>>,
     pub(super) reads: Vec<Read<R>>,
+    /// The first revisions of the request, which no command gets.
+    pub(super) skipped: u32,
 }
 
 impl<R> Round<R> {
-    pub(super) fn new(reads: Vec<Read<R>>) -> Self {
+    pub(super) fn new(reads: Vec<Read<R>>, skipped: u32) -> Self {
         let unsettled = reads.iter().flat_map(|read| &read.groups).map(|group| (*group, None)).collect();
-        Self { revision: None, unsettled, reads }
+        Self { revision: None, unsettled, reads, skipped }
     }
 
     /// The partitions whose leaders have not responded.

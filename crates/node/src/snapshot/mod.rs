@@ -127,6 +127,13 @@ impl Transfers {
         receive::on_failed(turn, id);
     }
 
+    /// Ends the transfers of a group that is dropped, in both directions.
+    pub(crate) fn end_all(&mut self, group: &Group, effects: &mut Vec<Effect>) {
+        self.is_due = true;
+        effects.extend(group.outgoing.values().filter_map(send::close));
+        receive::end(group, effects);
+    }
+
     /// Time has passed, so timeouts and backoffs may have expired.
     pub(crate) const fn on_poll(&mut self) {
         self.is_due = true;

@@ -31,7 +31,14 @@ pub(super) struct Receiver {
 impl Receiver {
     /// Whether a chunk belongs to the group's incoming transfer, or starts one. Refuses any other chunk.
     pub(super) fn admit(&mut self, turn: &mut Turn, id: GroupId, offered: Incoming, sequence: u64) -> bool {
-        let Some(group) = turn.groups.touch(id) else { return false };
+        // A snapshot for an earlier replica on this node would give the new one the ballot of a leader that still
+        // counts the earlier one as a voter.
+        let is_meant =
+            |group: &&mut Group| group.replica.replica_id() == offered.to || planted(Defect::SnapshotForNode);
+        let Some(group) = turn.groups.touch(id).filter(is_meant) else {
+            turn.send(offered.from, PeerMessage::SnapshotRefused { id: offered.id });
+            return false;
+        };
         let current = group.incoming.as_ref();
         if current.is_some_and(|current| current.id == offered.id) {
             return true;
@@ -123,6 +130,13 @@ pub(super) fn on_failed(turn: &mut Turn, id: SnapshotId) {
     turn.send(incoming.from, PeerMessage::SnapshotRefused { id });
     // The failure may be that of an earlier attempt with the same id, and then the host still has this one.
     turn.effects.push(Effect::SnapshotDiscard(id));
+}
+
+/// Ends the transfer to a replica that is deleted. The host completes an installation before the deletion.
+pub(super) fn end(group: &Group, effects: &mut Vec<Effect>) {
+    let Some(incoming) = &group.incoming else { return };
+    effects.push(Effect::Send(incoming.from, PeerMessage::SnapshotRefused { id: incoming.id }));
+    effects.extend((!incoming.installing).then_some(Effect::SnapshotDiscard(incoming.id)));
 }
 
 /// The number of occupied slots.

@@ -169,7 +169,7 @@ fn is_streaming(outgoing: &Outgoing) -> bool {
 }
 
 /// Releases the view of a transfer, if it still has one.
-fn close(outgoing: &Outgoing) -> Option<Effect> {
+pub(super) fn close(outgoing: &Outgoing) -> Option<Effect> {
     is_streaming(outgoing).then_some(Effect::SnapshotClose(outgoing.id))
 }
 
@@ -213,5 +213,6 @@ fn send_chunk(
         mark.membership = Default::default();
     }
     let (ballot, id) = (leader.ballot(), outgoing.id);
-    Some(Effect::Send(outgoing.node, PeerMessage::SnapshotChunk { group, ballot, id, sequence, mark, chunk, last }))
+    let to = Some(outgoing.to).filter(|to| to.0 != outgoing.node.0);
+    Some(Effect::Send(outgoing.node, PeerMessage::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last }))
 }

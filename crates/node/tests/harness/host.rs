@@ -9,12 +9,14 @@ use base::{ClusterVersion, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Revi
 use bytes::Bytes;
 use kernel::{Entry, Mark, Member, Membership, Protocol, Record};
 use mvcc::{Batch, Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space};
+use node::moves::ReplicaChange;
+use node::refound::Refounding;
 use node::revision_oracle::WINDOW;
 use node::{
     Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, PeerMessage, Response, SnapshotId,
     Ticket,
 };
-use placement::Table;
+use placement::{Factor, Table, Topology};
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +37,8 @@ pub(crate) struct Setup {
     pub(crate) leaders: LeaderPolicy,
     /// The number of nodes, and of replicas per partition, if there is a placement table.
     pub(crate) placed: Option<(u64, usize)>,
+    /// Whether the planner leaves that table as it is.
+    pub(crate) is_paused: bool,
 }
 
 impl Setup {
@@ -48,12 +52,21 @@ impl Setup {
             leader_priority: 0,
             leaders: LeaderPolicy::Manual,
             placed: None,
+            is_paused: true,
         }
     }
 
     fn table(self) -> Option<Table> {
         let (size, replicas) = self.placed?;
         Some(Table::fixed((1..=size).map(NodeId), (1..=self.partitions).map(GroupId), replicas))
+    }
+
+    fn topology(self) -> Topology {
+        let (Some((size, replicas)), Some(table)) = (self.placed, self.table()) else { return Topology::default() };
+        let factor: Factor = replicas.to_string().parse().unwrap();
+        let mut topology = Topology::of_table((1..=size).map(NodeId), &table, factor);
+        topology.is_paused = self.is_paused;
+        topology
     }
 }
 
@@ -71,6 +84,8 @@ impl Store {
 }
 
 pub(crate) struct Host {
+    setup: Setup,
+    id: NodeId,
     pub(crate) node: Node,
     pub(crate) engine: Arc<MemEngine>,
     pub(crate) stores: BTreeMap<GroupId, Store>,
@@ -98,6 +113,10 @@ pub(crate) struct Host {
     /// A slow disk: a snapshot is being installed until somebody lets it end.
     pub(crate) slow_install: bool,
     pub(crate) install: Option<SnapshotId>,
+    /// The changes of replicas that the node has requested, in order.
+    pub(crate) replica_changes: Vec<(GroupId, ReplicaChange)>,
+    /// A slow disk: the test calls `change_replica` itself.
+    pub(crate) slow_change: bool,
     /// Stopped like a process is: nothing happens, and what arrives waits.
     pub(crate) frozen: bool,
     pub(crate) frozen_inbox: VecDeque<(NodeId, PeerMessage)>,
@@ -146,7 +165,9 @@ impl Host {
             apply_backlog_max: 1000,
             log_retained_bytes: setup.log_retained_bytes,
             version_max: setup.level,
-            placement: table.clone(),
+            topology: setup.topology().into(),
+            zone: String::new(),
+            weight: placement::WEIGHT,
             partitions: (setup.partitions > 0).then_some(PartitionConfig {
                 start: Revision(1),
                 window: WINDOW,
@@ -156,6 +177,8 @@ impl Host {
         let node = Node::new(config, groups().map(start).collect(), Lsn(1), now).unwrap();
         let engine = Arc::new(MemEngine::new());
         Self {
+            setup,
+            id: NodeId(id),
             node,
             stores: groups().map(|group| (group, Store::open(&engine, group))).collect(),
             engine,
@@ -175,6 +198,8 @@ impl Host {
             word: Vec::new(),
             slow_install: false,
             install: None,
+            replica_changes: Vec::new(),
+            slow_change: false,
             frozen: false,
             frozen_inbox: VecDeque::new(),
             clock_rate: 1000,
@@ -221,6 +246,7 @@ impl Host {
                     }
                 }
                 let (leases, steps, level) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.level());
+                let has_topology = apply.topology_changed();
                 let mut encoded = Vec::new();
                 kernel::wire::encode_mark(&mark, &mut encoded);
                 let (batch, changes) = apply.finish(encoded.into());
@@ -233,6 +259,7 @@ impl Host {
                     (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases }),
                     (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps }),
                     (level > level_before).then_some(Event::ClusterVersionReached { group, version: level }),
+                    has_topology.then(|| self.topology_event(group)).flatten(),
                     Some(Event::Applied { group, index: mark.position.index }),
                 ];
                 if !self.keeps_word {
@@ -248,8 +275,7 @@ impl Host {
                 self.snapshots_opened.push(group);
                 self.snapshots_out.insert(id, self.rows(group));
                 assert!(self.snapshots_out.len() <= limits::SNAPSHOTS_SENDING_MAX, "too many open snapshots");
-                let mark = mvcc::mark(&*self.stores[&group].engine.view()).unwrap().unwrap();
-                return vec![Event::SnapshotOpened { id, mark: kernel::wire::decode_mark(mark).unwrap() }];
+                return vec![Event::SnapshotOpened { id, mark: self.mark(group).unwrap() }];
             }
             Effect::SnapshotRead(id) => {
                 let rows = self.snapshots_out.get_mut(&id).unwrap();
@@ -275,16 +301,78 @@ impl Host {
                     return Vec::new();
                 }
                 self.snapshots_installed.push(group);
-                let mut rows: BTreeMap<_, _> = self.rows(group).into_iter().map(|(key, _)| (key, None)).collect();
-                rows.extend(self.snapshots_in.remove(&id).unwrap().into_iter().map(|(key, row)| (key, Some(row))));
-                self.stores[&group].engine.write(Batch { rows: rows.into_iter().collect() }).unwrap();
-                self.stores.insert(group, Store::open(&self.engine, group));
-                let leases = mvcc::leases(&*self.stores[&group].engine.view()).unwrap();
-                return vec![Event::LeasesLoaded { group, leases }, Event::SnapshotInstalled { id }];
+                let rows = self.snapshots_in.remove(&id).unwrap();
+                self.replace_rows(group, rows);
+                return self.reopen(group).into_iter().chain([Event::SnapshotInstalled { id }]).collect();
             }
             Effect::SnapshotDiscard(id) => drop(self.snapshots_in.remove(&id)),
+            Effect::ChangeReplica { group, change, .. } => {
+                self.replica_changes.push((group, change));
+                if !self.slow_change {
+                    return self.change_replica(group, change);
+                }
+            }
         }
         Vec::new()
+    }
+
+    /// Carries out [`Effect::ChangeReplica`].
+    pub(crate) fn change_replica(&mut self, group: GroupId, change: ReplicaChange) -> Vec<Event> {
+        let log = self.logs.remove(&group).unwrap_or_default();
+        let mut start = empty_group(self.setup, self.id.0, group, Membership::default());
+        match change {
+            ReplicaChange::Delete => {
+                self.replace_rows(group, Vec::new());
+                self.stores.remove(&group);
+                return vec![Event::ReplicaChanged { group, start: None }];
+            }
+            ReplicaChange::Create(replica) => {
+                assert!(!self.stores.contains_key(&group), "{replica} would get the rows of its predecessor");
+                start.config.replica = replica;
+            }
+            ReplicaChange::Recover { replica, index, recovery } => {
+                let applied = self.mark(group).unwrap();
+                let entries = log.range(applied.position.index.next()..).map(|(_, entry)| entry.clone()).collect();
+                let member = Member { replica, node: self.id };
+                let (store, cluster) = (&self.stores[&group].engine, self.stores[&GroupId::META].engine.view());
+                let refounding = Refounding { member, index, revision: recovery.revision };
+                let mark = refounding.run(store, applied, entries, &*cluster).unwrap();
+                let (base, last) = (mark.position, mark.position.index);
+                start.config.replica = replica;
+                start.recovered = kernel::Recovered { base, last, mark, ..Default::default() };
+            }
+        }
+        [Event::ReplicaChanged { group, start: Some(Box::new(start)) }].into_iter().chain(self.reopen(group)).collect()
+    }
+
+    /// Opens the store of a group, and returns the events that describe it.
+    fn reopen(&mut self, group: GroupId) -> Vec<Event> {
+        let store = Store::open(&self.engine, group);
+        let (view, version) = (store.engine.view(), store.machine.level());
+        self.stores.insert(group, store);
+        let loaded = [
+            Event::LeasesLoaded { group, leases: mvcc::leases(&*view).unwrap() },
+            Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view).unwrap() },
+            Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view).unwrap() },
+            Event::ClusterVersionReached { group, version },
+        ];
+        loaded.into_iter().chain(self.topology_event(group)).collect()
+    }
+
+    fn topology_event(&self, group: GroupId) -> Option<Event> {
+        let (_, encoded) = mvcc::topology(&*self.stores[&group].engine.view()).unwrap()?;
+        Some(Event::TopologyChanged(Topology::decode(encoded).unwrap().into()))
+    }
+
+    fn mark(&self, group: GroupId) -> Option<Mark> {
+        let mark = mvcc::mark(&*self.stores[&group].engine.view()).unwrap()?;
+        Some(kernel::wire::decode_mark(mark).unwrap())
+    }
+
+    fn replace_rows(&self, group: GroupId, new: Vec<(Bytes, Bytes)>) {
+        let mut rows: BTreeMap<_, _> = self.rows(group).into_iter().map(|(key, _)| (key, None)).collect();
+        rows.extend(new.into_iter().map(|(key, row)| (key, Some(row))));
+        self.stores[&group].engine.write(Batch { rows: rows.into_iter().collect() }).unwrap();
     }
 
     /// All rows of a group.

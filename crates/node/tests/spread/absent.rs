@@ -21,10 +21,10 @@ use crate::world::{Answer, Cluster, put};
 use crate::{LEASE, partition, seconds};
 
 /// The node without partitions.
-const EMPTY: NodeId = NodeId(6);
+pub(crate) const EMPTY: NodeId = NodeId(6);
 const NO_KEYS: [&str; 0] = [];
 
-fn settled(partitions: u64) -> Cluster {
+pub(crate) fn settled(partitions: u64) -> Cluster {
     let (leaders, level, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((6, 3)));
     let mut cluster = Cluster::start(Setup { leaders, level, placed, ..Setup::new(Protocol::Raft, partitions) }, 6);
     cluster.leads_at(GroupId::META, EMPTY);
@@ -34,7 +34,7 @@ fn settled(partitions: u64) -> Cluster {
 
 impl Cluster {
     /// Puts a key into all these partitions at once.
-    fn transact(&mut self, on: NodeId, protocol: CommitProtocol, key: &str, partitions: &[u64]) -> Ticket {
+    pub(crate) fn transact(&mut self, on: NodeId, protocol: CommitProtocol, key: &str, partitions: &[u64]) -> Ticket {
         let parts = split(&put(key, LeaseId(0)), &|_, _| partitions.iter().copied().map(partition).collect());
         let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
         self.request(on, Request::Transact(Box::new(Transact { protocol, parts })))
@@ -42,14 +42,14 @@ impl Cluster {
 
     /// Commits a transaction over partitions 1 and 2, and returns how long that took.
     #[track_caller]
-    fn commit(&mut self, on: NodeId, protocol: CommitProtocol, key: &str) -> Duration {
+    pub(crate) fn commit(&mut self, on: NodeId, protocol: CommitProtocol, key: &str) -> Duration {
         let (start, ticket) = (self.now, self.transact(on, protocol, key, &[1, 2]));
         let answer = self.answered(ticket);
         assert!(matches!(answer, Answer::Node(Response::Committed { .. })), "{protocol} on {on}: {answer:?}");
         self.now.since(start)
     }
 
-    fn crash(&mut self, dead: NodeId) {
+    pub(crate) fn crash(&mut self, dead: NodeId) {
         self.freeze(dead);
         self.isolate(dead);
         for other in self.ids().into_iter().filter(|other| *other != dead) {
@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     /// The transactions that hold locks, counted on the leaders of their partitions.
-    fn open_transactions(&self) -> usize {
+    pub(crate) fn open_transactions(&self) -> usize {
         self.hosts.values().map(|host| host.node.transaction_counts().unwrap().open).sum()
     }
 

@@ -6,6 +6,8 @@ mod absent;
 mod chaos;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod moves;
+mod replicas;
 mod transactions;
 mod world;
 

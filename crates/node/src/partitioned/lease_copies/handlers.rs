@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId};
+use kernel::Refusal;
 use mvcc::{Command, Lease, LeaseChange, LeaseInstance, LeaseStep};
 
 use super::LeaseCopies;
@@ -21,6 +22,19 @@ use crate::turn::Turn;
 const ELECTIONS_AWAITED: u32 = 4;
 
 impl LeaseCopies {
+    pub(crate) fn add_partition(&mut self, partition: GroupId) {
+        self.partitions.insert(partition, Copies::default());
+    }
+
+    /// Drops the copies of a partition, and refuses the requests that waited for one.
+    pub(crate) fn remove_partition(&mut self, turn: &mut Turn, partition: GroupId) {
+        self.awaited.remove(&partition);
+        let Some(mut copies) = self.partitions.remove(&partition) else { return };
+        for request in copies.expire(Instant(u64::MAX)) {
+            request.respond(turn, LeaseReply::Refused(Refusal::NotLeader(None)));
+        }
+    }
+
     /// Replaces the leases of a group with those of its state machine.
     pub(crate) fn load(&mut self, group: GroupId, leases: &[Lease]) {
         if let Some(copies) = self.partitions.get_mut(&group) {
@@ -60,7 +74,7 @@ impl LeaseCopies {
         self.remote_ends.on_ended(partition, copies);
     }
 
-    /// Whether this group is a partition that this node holds.
+    /// Whether this group is a partition of which this node has a replica.
     pub(crate) fn has(&self, partition: GroupId) -> bool {
         self.partitions.contains_key(&partition)
     }
@@ -159,6 +173,7 @@ impl LeaseCopies {
         let (now, timeout) = (turn.now, ELECTIONS_AWAITED * turn.peers.silence_max);
         let absent = if propagation.has_joint_ends() { search_absent(turn) } else { Vec::new() };
         let leaderless = turn.groups.iter().filter(|group| group.replica.leader().is_none()).map(|group| group.id);
+        let leaderless = leaderless.filter(|group| !turn.is_absent(*group));
         let leaderless = leaderless.chain(absent.into_iter().filter(|group| !turn.hints.is_current(now, *group)));
         let mut submitted: Vec<GroupId> = Vec::new();
         let has_applied = |partition, copy: &_| has_applied_end(partitions, remote_ends, partition, copy);
@@ -167,8 +182,8 @@ impl LeaseCopies {
             transactions.end_leases(turn, joint.deadline, joint.ends);
         }
         for partition in propagation.partitions() {
-            let held = partitions.get_mut(&partition);
-            let has_new_ends = held.map_or_else(|| remote_ends.take_new_ends(partition), Copies::take_new_ends);
+            let has_local_ends = partitions.get_mut(&partition).is_some_and(Copies::take_new_ends);
+            let has_new_ends = remote_ends.take_new_ends(partition) || has_local_ends;
             let has_applied = |copy: &_| has_applied_end(partitions, remote_ends, partition, copy);
             let ends = propagation.due(now, partition, has_new_ends, has_applied);
             if !ends.is_empty() {
@@ -176,7 +191,7 @@ impl LeaseCopies {
                 submit(turn, transactions, oracle, partition, LeaseStep::End(ends));
             }
         }
-        for partition in submitted.into_iter().filter(|partition| !partitions.contains_key(partition)) {
+        for partition in submitted.into_iter().filter(|partition| turn.is_absent(*partition)) {
             remote_ends.track(partition, propagation.in_flight(partition));
         }
         remote_ends.query(turn);
@@ -229,19 +244,22 @@ impl LeaseCopies {
     }
 }
 
-/// Whether a partition has applied the end of a copy, as its local replica or the report of a holder shows.
+/// Whether a partition has applied the end of a copy, as a local replica or the report of a holder shows. Either
+/// suffices, because a partition may arrive or leave while the end is in flight.
 fn has_applied_end(
     held: &BTreeMap<GroupId, Copies>,
     remote: &RemoteEnds,
     partition: GroupId,
     copy: &LeaseInstance,
 ) -> bool {
-    held.get(&partition).map_or_else(|| remote.has_applied_end(partition, copy), |copies| copies.has_applied_end(copy))
+    let local = held.get(&partition);
+    local.map_or(planted(Defect::AbsentPartitionEnded), |copies| copies.has_applied_end(copy))
+        || remote.has_applied_end(partition, copy)
 }
 
 /// Returns the partitions that this node does not hold, and searches for their leaders.
 fn search_absent(turn: &mut Turn) -> Vec<GroupId> {
-    let listed = turn.config.placement.iter().flat_map(|table| table.partitions());
+    let listed = turn.placement.iter().flat_map(|table| table.partitions());
     let absent: Vec<GroupId> = listed.filter(|partition| turn.is_absent(*partition)).collect();
     if !absent.is_empty() {
         turn.hints.search(turn.now);
@@ -252,12 +270,9 @@ fn search_absent(turn: &mut Turn) -> Vec<GroupId> {
 /// Submits a step to a partition, if its leader is reachable. There is no response: the state machine shows the result.
 fn submit(turn: &mut Turn, transactions: &mut Transactions, oracle: &mut OracleDriver, id: GroupId, step: LeaseStep) {
     let payload = Command::LeaseStep(step).encode();
-    let Some(group) = turn.groups.get(id) else {
-        return turn.send_to_leader(id, PeerMessage::Forward { id: NO_REPLY, group: id, payload });
-    };
-    if group.leads() {
+    if turn.groups.get(id).is_some_and(|group| group.leads()) {
         transactions.admit_write(turn.now, oracle, id, Write::Internal(payload));
-    } else if let Some(leader) = group.remote_leader(turn.config.id).filter(|node| turn.peers.is_connected(*node)) {
-        turn.send(leader, PeerMessage::Forward { id: NO_REPLY, group: id, payload });
+    } else {
+        turn.send_to_leader(id, PeerMessage::Forward { id: NO_REPLY, group: id, payload });
     }
 }

@@ -70,7 +70,7 @@ pub(crate) struct LeaseCopies {
     ballot: Option<Ballot>,
     remote_ends: RemoteEnds,
     queries: Queries,
-    /// The partitions that this node holds.
+    /// The partitions of which this node has a replica, even one that counts as absent.
     partitions: BTreeMap<GroupId, Copies>,
     /// The partitions in which a request waits for a copy.
     awaited: BTreeSet<GroupId>,

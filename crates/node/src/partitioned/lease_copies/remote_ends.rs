@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId};
 use mvcc::LeaseInstance;
 
@@ -48,7 +47,7 @@ impl RemoteEnds {
     /// Sends the queries that are due.
     pub(super) fn query(&mut self, turn: &mut Turn) {
         for (&group, ends) in &mut self.0 {
-            if !ends.unconfirmed.is_empty() && ends.timer.is_due(turn.now) {
+            if !ends.unconfirmed.is_empty() && turn.is_absent(group) && ends.timer.is_due(turn.now) {
                 ends.timer.sent(turn.now);
                 let copies = ends.unconfirmed.iter().copied().collect();
                 turn.send_to_leader(group, PeerMessage::Holder(HolderMessage::QueryEnded { group, copies }));
@@ -64,7 +63,6 @@ impl RemoteEnds {
 
     pub(super) fn has_applied_end(&self, partition: GroupId, copy: &LeaseInstance) -> bool {
         self.0.get(&partition).is_some_and(|ends| ends.confirmed.contains(copy))
-            || planted(Defect::AbsentPartitionEnded)
     }
 
     /// Whether the partition has responded since the last call.

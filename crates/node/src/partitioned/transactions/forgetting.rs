@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId, Revision, Threshold};
+use base::{GroupId, NodeId, Revision, Threshold};
 use mvcc::Command;
 use txn::{Entry, Outcome, Txn, TxnId};
 
@@ -39,7 +39,7 @@ impl Transactions {
         }
         self.forget_at = turn.now + FORGET_INTERVAL;
         let mut actions = Vec::new();
-        self.collect_expired(turn.now, &mut actions);
+        self.collect_expired(turn, &mut actions);
         self.run_actions(turn, actions);
         let mut deletions: BTreeMap<GroupId, Vec<TxnId>> = BTreeMap::new();
         let mut queries: BTreeMap<GroupId, Vec<(TxnId, Revision)>> = BTreeMap::new();
@@ -60,6 +60,11 @@ impl Transactions {
             }
         }
         for (group, txns) in queries {
+            // This node may have become a holder, and even the leader, since the transactions expired.
+            if let Some((finished, unfinished)) = self.split_finished(turn, group, &txns) {
+                self.on_finished(turn, group, &finished, &unfinished);
+                continue;
+            }
             for txns in batches(&txns) {
                 turn.send_to_leader(group, PeerMessage::Holder(HolderMessage::QueryFinished { group, txns }));
             }
@@ -68,7 +73,8 @@ impl Transactions {
 
     /// Finds the expired records in the partitions that this node leads. A transaction that is unfinished in a local
     /// replica is finished first, and expires again later.
-    fn collect_expired(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn collect_expired(&mut self, turn: &Turn, actions: &mut Vec<Action>) {
+        let now = turn.now;
         for group in self.sites.keys().copied().collect::<Vec<_>>() {
             let site = self.sites.get_mut(&group).expect("listed above");
             let old = site.take_old(now, OUTCOME_RETENTION);
@@ -76,13 +82,14 @@ impl Transactions {
                 continue;
             }
             for (txn, outcome) in old {
-                let mut held = txn.participants().iter().filter_map(|participant| self.sites.get(participant));
+                let mut held = txn.participants().iter().filter_map(|participant| self.held_site(turn, *participant));
                 if !held.all(|site| site.is_finished(txn.id, txn.begin)) {
                     let by = self.new_id();
                     self.coordinators.finish(now, &txn, by, outcome, actions);
                     continue;
                 }
-                let absent = txn.participants().iter().filter(|participant| !self.sites.contains_key(participant));
+                let absent =
+                    txn.participants().iter().filter(|participant| self.held_site(turn, **participant).is_none());
                 let unconfirmed = absent.copied().collect();
                 let id = txn.id;
                 let expired = Expired { txn, outcome, keepers: BTreeSet::new(), unconfirmed };
@@ -93,12 +100,24 @@ impl Transactions {
 
     /// Responds with the state of transactions in a local replica, whether or not it leads.
     pub(crate) fn report_finished(&self, turn: &mut Turn, to: NodeId, group: GroupId, txns: &[(TxnId, Revision)]) {
-        let Some(site) = self.sites.get(&group) else { return };
+        if let Some((finished, unfinished)) = self.split_finished(turn, group, txns) {
+            turn.send(to, PeerMessage::Holder(HolderMessage::Finished { group, finished, unfinished }));
+        }
+    }
+
+    /// The transactions that have finished in a partition, and the others; `None` if it is absent.
+    fn split_finished(
+        &self,
+        turn: &Turn,
+        group: GroupId,
+        txns: &[(TxnId, Revision)],
+    ) -> Option<(Vec<TxnId>, Vec<TxnId>)> {
+        let site = self.held_site(turn, group)?;
         let (mut finished, mut unfinished) = (Vec::new(), Vec::new());
         for (id, begin) in txns {
             if site.is_finished(*id, *begin) { finished.push(*id) } else { unfinished.push(*id) }
         }
-        turn.send(to, PeerMessage::Holder(HolderMessage::Finished { group, finished, unfinished }));
+        Some((finished, unfinished))
     }
 
     /// Handles the response of an absent participant.

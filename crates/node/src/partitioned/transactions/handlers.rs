@@ -71,7 +71,7 @@ impl Transactions {
                 if id.node == self.me && !self.coordinators.has(id) =>
             {
                 // Recovery needs the record, so it runs where that is.
-                return match turn.is_absent(group) {
+                return match turn.is_absent(group) && from != self.me {
                     true => turn.send(from, PeerMessage::Holder(HolderMessage::Abandoned(id))),
                     false => self.on_abandoned(turn.now, id),
                 };
@@ -176,12 +176,11 @@ impl Transactions {
         let prepared = kept.records.iter().filter_map(|record| Some(record.vote.as_ref()?.revision)).max();
         self.newest = self.newest.max(Revision(kept.floor.0 + 1)).max(prepared.unwrap_or_default());
         let waiting = site.participant.take_writes(|_| true);
-        let txns = kept.records.iter().map(|record| &record.txn).chain(kept.decisions.iter().map(|known| &known.txn));
-        let last_begin = txns.map(|txn| txn.begin).max();
         *site = Site::load(group, kept, now);
+        let last_begin = site.last_begin();
         self.active.insert(group);
         oracle.set_first_prepared(group, site.participant.first_prepared());
-        self.anticipate_floor(last_begin.unwrap_or_default());
+        self.anticipate_floor(last_begin);
         for write in waiting {
             oracle.release(&write);
             self.admit_write(now, oracle, group, write);
@@ -304,11 +303,16 @@ impl Transactions {
     }
 }
 
-/// Whether a transaction may start, as far as its absent partitions are concerned. Their leaders must have reported
-/// recently, so that it begins above their floors: one that does not is refused as late, and its outcome is unknown.
+/// Whether a transaction may start under a placement table. Each participant must have a leader, or the locks in the
+/// others would block their reads until it has one. The leaders of absent partitions must have reported recently, so
+/// that it begins above their floors: one that does not is refused as late, and its outcome is unknown.
 /// An acceptor that is no participant is awaited only briefly, because three-phase commit must survive its loss.
 fn locate(turn: &mut Turn, txn: &Txn) -> bool {
     let now = turn.now;
+    let is_leaderless = |group: &GroupId| !turn.is_absent(*group) && turn.groups.leader(*group).is_none();
+    if turn.placement.is_some() && txn.participants().iter().any(is_leaderless) {
+        return false;
+    }
     if !txn.participants().iter().chain(txn.acceptors()).any(|group| turn.is_absent(*group)) {
         return true;
     }

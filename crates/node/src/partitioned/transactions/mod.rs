@@ -33,6 +33,7 @@ use txn::{Age, To, TxnId};
 
 use super::oracle_driver::Write;
 use crate::config::NodeConfig;
+use crate::turn::Turn;
 use coordinators::{Client, Coordinators};
 pub use counts::TxnCounts;
 use forgetting::Expired;
@@ -44,16 +45,16 @@ pub(crate) struct Transactions {
     me: NodeId,
     /// Whether there is a placement table, under which a coordinator may hold none of the participants.
     is_placed: bool,
-    /// The partitions that this node holds.
+    /// The partitions of which this node has a replica, even one that counts as absent.
     sites: BTreeMap<GroupId, Site>,
     /// The partitions in which a request holds locks or waits for them.
     active: BTreeSet<GroupId>,
     coordinators: Coordinators,
     /// Transactions that start when the oracle is reachable. Nothing was sent yet, so they are certainly not applied.
     parked: VecDeque<Client>,
-    /// Transactions that start when the leaders of their absent partitions have reported. They are not applied either.
+    /// Transactions that start when the leaders of their partitions are known. They are not applied either.
     unlocated: Vec<Client>,
-    /// A report has arrived or time has passed, so some of those may be able to start.
+    /// A leader has appeared or time has passed, so some of those may be able to start.
     must_locate: bool,
     /// Transactions that acquired locks after their node had stopped coordinating them.
     orphans: BTreeMap<TxnId, Instant>,
@@ -84,7 +85,7 @@ impl Transactions {
     ) -> Self {
         Self {
             me: config.id,
-            is_placed: config.placement.is_some(),
+            is_placed: !config.topology.rows.is_empty(),
             sites: partitions.map(|group| (group, Site::new(group, now))).collect(),
             active: BTreeSet::new(),
             coordinators: Coordinators::default(),
@@ -101,6 +102,36 @@ impl Transactions {
             forget_at: now,
             expired: BTreeMap::new(),
         }
+    }
+
+    /// The cluster has a placement table. Returns whether that is new.
+    pub(super) fn become_placed(&mut self) -> bool {
+        let is_new = !std::mem::replace(&mut self.is_placed, true);
+        if is_new {
+            self.anticipate_floor(self.sites.values().map(Site::last_begin).max().unwrap_or_default());
+        }
+        is_new
+    }
+
+    pub(super) fn add_partition(&mut self, now: Instant, group: GroupId) {
+        self.sites.insert(group, Site::new(group, now));
+    }
+
+    /// Drops the site of a partition, and returns the writes that waited for its locks. Coordinators resend their
+    /// prepares to the next leader.
+    pub(super) fn remove_partition(&mut self, group: GroupId) -> Vec<Write> {
+        self.active.remove(&group);
+        self.sites.remove(&group).map_or_else(Vec::new, |mut site| site.participant.take_writes(|_| true))
+    }
+
+    /// The site of a partition, unless that is absent.
+    fn held_site(&self, turn: &Turn, group: GroupId) -> Option<&Site> {
+        self.sites.get(&group).filter(|_| !turn.is_absent(group))
+    }
+
+    /// The sites of the partitions that are not absent.
+    fn held_sites(&self, turn: &Turn) -> impl Iterator<Item = &Site> {
+        self.sites.iter().filter(|(group, _)| !turn.is_absent(**group)).map(|(_, site)| site)
     }
 
     pub(super) const fn newest(&self) -> Revision {
@@ -143,6 +174,7 @@ impl Transactions {
 
     pub(super) fn resend(&mut self) {
         self.must_resend = true;
+        self.must_locate = true;
     }
 
     /// Whether anything here has a deadline.

@@ -47,7 +47,7 @@ impl Transactions {
                 .find_map(|group| turn.groups.get(group)?.replica.last_response(id.node))
                 .map(|last| last.max(turn.peers.last_response(id.node).unwrap_or(last)));
             // A coordinator that follows this node in neither group is monitored by pings alone.
-            let is_pinged = turn.config.placement.is_some() && id.node != turn.config.id;
+            let is_pinged = turn.placement.is_some() && id.node != turn.config.id;
             let misses_pings = || is_pinged && turn.peers.is_unresponsive(now, id.node, response_timeout);
             last.map_or_else(misses_pings, |last| now >= last + response_timeout)
                 && !planted(Defect::DeafCoordinatorTrusted)

@@ -68,6 +68,12 @@ impl Site {
         matches!(self.role, Role::Leader(_))
     }
 
+    /// The highest revision at which a transaction with a record or a decision here began.
+    pub(super) fn last_begin(&self) -> Revision {
+        let recorded = self.known.records.values().map(|record| record.txn.begin);
+        recorded.chain(self.known.decisions.values().map(|decision| decision.txn.begin)).max().unwrap_or_default()
+    }
+
     /// The transactions that finished at least `age` ago and still have records. Each is returned again after `age`.
     pub(super) fn take_old(&mut self, now: Instant, age: Duration) -> Vec<(Txn, Option<Outcome>)> {
         let mut old = Vec::new();

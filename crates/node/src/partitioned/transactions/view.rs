@@ -64,13 +64,14 @@ impl Site {
 }
 
 impl Transactions {
-    fn view(&self, now: Instant, id: TxnId) -> Option<TxnView> {
-        let is_elsewhere = |txn: &&Txn| !txn.participants().iter().any(|group| self.sites.contains_key(group));
+    fn view(&self, turn: &Turn, id: TxnId) -> Option<TxnView> {
+        let (now, site) = (turn.now, |group: &GroupId| self.held_site(turn, *group));
+        let is_elsewhere = |txn: &&Txn| txn.participants().iter().all(|group| site(group).is_none());
         let coordinated = || self.coordinators.find(id).filter(is_elsewhere);
-        let txn = self.sites.values().find_map(|site| site.find(id)).or_else(coordinated)?.clone();
-        let parts = txn.participants().iter().filter_map(|group| Some(self.sites.get(group)?.view(*group, id)));
+        let txn = self.held_sites(turn).find_map(|site| site.find(id)).or_else(coordinated)?.clone();
+        let parts = txn.participants().iter().filter_map(|group| Some(site(group)?.view(*group, id)));
         let parts = parts.collect();
-        let since = self.sites.values().filter_map(|site| site.since(id)).min();
+        let since = self.held_sites(turn).filter_map(|site| site.since(id)).min();
         Some(TxnView {
             parts,
             age: since.map(|since| now.since(since)),
@@ -79,15 +80,15 @@ impl Transactions {
         })
     }
 
-    fn select(&self, query: TxnQuery) -> BTreeSet<TxnId> {
+    fn select(&self, turn: &Turn, query: TxnQuery) -> BTreeSet<TxnId> {
         match query {
             TxnQuery::Open => {
                 let queued = |site: &Site| site.participant.queued().map(|txn| txn.id).collect::<Vec<_>>();
-                self.sites.values().flat_map(|site| site.open.keys().copied().chain(queued(site))).collect()
+                self.held_sites(turn).flat_map(|site| site.open.keys().copied().chain(queued(site))).collect()
             }
             TxnQuery::Named(id) => BTreeSet::from([id]),
             TxnQuery::CommittedAt(revision) => {
-                let known_here = || self.sites.values().find_map(|site| site.committed_at(revision));
+                let known_here = || self.held_sites(turn).find_map(|site| site.committed_at(revision));
                 self.coordinators.committed_at(revision).or_else(known_here).into_iter().collect()
             }
         }
@@ -96,14 +97,14 @@ impl Transactions {
     /// Responds with the transactions that match a query.
     pub(crate) fn report(&self, turn: &mut Turn, ticket: Ticket, query: TxnQuery) {
         let views =
-            self.select(query).into_iter().take(REPORTED_MAX).filter_map(|id| self.view(turn.now, id)).collect();
+            self.select(turn, query).into_iter().take(REPORTED_MAX).filter_map(|id| self.view(turn, id)).collect();
         turn.reply(ticket, Response::Transactions(views));
     }
 
     /// Ends a transaction in place of its coordinator. Responds with [`Response::Done`] as soon as that has started, or
     /// with an empty list if this node does not know the id.
     pub(crate) fn end(&mut self, turn: &mut Turn, ticket: Ticket, id: TxnId) {
-        let Some(view) = self.view(turn.now, id) else { return turn.reply(ticket, Response::Transactions(Vec::new())) };
+        let Some(view) = self.view(turn, id) else { return turn.reply(ticket, Response::Transactions(Vec::new())) };
         let (by, mut actions) = (self.new_id(), Vec::new());
         self.coordinators.recover(turn.now, &view.txn, by, &mut actions);
         self.run_actions(turn, actions);

@@ -1,0 +1,73 @@
+//! Makes the replicas of this node follow its topology. [`replica_change`] decides, and the host does the work on disk.
+//!
+//! ```text
+//!  the row differs ─► drop the group ─► Effect::ChangeReplica ─► Event::ReplicaChanged ─► start the new group, if any
+//! ```
+//!
+//! Invariant: a partition has at most one change in progress, and no group meanwhile, so late events find nothing.
+//! Groups are dropped only at the end of a turn, when their committed entries have gone to the host and no part of the
+//! node has steps queued for them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::GroupId;
+
+use crate::config::GroupStart;
+use crate::moves::replica_change;
+use crate::partitioned::Partitioned;
+use crate::protocol::Effect;
+use crate::snapshot::Transfers;
+use crate::turn::Turn;
+
+/// The changes of replicas that the host is carrying out.
+#[derive(Debug, Default)]
+pub(crate) struct Replicas {
+    changing: BTreeSet<GroupId>,
+    /// The version of the topology that all other replicas match; `None` if they must be compared again.
+    matched_version: Option<u64>,
+}
+
+impl Replicas {
+    /// Starts the changes that the topology requires. Returns whether there were any.
+    pub(crate) fn follow(&mut self, turn: &mut Turn, partitioned: &mut Partitioned, snapshots: &mut Transfers) -> bool {
+        let version = turn.config.topology.version;
+        if self.matched_version.replace(version) == Some(version) {
+            return false;
+        }
+        let (topology, before) = (Arc::clone(&turn.config.topology), self.changing.len());
+        for &id in topology.rows.keys().filter(|id| **id != GroupId::META) {
+            let held = turn.groups.get(id).map(|group| group.replica.replica_id());
+            let Some(change) = replica_change(&topology, turn.config.id, id, held) else { continue };
+            if !self.changing.insert(id) {
+                continue;
+            }
+            if let Some(group) = turn.groups.remove(id) {
+                partitioned.remove_partition(turn, &group);
+                snapshots.end_all(&group, &mut turn.effects);
+                group.close(&mut turn.effects);
+            }
+            turn.effects.push(Effect::ChangeReplica { group: id, change, topology: Arc::clone(&topology) });
+        }
+        self.changing.len() > before
+    }
+
+    /// The host has carried out a change. The topology may already require the next one.
+    pub(crate) fn on_changed(
+        &mut self,
+        turn: &mut Turn,
+        partitioned: &mut Partitioned,
+        id: GroupId,
+        start: Option<GroupStart>,
+    ) {
+        assert!(self.changing.remove(&id), "the host changed the replica of {id} without a request");
+        self.matched_version = None;
+        let Some(start) = start else { return };
+        assert_eq!(start.config.group, id, "the host started a replica of another group");
+        let mut starts = vec![start];
+        turn.config.restrict_leader_priority(&mut starts);
+        let started = turn.groups.add(starts, turn.config.log_retained_bytes, turn.now);
+        started.expect("a new replica has no log, and the timeouts of the running ones");
+        partitioned.add_partition(turn, id);
+    }
+}
