@@ -42,12 +42,13 @@ pub use metadata::lease::{Lease, LeaseChange, attached, lease, lease_hash, lease
 pub use metadata::member::members;
 pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, meets as prefix_overlaps};
 pub use metadata::reserved_revisions::reserved_revisions;
+pub use metadata::topology::topology;
 pub use model::alarm::{Alarm, AlarmKind};
 pub use model::auth::{AuthChange, ByUser, Identity, Need, Permission, Right, Secret};
 pub use model::command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
-    SortTarget, Stamped, Txn,
+    SortTarget, Stamped, TopologyChange, Txn,
 };
 pub use model::command_codec::{changes_users, reserves, stamp, weigh};
 pub use model::member::MemberRecord;

@@ -1,4 +1,4 @@
-//! Replicated state other than keys: leases, alarms, members, users, partition rules and reservations.
+//! Replicated state other than keys: leases, alarms, members, users, partition rules, reservations and the topology.
 //!
 //! Invariant: this state is stored in the same engine as the keys, and changes in the same atomic batches.
 
@@ -9,3 +9,4 @@ pub mod member;
 pub mod partition_rules;
 pub mod quota_reserve;
 pub(crate) mod reserved_revisions;
+pub(crate) mod topology;

@@ -40,6 +40,8 @@ pub enum Command {
     ClusterVersion(ClusterVersion),
     /// Allows the revision oracle to allocate revisions up to this one. Only with several partitions.
     ReserveRevisions(Revision),
+    /// Replaces the topology. Known from [`ClusterVersion::TOPOLOGY`] on.
+    Topology(Box<TopologyChange>),
     /// Changes users or roles, or enables or disables authentication.
     Auth(AuthChange),
     /// Runs a command on behalf of a user, if the user has permission.
@@ -74,6 +76,20 @@ pub struct MemberChange {
     pub founders: Vec<MemberRecord>,
     /// What changes.
     pub step: MemberStep,
+}
+
+/// Replaces the topology by compare-and-swap, together with a change of the member records. Does not advance the
+/// revision. The outcome says whether it was replaced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopologyChange {
+    /// The version of the new topology. A stored one must have the version before it.
+    pub version: u64,
+    /// The topology, which is opaque here.
+    pub topology: Bytes,
+    /// The members known to the proposer, which are stored if there are no records yet.
+    pub founders: Vec<MemberRecord>,
+    /// The member that changes with it. Removing a member that is already removed is no error.
+    pub step: Option<MemberStep>,
 }
 
 /// One change of one member.
@@ -243,6 +259,7 @@ impl Command {
             | Self::Member(_)
             | Self::ClusterVersion(_)
             | Self::ReserveRevisions(_)
+            | Self::Topology(_)
             | Self::Rule(_)
             | Self::Auth(_) => false,
             Self::Transaction(entry) => matches!(**entry, txn::Entry::Prepare(_)),
@@ -258,6 +275,7 @@ impl Command {
             | Self::Member(_)
             | Self::Auth(_)
             | Self::ReserveRevisions(_)
+            | Self::Topology(_)
             | Self::LeaseGrant(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)

@@ -3,7 +3,7 @@
 //! Invariant: `decode(encode(c)) == c`; decoding any other input gives an error, never a panic, and allocates in
 //! proportion to the input. Byte strings are slices of the input. The layout is in `docs/formats/mvcc.md`.
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
+use base::codec::{put_bytes, put_list, put_varint, put_varint_signed};
 use base::limits::{self, TXN_DEPTH_MAX};
 use base::{ClusterVersion, DecodeError, GroupId, LeaseId, NodeId, Reader, Revision};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use crate::model::auth::{AuthChange, ByUser, Identity};
 use crate::model::command::{
     AlarmChange, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint, LeaseExpire,
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
-    SortTarget, Stamped, Txn,
+    SortTarget, Stamped, TopologyChange, Txn,
 };
 use crate::model::member::{MemberRecord, read_urls, write_urls};
 use crate::model::rule_step::{RuleStep, read_rule_count};
@@ -44,6 +44,7 @@ const RULE: u8 = 18;
 /// In front of a command: how many rules its sender knew.
 const ROUTED: u8 = 19;
 const RESERVE_REVISIONS: u8 = 20;
+const TOPOLOGY: u8 = 21;
 
 const STEP_NOTE: u8 = 1;
 const STEP_COPY: u8 = 2;
@@ -203,7 +204,8 @@ impl Command {
             }
             Self::Member(change) => {
                 out.push(MEMBER);
-                write_member_change(out, change);
+                write_founders(out, &change.founders);
+                write_member_step(out, &change.step);
             }
             Self::ClusterVersion(level) => {
                 out.push(CLUSTER_VERSION);
@@ -212,6 +214,13 @@ impl Command {
             Self::ReserveRevisions(until) => {
                 out.push(RESERVE_REVISIONS);
                 put_varint_signed(out, until.0);
+            }
+            Self::Topology(change) => {
+                out.push(TOPOLOGY);
+                put_varint(out, change.version);
+                put_bytes(out, &change.topology);
+                write_founders(out, &change.founders);
+                put_list(out, &change.step, write_member_step);
             }
             Self::Rule(step) => {
                 out.push(RULE);
@@ -292,7 +301,13 @@ impl Command {
             LEASE_STEP => Self::LeaseStep(read_lease_step(reader)?),
             TRANSACTION => Self::Transaction(Box::new(txn::Entry::decode(reader.bytes("transaction entry")?)?)),
             ALARM => Self::Alarm(read_alarm(reader)?),
-            MEMBER => Self::Member(read_member_change(reader)?),
+            MEMBER => Self::Member(MemberChange { founders: read_founders(reader)?, step: read_member_step(reader)? }),
+            TOPOLOGY => Self::Topology(Box::new(TopologyChange {
+                version: reader.varint("topology version")?,
+                topology: reader.bytes("topology")?,
+                founders: read_founders(reader)?,
+                step: reader.option(read_member_step)?,
+            })),
             CLUSTER_VERSION => Self::ClusterVersion(read_cluster_version(reader)?),
             RESERVE_REVISIONS => Self::ReserveRevisions(Revision(reader.varint_signed("reserved revision")?)),
             RULE => Self::Rule(RuleStep::read(reader)?),
@@ -306,6 +321,7 @@ impl Command {
             Self::Put(put) => put.key.len() + put.value.len() + 24,
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
+            Self::Topology(change) => change.topology.len() + 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::ClusterVersion(_) | Self::ReserveRevisions(_) => 16,
@@ -409,13 +425,15 @@ pub(crate) fn read_cluster_version(reader: &mut Reader) -> Result<ClusterVersion
     u32::try_from(level).map(ClusterVersion).map_err(|_| reader.error("cluster version"))
 }
 
-fn write_member_change(out: &mut Vec<u8>, change: &MemberChange) {
-    put_varint(out, change.founders.len() as u64);
-    for founder in &change.founders {
+fn write_founders(out: &mut Vec<u8>, founders: &[MemberRecord]) {
+    put_list(out, founders, |out, founder| {
         put_varint(out, founder.id.0);
         founder.write(out);
-    }
-    match &change.step {
+    });
+}
+
+fn write_member_step(out: &mut Vec<u8>, step: &MemberStep) {
+    match step {
         MemberStep::Add(member) => {
             out.push(MEMBER_ADD);
             put_varint(out, member.id.0);
@@ -433,23 +451,22 @@ fn write_member_change(out: &mut Vec<u8>, change: &MemberChange) {
     }
 }
 
-fn read_member_change(reader: &mut Reader) -> Result<MemberChange, DecodeError> {
-    let read_id = |reader: &mut Reader| Ok(NodeId(reader.varint("member")?));
-    let count = reader.varint("member count")?;
-    let mut founders = Vec::new();
-    for _ in 0..count {
-        let id = read_id(reader)?;
-        founders.push(MemberRecord::read(reader, id)?);
-    }
+fn read_founders(reader: &mut Reader) -> Result<Vec<MemberRecord>, DecodeError> {
+    reader.list(|reader| {
+        let id = NodeId(reader.varint("member")?);
+        MemberRecord::read(reader, id)
+    })
+}
+
+fn read_member_step(reader: &mut Reader) -> Result<MemberStep, DecodeError> {
     let kind = reader.u8("member change")?;
-    let id = read_id(reader)?;
-    let step = match kind {
+    let id = NodeId(reader.varint("member")?);
+    Ok(match kind {
         MEMBER_ADD => MemberStep::Add(MemberRecord::read(reader, id)?),
         MEMBER_UPDATE => MemberStep::Update(id, read_urls(reader)?),
         MEMBER_REMOVE => MemberStep::Remove(id),
         _ => return Err(reader.error("member change")),
-    };
-    Ok(MemberChange { founders, step })
+    })
 }
 
 /// Each lease consumes input, so an excessive count fails at the end of the input.

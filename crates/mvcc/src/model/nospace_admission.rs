@@ -31,6 +31,7 @@ impl Command {
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::ReserveRevisions(_)
+            | Self::Topology(_)
             | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Auth(_) => 0,

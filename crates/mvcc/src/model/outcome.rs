@@ -93,6 +93,8 @@ pub enum OutcomeResult {
     ClusterVersion,
     /// Reserving revisions.
     ReserveRevisions,
+    /// Whether the topology was replaced. If not, another change came first, and nothing has changed.
+    Topology(bool),
     /// A change to users or roles.
     Auth,
     /// A step of a partition rule. The rule's status is in the store.

@@ -36,6 +36,7 @@ const TRANSACTION: u8 = 15;
 const RULE: u8 = 16;
 const RESERVE_REVISIONS: u8 = 17;
 const LEASE_SEAL: u8 = 18;
+const TOPOLOGY: u8 = 19;
 
 impl Outcome {
     /// Encodes the outcome.
@@ -81,6 +82,7 @@ impl Outcome {
             }
             OutcomeResult::LeaseSeal(sealed) => out.extend([LEASE_SEAL, u8::from(*sealed)]),
             OutcomeResult::ReserveRevisions => out.push(RESERVE_REVISIONS),
+            OutcomeResult::Topology(is_replaced) => out.extend([TOPOLOGY, u8::from(*is_replaced)]),
             OutcomeResult::Member => out.push(MEMBER),
             OutcomeResult::ClusterVersion => out.push(CLUSTER_VERSION),
             OutcomeResult::Auth => out.push(AUTH),
@@ -119,6 +121,7 @@ impl Outcome {
             ALARM => OutcomeResult::Alarm(read_bool(&mut reader, "alarm changed")?),
             LEASE_SEAL => OutcomeResult::LeaseSeal(read_bool(&mut reader, "lease sealed")?),
             RESERVE_REVISIONS => OutcomeResult::ReserveRevisions,
+            TOPOLOGY => OutcomeResult::Topology(reader.flag("topology flag")?),
             MEMBER => OutcomeResult::Member,
             CLUSTER_VERSION => OutcomeResult::ClusterVersion,
             AUTH => OutcomeResult::Auth,

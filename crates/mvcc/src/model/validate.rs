@@ -54,6 +54,7 @@ impl Command {
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::ReserveRevisions(_)
+            | Self::Topology(_)
             | Self::Rule(_)
             | Self::ClusterVersion(_) => Ok(()),
         }

@@ -16,7 +16,7 @@ use crate::store::staged::Staged;
 use crate::store::state::State;
 
 /// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
-/// alarms, partition rules, reserved revisions, origin and token secret. `bump` is added to the revision.
+/// alarms, partition rules, reserved revisions, topology, origin and token secret. `bump` is added to the revision.
 pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>, Fault> {
     if is_dropped_on_restore(row_key) {
         return Ok(None);
@@ -32,8 +32,8 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
 
 /// Whether a row means nothing in a new cluster, see [`restored`].
 pub(crate) fn is_dropped_on_restore(row_key: &[u8]) -> bool {
-    let is_left =
-        [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::RESERVED_REVISIONS, keys::ORIGIN].contains(&row_key);
+    let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::RESERVED_REVISIONS, keys::TOPOLOGY, keys::ORIGIN]
+        .contains(&row_key);
     is_left || keys::belongs_to_members(row_key)
 }
 
@@ -80,7 +80,11 @@ mod tests {
         for gone in [&b"mmark"[..], b"n\0\0\0\0\0\0\0\x01", b"a\0\0\0\0\0\0\0\x01\x01", b"mtoken", b"mrules"] {
             assert_eq!(restored(&Bytes::copy_from_slice(gone), row.clone(), 1), Ok(None), "{gone:?}");
         }
-        assert!(is_dropped_on_restore(b"mclock") && is_dropped_on_restore(b"morigin"));
+        assert!(
+            is_dropped_on_restore(b"mclock")
+                && is_dropped_on_restore(b"mtopology")
+                && is_dropped_on_restore(b"morigin")
+        );
         for kept in [&b"ckey"[..], b"l\0\0\0\0\0\0\0\x01", b"mlease", b"mauth", b"uroot"] {
             assert_eq!(restored(&Bytes::copy_from_slice(kept), row.clone(), 1), Ok(Some(row.clone())), "{kept:?}");
         }

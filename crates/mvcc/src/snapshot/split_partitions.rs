@@ -29,6 +29,8 @@ struct Part {
 pub struct Splitter<F> {
     place: F,
     parts: BTreeMap<Space, Part>,
+    /// The partitions whose rows are discarded.
+    omitted: BTreeSet<Space>,
     /// The partitions that hold keys of each lease whose row has not been read yet.
     holders: BTreeMap<LeaseId, BTreeSet<Space>>,
     last: Option<Bytes>,
@@ -45,7 +47,15 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
     pub fn new(partitions: impl IntoIterator<Item = GroupId>, place: F) -> Result<Self, Fault> {
         let parts = partitions.into_iter().map(|group| Ok((Space::of(group)?, Part::default())));
         let parts = parts.collect::<Result<_, Fault>>()?;
-        Ok(Self { place, parts, holders: BTreeMap::new(), last: None, rows: Vec::new(), bytes: 0 })
+        let (omitted, holders) = (BTreeSet::new(), BTreeMap::new());
+        Ok(Self { place, parts, omitted, holders, last: None, rows: Vec::new(), bytes: 0 })
+    }
+
+    /// Produces only the rows of group 0 and of these partitions. Group 0 gets the same rows whichever they are. Call
+    /// this before the first row is taken.
+    pub fn keep_only(&mut self, partitions: &[GroupId]) {
+        self.omitted = self.parts.keys().copied().filter(|space| !partitions.contains(&space.group())).collect();
+        self.rows.retain(|(placed, _)| !self.omitted.contains(&Space::with(placed)));
     }
 
     /// Gives every group the rules that were added to the old cluster. `place` must follow them.
@@ -99,6 +109,11 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
     }
 
     fn write(&mut self, space: Space, row_key: &[u8], row: Bytes) {
+        if self.omitted.contains(&space) {
+            return;
+        }
+        // A copy, because the row shares its memory with those that were read with it, which may be discarded.
+        let row = if self.omitted.is_empty() { row } else { Bytes::copy_from_slice(&row) };
         let placed = space.placed(row_key);
         self.bytes += placed.len() + row.len();
         self.rows.push((placed, Some(row)));
@@ -142,7 +157,13 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
 
     /// The rest: counts, states at `revision`, and `mark` for each group.
     #[must_use]
-    pub fn finish(mut self, revision: Revision, mark: &Bytes) -> Batch {
+    pub fn finish(self, revision: Revision, mark: &Bytes) -> Batch {
+        self.finish_with(revision, |_| mark.clone())
+    }
+
+    /// Like [`finish`](Self::finish), with a mark that depends on the group.
+    #[must_use]
+    pub fn finish_with(mut self, revision: Revision, mark: impl Fn(GroupId) -> Bytes) -> Batch {
         let parts = std::mem::take(&mut self.parts);
         for (space, mut part) in parts.into_iter().chain([(Space::FIRST, Part::default())]) {
             if let Some((bucket, count)) = part.bucket_builder.finish() {
@@ -150,7 +171,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
             }
             let state = State { revision, compacted: revision, keys: part.keys, ahead: 0 };
             self.write(space, keys::STATE, state.encode());
-            self.write(space, keys::MARK, mark.clone());
+            self.write(space, keys::MARK, mark(space.group()));
         }
         Batch::joined([Batch { rows: self.rows }])
     }

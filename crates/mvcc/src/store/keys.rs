@@ -8,7 +8,7 @@
 //! l | lease                            a lease (see `metadata::lease`)
 //! n | member                           a member (see `metadata::member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
-//!                                      partition rules, quota reserve, auth, reserved revisions, origin
+//!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -72,6 +72,8 @@ pub(crate) const RULES: &[u8] = b"mrules";
 pub(crate) const RESERVE: &[u8] = b"mreserve";
 /// The highest revision reserved for the revision oracle (see `metadata::reserved_revisions`).
 pub(crate) const RESERVED_REVISIONS: &[u8] = b"mclock";
+/// The nodes and the replicas of the cluster (see `metadata::topology`).
+pub(crate) const TOPOLOGY: &[u8] = b"mtopology";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.

@@ -8,7 +8,7 @@ use mvcc::{
     CompareTarget, DeleteRange, DeleteResult, Identity, KeyValue, LeaseCheckpoint, LeaseExpire, LeaseGrant,
     LeaseGrantResult, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberRecord, MemberStep, Op, OpOutcome,
     OpResult, Outcome, OutcomeResult, Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder,
-    SortTarget, Stamped, Txn, TxnResult,
+    SortTarget, Stamped, TopologyChange, Txn, TxnResult,
 };
 
 use crate::store::{Store, bytes, delete, put, put_leased, put_of};
@@ -79,6 +79,18 @@ fn lease_commands_have_these_bytes() {
     check_command(&Command::ReserveRevisions(Revision(300)), b"\x01\x14\xd8\x04");
     let huge = b"\x01\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
     assert!(Command::decode(Bytes::from_static(huge)).is_err(), "a count beyond the input");
+}
+
+#[test]
+fn topology_changes_have_these_bytes() {
+    let change = |founders, step| {
+        Command::Topology(Box::new(TopologyChange { version: 300, topology: bytes("t"), founders, step }))
+    };
+    check_command(&change(Vec::new(), None), b"\x01\x15\xac\x02\x01t\0\0");
+    let founder = MemberRecord { id: NodeId(7), name: "a".to_owned(), ..MemberRecord::default() };
+    let removal = change(vec![founder], Some(MemberStep::Remove(NodeId(7))));
+    check_command(&removal, b"\x01\x15\xac\x02\x01t\x01\x07\0\x01a\0\x01\x03\x07");
+    check_outcome(&Outcome { revision: Revision(3), result: OutcomeResult::Topology(true) }, b"\x01\x06\x13\x01");
 }
 
 #[test]

@@ -247,6 +247,9 @@ fn a_lone_member_salvages_whole_transactions() {
         let found = mvcc::range(&mvcc::cross_partition::salvage(&shared, &groups).unwrap(), &span("a", "zz")).unwrap();
         let keys: String = found.result.kvs.iter().map(|kv| char::from(kv.key[0])).collect();
         assert_eq!(keys, expected, "{protocol}: {steps}");
+        // A partition that is given up does not roll the others back.
+        let alone = mvcc::cross_partition::salvage(&shared, &groups[..1]).unwrap();
+        assert_eq!(mvcc::range(&alone, &get("z")).unwrap().result.count, 1, "{protocol}: {steps}");
     }
 }
 

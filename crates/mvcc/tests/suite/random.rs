@@ -81,6 +81,7 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::Member
                 | OutcomeResult::ClusterVersion
                 | OutcomeResult::ReserveRevisions
+                | OutcomeResult::Topology(_)
                 | OutcomeResult::LeaseSeal(_)
                 | OutcomeResult::Auth
                 | OutcomeResult::Rule

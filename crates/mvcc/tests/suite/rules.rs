@@ -9,5 +9,6 @@ mod lease_copies;
 mod leases;
 mod members;
 mod reads;
+mod refounding;
 mod transactions;
 mod writes;

@@ -279,6 +279,14 @@ fn spread_again(one: &MemEngine, partitions: usize) -> Result<(), TestCaseError>
     }
     shared.write(splitter.finish(Revision(5000), &Bytes::copy_from_slice(&1u64.to_be_bytes()))).unwrap();
 
+    // A member that keeps one partition gets the same rows for it and for group 0, and no others.
+    let mut splitter = Splitter::new(groups.clone(), |key| GroupId(place(key, partitions) as u64 + 1)).unwrap();
+    splitter.keep_only(&[GroupId(1)]);
+    one.rows().into_iter().for_each(|(key, row)| splitter.take(key, row).unwrap());
+    let kept = splitter.finish(Revision(5000), &Bytes::copy_from_slice(&1u64.to_be_bytes())).rows;
+    let expected = shared.rows().into_iter().filter(|(placed, _)| Space::with(placed).group() <= GroupId(1));
+    prop_assert_eq!(kept, expected.map(|(placed, row)| (placed, Some(row))).collect::<Vec<_>>());
+
     let spaces = groups.clone().map(|group| Space::of(group).unwrap());
     let joined = Joined::of_groups(shared.view(), spaces, Revision(5000)).unwrap();
     let saved = Saved::new(Space::FIRST.view(shared.view()), joined).unwrap();

@@ -14,7 +14,7 @@
 //! - `evaluation`: what a partition reads for its part, before anything is written.
 //! - `response`: replays the whole transaction in a store built from the evaluations.
 //! - `codec`: the encoding of parts and evaluations.
-//! - `salvage`: a view of one member's partitions that contains no partial transaction.
+//! - `salvage`: a view of single replicas of the partitions that contains no partial transaction.
 
 mod codec;
 mod evaluation;
@@ -26,6 +26,6 @@ pub(crate) use evaluation::evaluate;
 pub use evaluation::{Chosen, Evaluation, choose_branches};
 pub use part::{GroupsOf, Part, footprint, split};
 pub use response::build_response;
-pub use salvage::salvage;
+pub use salvage::{salvage, salvage_from};
 
 pub use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};

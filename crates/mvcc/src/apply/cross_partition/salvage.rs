@@ -1,5 +1,5 @@
-//! A view of one member's partitions without partial transactions, for a snapshot or a recovery when there is no
-//! majority to finish the open transactions.
+//! A view of single replicas of the partitions without partial transactions, for a snapshot or a recovery when there is
+//! no majority to finish the open transactions.
 //!
 //! Invariant: a transaction that the stores have a record of is visible completely or not at all. Nothing is written.
 
@@ -26,13 +26,22 @@ use crate::store::state::{State, state};
 /// # Errors
 /// The store is corrupt.
 pub fn salvage(shared: &Arc<dyn View>, partitions: &[GroupId]) -> Result<Joined, Fault> {
-    let read = |group: &GroupId| Ok((*group, txn_records(&*Space::of(*group)?.part_of(shared))?));
-    let kept = RecordsByGroup(partitions.iter().map(read).collect::<Result<_, Fault>>()?);
+    salvage_from(&partitions.iter().map(|group| (*group, Arc::clone(shared))).collect())
+}
+
+/// Like [`salvage`], with each partition in a view of the engine that holds it. A transaction keeps its writes in these
+/// partitions even if it had others in a partition that is not among them.
+///
+/// # Errors
+/// The store is corrupt.
+pub fn salvage_from(engines: &BTreeMap<GroupId, Arc<dyn View>>) -> Result<Joined, Fault> {
+    let read = |group: &GroupId| Ok((*group, txn_records(&*Space::of(*group)?.part_of(&engines[group]))?));
+    let kept = RecordsByGroup(engines.keys().map(read).collect::<Result<_, Fault>>()?);
     let (mut stores, mut newest, mut floor) = (Vec::new(), State::FRESH.revision, State::FRESH.revision);
     for (group, here) in &kept.0 {
         let open = here.records.iter().filter(|record| matches!(record.progress, Progress::Open { .. }));
         let ends = open.map(|record| Entry::Finish(record.txn.clone(), kept.outcome(&record.txn)));
-        let store = after(shared, Space::of(*group)?, ends)?;
+        let store = after(&engines[group], Space::of(*group)?, ends)?;
         let state = state(&*store)?;
         (newest, floor) = (newest.max(state.revision), floor.max(state.compacted));
         stores.push(store);
@@ -98,8 +107,8 @@ impl RecordsByGroup {
     fn first_torn(&self) -> Option<Revision> {
         let torn = |Record { txn, progress, .. }: &Record| {
             let Progress::Closed(Outcome::Committed { revision, .. }) = progress else { return None };
-            let may_be_forgotten = |group| self.0.get(group).is_some_and(|there| txn.begin <= there.floor);
-            let lacks = |group| !may_be_forgotten(group) && self.record(*group, txn).is_none();
+            let is_unforgotten = |group| self.0.get(group).is_some_and(|there| txn.begin > there.floor);
+            let lacks = |group| is_unforgotten(group) && self.record(*group, txn).is_none();
             txn.participants().iter().any(lacks).then_some(*revision)
         };
         self.0.values().flat_map(|here| &here.records).filter_map(torn).min()

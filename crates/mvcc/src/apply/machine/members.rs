@@ -1,10 +1,12 @@
-//! Applies the commands that add, update and remove members, and rejects duplicate IDs and peer URLs.
+//! Applies the commands that add, update and remove members or replace the topology, and rejects duplicate IDs and peer
+//! URLs.
 //!
 //! Invariant: none of them advances the revision.
 
 use super::Apply;
 use crate::metadata::member::members;
-use crate::model::command::{MemberChange, MemberStep};
+use crate::metadata::topology;
+use crate::model::command::{MemberChange, MemberStep, TopologyChange};
 use crate::model::member::MemberRecord;
 use crate::model::outcome::OutcomeResult;
 use crate::model::reject::{ReadError, Reject};
@@ -12,29 +14,49 @@ use crate::store::keys;
 
 impl Apply<'_> {
     pub(super) fn member(&mut self, change: &MemberChange) -> Result<OutcomeResult, ReadError> {
+        self.change_members(&change.founders, Some(&change.step))?;
+        Ok(OutcomeResult::Member)
+    }
+
+    /// Returns whether the topology was replaced.
+    pub(super) fn replace_topology(&mut self, change: &TopologyChange) -> Result<bool, ReadError> {
+        if !topology::is_next(&self.staged, change.version)? {
+            return Ok(false);
+        }
+        match (self.change_members(&change.founders, change.step.as_ref()), &change.step) {
+            (Err(ReadError::Reject(Reject::MemberNotFound)), Some(MemberStep::Remove(_))) => {}
+            (changed, _) => changed?,
+        }
+        topology::write(&mut self.staged, change.version, &change.topology);
+        self.topology_changed = true;
+        Ok(true)
+    }
+
+    fn change_members(&mut self, founders: &[MemberRecord], step: Option<&MemberStep>) -> Result<(), ReadError> {
         let mut members = members(&self.staged)?;
         let mut written = Vec::new();
         if members.is_empty() {
-            members.clone_from(&change.founders);
-            written.clone_from(&change.founders);
-        }
-        let find = |id| members.iter().find(|member| member.id == id);
-        let present = |id| find(id).filter(|member| !member.removed).ok_or(Reject::MemberNotFound);
-        let next = match &change.step {
-            MemberStep::Add(member) if find(member.id).is_some() => return Err(Reject::MemberExists.into()),
-            MemberStep::Add(member) => member.clone(),
-            MemberStep::Update(id, urls) => MemberRecord { peer_urls: urls.clone(), ..present(*id)?.clone() },
-            MemberStep::Remove(id) => MemberRecord { removed: true, ..present(*id)?.clone() },
-        };
-        if members.iter().any(|member| member.collides(&next)) {
-            return Err(Reject::PeerUrlsExist.into());
+            members = founders.to_vec();
+            written = founders.to_vec();
         }
         // Of two rows with the same key, the last one wins.
-        written.push(next);
+        written.extend(step.map(|step| changed_record(&members, step)).transpose()?);
+        self.members_changed |= !written.is_empty();
         for member in written {
             self.staged.put(keys::member(member.id).into(), member.encode());
         }
-        self.members_changed = true;
-        Ok(OutcomeResult::Member)
+        Ok(())
     }
+}
+
+fn changed_record(members: &[MemberRecord], step: &MemberStep) -> Result<MemberRecord, Reject> {
+    let find = |id| members.iter().find(|member| member.id == id);
+    let present = |id| find(id).filter(|member| !member.removed).ok_or(Reject::MemberNotFound);
+    let next = match step {
+        MemberStep::Add(member) if find(member.id).is_some() => return Err(Reject::MemberExists),
+        MemberStep::Add(member) => member.clone(),
+        MemberStep::Update(id, urls) => MemberRecord { peer_urls: urls.clone(), ..present(*id)?.clone() },
+        MemberStep::Remove(id) => MemberRecord { removed: true, ..present(*id)?.clone() },
+    };
+    if members.iter().any(|member| member.collides(&next)) { Err(Reject::PeerUrlsExist) } else { Ok(next) }
 }

@@ -14,6 +14,7 @@ mod lease_copies;
 mod leases;
 mod members;
 mod planted;
+mod refound;
 mod txn_participant;
 
 use std::sync::Arc;
@@ -154,6 +155,7 @@ impl Machine {
             auth,
             rules,
             members_changed: false,
+            topology_changed: false,
             stamp: None,
             response_bytes_left,
             broken: false,
@@ -179,6 +181,7 @@ pub struct Apply<'a> {
     auth: Arc<Auth>,
     rules: Arc<AddedRules>,
     members_changed: bool,
+    topology_changed: bool,
     /// The revision of the stamped command in progress, and the number of events at it so far.
     stamp: Option<(i64, u32)>,
     /// The bytes of pairs that the responses of this batch may still contain in total.
@@ -207,6 +210,12 @@ impl Apply<'_> {
     #[must_use]
     pub fn members_changed(&self) -> bool {
         self.members_changed
+    }
+
+    /// Whether the topology was replaced.
+    #[must_use]
+    pub fn topology_changed(&self) -> bool {
+        self.topology_changed
     }
 
     /// The cluster version after the commands so far.
@@ -351,6 +360,7 @@ impl Apply<'_> {
             Command::Transaction(entry) => self.transaction(entry)?,
             Command::Alarm(change) => OutcomeResult::Alarm(self.alarm(*change)),
             Command::Member(change) => self.member(change)?,
+            Command::Topology(change) => OutcomeResult::Topology(self.replace_topology(change)?),
             Command::ClusterVersion(level) => self.raise_cluster_version(*level)?,
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,

@@ -105,8 +105,9 @@ impl Auth {
     }
 }
 
-/// Whether the row must never leave the cluster: it allows authenticating as any user.
+/// Whether the row must never leave the cluster: the token secret allows authenticating as any user, and the topology
+/// has the hashes of the tokens that admit nodes.
 #[must_use]
 pub fn is_secret(row_key: &[u8]) -> bool {
-    row_key == crate::store::keys::TOKEN_SECRET
+    [crate::store::keys::TOKEN_SECRET, crate::store::keys::TOPOLOGY].contains(&row_key)
 }

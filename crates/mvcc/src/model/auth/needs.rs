@@ -52,6 +52,7 @@ impl Command {
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::ReserveRevisions(_)
+            | Self::Topology(_)
             | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Auth(_) => needs.push(Need::Root),
@@ -76,6 +77,7 @@ impl Command {
             | Self::Alarm(_)
             | Self::Member(_)
             | Self::ReserveRevisions(_)
+            | Self::Topology(_)
             | Self::Rule(_)
             | Self::ClusterVersion(_) => false,
             Self::ByUser(_) => true,
