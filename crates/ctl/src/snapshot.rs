@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use connect::flags::go_duration;
 use connect::{Failure, Settings};
 use node::backup::BUMP_REVISION;
+use placement::Factor;
 use tonic::Status;
 
 use crate::partition_flags::PartitionFlags;
@@ -46,7 +47,8 @@ To recover everything, restore each member of a new cluster from the same file w
 
 The restored cluster is a new cluster that starts at a higher revision. Requests for older
 revisions fail with a 'compacted' error. The partitions and rules of the old cluster are kept
-unless --partitions or --partition-rule is given.")]
+unless --partitions or --partition-rule is given. With --replication-factor, each member keeps
+only its own partitions, so the snapshot may be larger than any one member.")]
 pub struct SnapshotArgs {
     #[command(subcommand)]
     subcommand: SnapshotCommand,
@@ -95,6 +97,10 @@ struct RestoreArgs {
     initial_advertise_peer_urls: Option<String>,
     #[command(flatten)]
     partitions: PartitionFlags,
+    /// Replicas of each partition: 1, 3, 5 or all. The member then restores only its own partitions. Give all members
+    /// the same value [default: every member holds everything]
+    #[arg(long, value_name = "FACTOR")]
+    replication_factor: Option<Factor>,
     /// Increase the revision by this amount. Choose a value greater than the number of revisions written since the
     /// snapshot was taken. 0 is treated as 1
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
@@ -213,6 +219,7 @@ fn serve_flags(arguments: &RestoreArgs) -> Vec<String> {
         ("initial-cluster-token", &arguments.initial_cluster_token),
         ("initial-advertise-peer-urls", &arguments.initial_advertise_peer_urls),
         ("listen-peer-urls", &listened),
+        ("replication-factor", &arguments.replication_factor.map(|factor| factor.to_string())),
     ];
     serve_flags.extend(given.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value.as_ref()?))));
     serve_flags

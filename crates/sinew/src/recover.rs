@@ -1,43 +1,66 @@
-//! `sinew recover`: creates a single-member cluster from the data of one surviving member.
+//! `sinew recover`: creates a single-member cluster or a snapshot from the data of surviving members.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use base::GroupId;
 use clap::Args;
 use connect::{Failure, private_files};
 use node::backup::BUMP_REVISION;
-use server::Recovered;
+use server::{RecoverOptions, Recovered, RecoverySource};
 
 /// Instructions printed after a recovery.
 const NEXT_STEPS: &str = "
 Next:
   1. Start this member as before.
   2. For each other member, run `sinew member add NAME --peer-urls=URL`, then start it
-     with an empty data directory and --initial-cluster-state existing.
+     with an empty data directory and --initial-cluster-state existing.";
+/// The same for a cluster with a replication factor, or one that nodes had joined.
+const NEXT_STEPS_MANAGED: &str = "
+Next:
+  1. Start this member as before. It holds every partition.
+  2. Run `sinew node token`, then start each other member with an empty data directory,
+     --join and --join-token.
+  3. The replication factor becomes 3. To change it, run `sinew node set --replication-factor`.";
+const OLD_MEMBERS: &str = "\
 Do not restart the old members with their data. The new cluster rejects them, but a
-majority of them would continue as the old cluster, alongside this one.
-";
+majority of them would continue as the old cluster, alongside this one.";
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Use this command when a majority of the members is permanently lost. If enough
 of them can be restarted with their data, restart them instead: that loses no
-writes.
+writes. If only some partitions have lost their majority, use `sinew partition
+recover`.
 
-Stop the surviving member first. If several members survive, recover the one
-with the highest revision. All data on this member is kept, including writes that may not have been
-committed. Writes that were not replicated to this member are lost.
+Stop the surviving members first. With several data directories, each partition
+is taken from the one that has the most of its log. All of that data is kept,
+including writes that may not have been committed. Writes that were not
+replicated to these members are lost.
+
+The first directory becomes a cluster of one, with all data. If that is too much
+for one member, write a snapshot, and restore it on several members with
+`sinew snapshot restore --replication-factor`.
 
 Examples:
   sinew recover --dry-run /var/lib/sinew   Show what would be recovered
-  sinew recover /var/lib/sinew             Recover the member")]
+  sinew recover /var/lib/sinew             Recover the member
+  sinew recover /mnt/one /mnt/two /mnt/three --snapshot all.snap")]
 pub(crate) struct RecoverArgs {
     /// Data directory of the surviving member
     data_dir: PathBuf,
+    /// Data directories of other surviving members; they are not changed
+    other_dirs: Vec<PathBuf>,
     /// Show what would be recovered, without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Write the data to this snapshot file, and change no data directory
+    #[arg(long, value_name = "FILE", conflicts_with = "bump_revision")]
+    snapshot: Option<PathBuf>,
+    /// Give up the keys of the partitions that none of the directories holds
+    #[arg(long)]
+    allow_missing_partitions: bool,
     /// Increase the revision by this amount. Choose a value greater than the number of revisions that this member may
     /// have missed. 0 is treated as 1
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
@@ -47,40 +70,96 @@ pub(crate) struct RecoverArgs {
 /// Runs `recover`.
 ///
 /// # Errors
-/// Fails if the directory cannot be recovered.
+/// Fails if the directories cannot be recovered.
 pub(crate) fn run(arguments: &RecoverArgs) -> Result<(), Failure> {
     private_files::by_default();
-    let recovered = server::recover(&arguments.data_dir, arguments.bump_revision, arguments.dry_run);
-    let recovered = recovered.map_err(|fault| Failure::Request(fault.to_string()))?;
-    Ok(std::io::stdout().lock().write_all(report(arguments, &recovered).as_bytes())?)
+    let options = RecoverOptions {
+        data_dir: &arguments.data_dir,
+        other_dirs: &arguments.other_dirs,
+        snapshot: arguments.snapshot.as_deref(),
+        allows_missing: arguments.allow_missing_partitions,
+        bump: arguments.bump_revision,
+        dry_run: arguments.dry_run,
+    };
+    let recovered = server::recover(&options).map_err(|fault| Failure::Request(fault.to_string()))?;
+    Ok(std::io::stdout().lock().write_all(report(&options, &recovered).as_bytes())?)
 }
 
-fn report(arguments: &RecoverArgs, recovered: &Recovered) -> String {
-    let Recovered { member, name, keys, revision, continues_at, before, log_was_in } = recovered;
-    let data_dir = arguments.data_dir.display();
+fn report(options: &RecoverOptions<'_>, recovered: &Recovered) -> String {
+    let mut lines = findings(recovered);
+    match (&recovered.before, options.snapshot) {
+        (Some(before), _) => lines.extend(new_cluster(options.data_dir, before, recovered)),
+        (None, Some(_)) if options.dry_run => {
+            lines.extend(["Nothing was changed. To write the snapshot:".to_owned(), command(options)]);
+        }
+        (None, Some(file)) => lines.extend([
+            format!("Snapshot saved at {}. The data directories were not changed.", file.display()),
+            "Next, run `sinew snapshot restore --replication-factor` on each member of a new cluster.".to_owned(),
+            OLD_MEMBERS.to_owned(),
+        ]),
+        (None, None) => lines.extend([
+            format!("Nothing was changed. To go on with this alone, at revision {}:", recovered.continues_at),
+            command(options),
+        ]),
+    }
+    lines.join("\n") + "\n"
+}
+
+/// What the directories hold, and what they lack.
+fn findings(recovered: &Recovered) -> Vec<String> {
+    let Recovered { sources, missing, outdated, keys, revision, .. } = recovered;
+    let mut lines = Vec::new();
+    if let [RecoverySource { member, name, .. }] = &sources[..] {
+        lines.push(format!("Member {:x} ({name}) holds {keys} keys, up to revision {revision}.", member.0));
+    } else {
+        lines.push(format!("{} members hold {keys} keys, up to revision {revision}:", sources.len()));
+        lines.extend(sources.iter().map(|RecoverySource { member, name, groups }| match &groups[..] {
+            [] => format!("  {:x} ({name}) has nothing newer than the others", member.0),
+            _ => format!("  {:x} ({name}) provides groups {}", member.0, numbers(groups)),
+        }));
+    }
+    lines.push(format!("Writes after revision {revision} may be missing if only the lost members held them."));
+    if !missing.is_empty() {
+        lines.push(format!("ALL KEYS of these partitions are missing: {}.", numbers(missing)));
+    }
+    if !outdated.is_empty() {
+        lines.push(format!(
+            "These partitions come from replicas that had been replaced, and may lack much older writes too: {}.",
+            numbers(outdated)
+        ));
+    }
+    lines
+}
+
+fn new_cluster(data_dir: &Path, before: &Path, recovered: &Recovered) -> Vec<String> {
+    let data_dir = data_dir.display();
     let mut lines = vec![
-        format!("Member {:x} ({name}) holds {keys} keys, up to revision {revision}.", member.0),
-        format!("Writes after revision {revision} may be missing if only the lost members held them."),
-    ];
-    let Some(before) = before else {
-        lines.push(format!("Nothing was changed. To go on with this alone, at revision {continues_at}:"));
-        lines.push(format!("  sinew recover {data_dir}"));
-        return lines.join("\n") + "\n";
-    };
-    lines.extend([
-        format!("Recovered: {data_dir} is a new cluster of one now, at revision {continues_at}:"),
+        format!("Recovered: {data_dir} is a new cluster of one now, at revision {}:", recovered.continues_at),
         "the revision was increased so that clients cannot mistake an old value for a new one.".to_owned(),
         format!("The data as it was is in {}: remove it once you have verified the recovery.", before.display()),
-    ]);
-    if let Some(wal_dir) = log_was_in {
+    ];
+    if let Some(wal_dir) = &recovered.log_was_in {
         lines.extend([
             format!("Its log stays in {}. The new log is in {data_dir}/wal:", wal_dir.display()),
             "start without --wal-dir, or set it to an empty directory and follow the instructions printed at startup."
                 .to_owned(),
         ]);
     }
-    lines.push(NEXT_STEPS.to_owned());
-    lines.join("\n")
+    lines.extend([if recovered.was_managed { NEXT_STEPS_MANAGED } else { NEXT_STEPS }, OLD_MEMBERS].map(str::to_owned));
+    lines
+}
+
+/// The command that performs what a dry run has shown.
+fn command(options: &RecoverOptions<'_>) -> String {
+    let mut words = vec![format!("  sinew recover {}", options.data_dir.display())];
+    words.extend(options.other_dirs.iter().map(|data_dir| data_dir.display().to_string()));
+    words.extend(options.snapshot.map(|file| format!("--snapshot {}", file.display())));
+    words.extend(options.allows_missing.then(|| "--allow-missing-partitions".to_owned()));
+    words.join(" ")
+}
+
+fn numbers(groups: &[GroupId]) -> String {
+    groups.iter().map(|group| group.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -89,26 +168,55 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_report_says_what_may_be_missing_and_what_to_do_next() {
-        let mut arguments = RecoverArgs { data_dir: "/data".into(), dry_run: true, bump_revision: 10 };
-        let dry_run = Recovered {
-            member: NodeId(0xab),
-            name: "one".to_owned(),
+    fn source(member: u64, name: &str, groups: &[u64]) -> RecoverySource {
+        let groups = groups.iter().copied().map(GroupId).collect();
+        RecoverySource { member: NodeId(member), name: name.to_owned(), groups }
+    }
+
+    fn dry_run() -> Recovered {
+        Recovered {
+            sources: vec![source(0xab, "one", &[0])],
+            missing: Vec::new(),
+            outdated: Vec::new(),
+            was_managed: false,
             keys: 3,
             revision: Revision(7),
             continues_at: Revision(17),
             before: None,
             log_was_in: Some("/fast/wal".into()),
-        };
-        let text = report(&arguments, &dry_run);
+        }
+    }
+
+    #[track_caller]
+    fn check(options: &RecoverOptions<'_>, recovered: &Recovered, expected: &[&str], unexpected: &str) {
+        let text = report(options, recovered);
+        assert!(expected.iter().all(|expected| text.contains(expected)) && !text.contains(unexpected), "{text}");
+    }
+
+    #[test]
+    fn the_report_says_what_may_be_missing_and_what_to_do_next() {
+        let options = RecoverOptions::of(Path::new("/data"));
         let expected =
             ["ab (one) holds 3 keys, up to revision 7.", "may be missing", "Nothing was changed", "revision 17"];
-        assert!(expected.iter().all(|expected| text.contains(expected)) && !text.contains("/fast"), "{text}");
-        arguments.dry_run = false;
-        let text = report(&arguments, &Recovered { before: Some("/data/before".into()), ..dry_run });
+        check(&RecoverOptions { dry_run: true, ..options }, &dry_run(), &expected, "/fast");
+        let done = Recovered { before: Some("/data/before".into()), ..dry_run() };
         let expected =
             ["may be missing", "is in /data/before", "member add", "revision 17", "Its log stays in /fast/wal"];
-        assert!(expected.iter().all(|expected| text.contains(expected)), "{text}");
+        check(&options, &done, &expected, "--join");
+        check(&options, &Recovered { was_managed: true, ..done }, &["--join"], "member add");
+    }
+
+    #[test]
+    fn the_report_names_the_source_of_each_group_and_the_missing_partitions() {
+        let (other_dirs, snapshot) = (&["/two".into(), "/three".into()][..], Some(Path::new("all.snap")));
+        let options =
+            RecoverOptions { other_dirs, snapshot, allows_missing: true, ..RecoverOptions::of(Path::new("/one")) };
+        let sources = vec![source(1, "one", &[0, 2]), source(2, "two", &[4]), source(3, "three", &[])];
+        let found =
+            Recovered { sources, missing: vec![GroupId(1), GroupId(3)], outdated: vec![GroupId(4)], ..dry_run() };
+        let expected = ["(one) provides groups 0, 2", "(three) has nothing", "missing: 1, 3.", "too: 4.", "saved at"];
+        check(&options, &found, &expected, "cluster of one");
+        let command = "sinew recover /one /two /three --snapshot all.snap --allow-missing-partitions";
+        check(&RecoverOptions { dry_run: true, ..options }, &found, &[command], "saved at");
     }
 }

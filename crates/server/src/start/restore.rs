@@ -1,7 +1,7 @@
 //! Creates the data directory of a member of a new cluster from a snapshot.
 //!
-//! Invariant: all members that are restored from one file with the same flags start from the same state. The directory
-//! appears complete or not at all.
+//! Invariant: all members that are restored from one file with the same flags start from the same state, in the
+//! groups that they share. The directory appears complete or not at all.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -11,6 +11,7 @@ use base::{Fault, NodeId};
 use bytes::Bytes;
 use kernel::Protocol;
 use node::backup::{Layout, Origin};
+use placement::Topology;
 use storage::disk::sync_name;
 use storage::{FirstMembers, SnapshotFile};
 
@@ -37,7 +38,7 @@ pub struct Summary {
     pub is_compacted: bool,
 }
 
-fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
+pub(super) fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
     Fault::Io { operation, path: path.display().to_string(), cause: error.to_string() }
 }
 
@@ -91,7 +92,7 @@ const STAGING_NAME: &str = ".restoring";
 const PARTS: [&str; 5] = ["wal", "engine", "snapshot", "MEMBERS", "IDENTITY"];
 
 /// Creates the data directory of one member of a new cluster with this `layout`, from a snapshot of `origin`. The new
-/// cluster begins at [`Origin::start`].
+/// cluster begins at [`Origin::start`]. With a replication factor, only the member's own partitions are written.
 ///
 /// # Errors
 /// The directory is not empty, the flags are invalid, or the snapshot cannot be used. Nothing is left behind in these
@@ -158,8 +159,8 @@ fn move_up(staging: &Path, target: &Path) -> Result<(), Fault> {
     remove(staging)
 }
 
-/// Removes what an interrupted restore has left.
-fn remove(path: &Path) -> Result<(), Fault> {
+/// Removes a file or a directory, if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), Fault> {
     let removed = match path.is_dir() {
         true => std::fs::remove_dir_all(path),
         false if path.exists() => std::fs::remove_file(path),
@@ -171,11 +172,13 @@ fn remove(path: &Path) -> Result<(), Fault> {
 fn initial_member(config: &Config, member_list: &MemberList, layout: Layout) -> InitialMember {
     let me = member_list.me();
     let token = Some(config.initial_cluster_token.clone());
+    let founders = member_list.members().into_iter().map(|member| member.id);
     InitialMember {
         cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
         protocol: config.consensus.unwrap_or(Protocol::Raft),
+        topology: config.replication_factor.map(|factor| Topology::founding(founders, layout.map().count(), factor)),
         layout,
         membership: initial_membership(member_list),
         first: FirstMembers { token, members: member_list.records() },
