@@ -2,8 +2,9 @@
 //!
 //! Usage: `cargo run -p sim --profile planted --features planted --example soak -- --seeds 400 --planted all`. To
 //! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
-//! For six nodes with a fixed placement: `--placed`. For one defect: `--seeds 0 --planted W3`. Exits with 1 if a run
-//! fails or a defect is not found.
+//! For six nodes with three replicas of each partition: `--placed`. For those of which one is lost and recovered:
+//! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For one defect: `--seeds 0 --planted W3`.
+//! Exits with 1 if a run fails or a defect is not found.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use base::{Defect, Threshold};
 use kernel::Protocol;
 use placement::PartitionCount;
-use sim::{Config, Counter, FailureKind, Hunt, Profile, Tally, Verdict};
+use sim::{Config, Counter, FailureKind, Hunt, MoveStep, Profile, Tally, Verdict};
 
 /// Runs are about 10 % faster than with the system allocator.
 #[global_allocator]
@@ -40,8 +41,12 @@ struct Options {
     protocol: Option<Protocol>,
     profile: Option<Profile>,
     partitions: Option<PartitionCount>,
-    /// Whether every run has a fixed placement.
+    /// Whether every run has six nodes and three replicas of each partition.
     is_placed: bool,
+    /// Whether every run recovers a partition that has lost its majority.
+    loses_partition: bool,
+    /// Whether every run is elastic.
+    is_elastic: bool,
     planted: Vec<Hunt>,
     /// Whether to stop as soon as a defect has been found once.
     once: bool,
@@ -86,7 +91,9 @@ impl Options {
             protocol,
             profile: profile.transpose()?,
             partitions: partitions.transpose()?,
-            is_placed: args.iter().any(|arg| arg == "--placed"),
+            is_placed: args.iter().any(|arg| arg == "--placed" || arg == "--lost-partition"),
+            loses_partition: args.iter().any(|arg| arg == "--lost-partition"),
+            is_elastic: args.iter().any(|arg| arg == "--elastic"),
             planted: match value("--planted").map(String::as_str) {
                 None => Vec::new(),
                 Some("all") => sim::HUNTS.to_vec(),
@@ -113,7 +120,16 @@ impl Options {
             }
             None => config,
         };
-        if self.is_placed { config.with_placement() } else { config }.with_profile(profile)
+        let config = config.with_profile(profile);
+        if self.is_elastic && !config.is_elastic && profile != Profile::OverTheLimit {
+            let is_single = self.partitions.is_none() && config.partitions == PartitionCount::ONE;
+            return if is_single { config.with_partitions(4) } else { config }.elastic_in_turn(self.duration);
+        }
+        match (self.is_placed, self.loses_partition && profile != Profile::OverTheLimit) {
+            (_, true) => config.with_lost_partition(),
+            (true, false) => config.with_placement(),
+            (false, false) => config,
+        }
     }
 }
 
@@ -181,18 +197,21 @@ fn run_seeds(options: &Options) -> bool {
     reaches_rare_cases(&tally, options) && tally.failed.is_empty()
 }
 
-/// Whether both sides of each threshold were reached, and a node crashed inside the installation of a snapshot, if the
-/// runs were many and varied enough to expect that.
+/// Whether both sides of each threshold were reached, and a node crashed inside the installation of a snapshot and at
+/// each step of a move, if the runs were many and varied enough to expect that.
 fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
     let mut missed = tally.coverage.missed();
     // Simulated clients stay within the limits that refuse a request.
     missed.retain(|threshold| ![Threshold::PastPairs, Threshold::FoundBytes].contains(threshold));
     println!("thresholds with a side that no run reached: {missed:?}");
-    let is_forced = options.profile.is_some() || options.partitions.is_some() || options.is_placed;
+    let is_forced =
+        options.profile.is_some() || options.partitions.is_some() || options.is_placed || options.is_elastic;
     let is_varied = !is_forced && options.duration.as_secs() >= 60;
     let crashes = tally.counters.get(Counter::CrashesInInstalls);
     println!("crashes inside installations: {crashes}");
-    missed.is_empty() && crashes > 0 || !is_varied || tally.runs < COVERING_RUNS
+    let steps: Vec<_> = MoveStep::ALL.iter().filter(|step| tally.counters.get(step.counter()) == 0).collect();
+    println!("steps of a move without a crash: {steps:?}");
+    missed.is_empty() && crashes > 0 && steps.is_empty() || !is_varied || tally.runs < COVERING_RUNS
 }
 
 fn summary(tally: &Tally, progress: &Progress, options: &Options) {

@@ -6,10 +6,10 @@
 //! - Equal applied indexes mean equal states (I8).
 //! - A leader expires leases only after a quorum has confirmed that it was the leader at their deadline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Ballot, Index, Instant, LeaseId, NodeId, ReplicaId};
-use kernel::EntryKind;
+use kernel::{EntryKind, Mark};
 use mvcc::StateHash;
 
 use crate::confirmations::Confirmations;
@@ -19,7 +19,9 @@ use crate::members::Memberships;
 /// The global state of one group.
 #[derive(Default)]
 pub(crate) struct AgreementChecker {
-    /// Decided entries from index 1 on, each with the ballot in which it was first known to be decided.
+    /// The index after which the log starts.
+    base: Index,
+    /// Decided entries after `base`, each with the ballot in which it was first known to be decided.
     decided: Vec<(EntryKey, Ballot)>,
     leaders: BTreeMap<Ballot, NodeId>,
     states: BTreeMap<Index, StateHash>,
@@ -29,9 +31,21 @@ pub(crate) struct AgreementChecker {
 }
 
 impl AgreementChecker {
+    /// For a group that is founded again with this state.
+    pub(crate) fn starting_at(mark: &Mark) -> Self {
+        let mut checker = Self { base: mark.position.index, ..Self::default() };
+        checker.memberships.meet(&mark.membership);
+        checker
+    }
+
     /// The highest index that any node knows to be committed.
     pub(crate) fn decided(&self) -> Index {
-        Index(self.decided.len() as u64)
+        Index(self.base.0 + self.decided_count())
+    }
+
+    /// The number of decided entries.
+    pub(crate) fn decided_count(&self) -> u64 {
+        self.decided.len() as u64
     }
 
     /// Records that `node`, in `ballot`, considers `key` decided at `index`. `holds` reports which replicas hold it
@@ -43,18 +57,19 @@ impl AgreementChecker {
         key: &EntryKey,
         holds: impl Fn(ReplicaId) -> bool,
     ) -> Result<bool, String> {
-        if let Some((known, _)) = self.decided.get(index.0 as usize - 1) {
+        if let Some((known, _)) = self.decided.get((index.0 - self.base.0 - 1) as usize) {
             return match known.same_value(key) {
                 true => Ok(false),
                 false => Err(format!("slot {index} holds {key:?} at {node}, but was decided as {known:?}")),
             };
         }
-        if index.0 != self.decided.len() as u64 + 1 {
-            return Err(format!("{node} applies {index}, but only {} was decided before", self.decided.len()));
+        if index != self.decided().next() {
+            return Err(format!("{node} applies {index}, but only {} was decided before", self.decided()));
         }
         let is_change = key.kind == EntryKind::Config;
         if !self.memberships.may_decide(index, is_change, &holds) {
-            let held: Vec<u64> = (1..64).filter(|replica| holds(ReplicaId(*replica))).collect();
+            let members = self.memberships.current().flat_map(|membership| membership.nodes.keys().copied());
+            let held: BTreeSet<ReplicaId> = members.filter(|replica| holds(*replica)).collect();
             return Err(format!("{node} considers slot {index} decided, but it is durable only on {held:?}"));
         }
         self.memberships.decide(index, is_change);
@@ -71,7 +86,9 @@ impl AgreementChecker {
         // A node may learn late that it won an old ballot. It can no longer decide anything, and its log need not
         // contain later decisions. The ballot of the decision matters here, not the entry's stamp, because an entry of
         // an old ballot may be decided in a later one.
-        for ((key, decided), index) in self.decided.iter().zip(1..).skip(log.base().0 as usize) {
+        for ((key, decided), index) in
+            self.decided.iter().zip(self.base.0 + 1..).skip((log.base().0 - self.base.0) as usize)
+        {
             if *decided >= ballot {
                 continue;
             }

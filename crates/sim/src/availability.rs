@@ -29,7 +29,7 @@ const LASTS_US: u64 = 3_000_000;
 /// The same for spread leaders, which take longer to settle, and of which the fault hits some.
 const SPREAD_FAULT_US: u64 = 8_000_000;
 const SPREAD_LASTS_US: u64 = 5_000_000;
-/// Under a fixed placement, the fault must outlast the timeout of remote calls.
+/// In a managed cluster, the fault must outlast the timeout of remote calls.
 const PLACED_LASTS_US: u64 = 7_000_000;
 /// Clients start this long before the fault. They continue as long after it, because a returning member may also
 /// disturb the others.
@@ -124,7 +124,7 @@ impl Scenario {
     /// The run without a fault fails, or has no leader.
     pub fn new(config: Config) -> Result<Self, Failure> {
         let (leaders, fault) = match config.leaders {
-            _ if config.is_placed => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + PLACED_LASTS_US),
+            _ if config.is_managed() => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + PLACED_LASTS_US),
             LeaderPolicy::Manual | LeaderPolicy::Colocated => (LeaderPolicy::Colocated, FAULT_US..FAULT_US + LASTS_US),
             LeaderPolicy::Spread => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + SPREAD_LASTS_US),
         };

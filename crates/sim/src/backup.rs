@@ -19,7 +19,7 @@ use node::{Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionC
 use placement::{PartitionCount, PartitionId, PartitionMap};
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
-use crate::machine::{encode_mark, membership, store};
+use crate::machine::{encode_mark, loaded, membership, store};
 
 const STEP: Duration = Duration::from_millis(100);
 /// A restored member must accept a write within this many steps.
@@ -198,7 +198,9 @@ impl Restored {
             apply_backlog_max: 1000,
             log_retained_bytes: u64::MAX,
             version_max: ClusterVersion::LATEST,
-            placement: None,
+            topology: Arc::default(),
+            zone: String::new(),
+            weight: placement::WEIGHT,
             partitions: self.layout.map().has_several().then_some(PartitionConfig {
                 start,
                 window: WINDOW,
@@ -209,11 +211,7 @@ impl Restored {
         let groups: Vec<_> = starts.iter().map(|start| start.config.group).collect();
         let mut node = Node::new(config, starts, Lsn(1), now)?;
         for group in groups {
-            let view = self.view(group);
-            node.handle(now, Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? });
-            node.handle(now, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? });
-            node.handle(now, Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
-            node.handle(now, Event::ClusterVersionReached { group, version: mvcc::level(&*view)? });
+            loaded(group, &*self.view(group))?.into_iter().for_each(|event| node.handle(now, event));
         }
         Ok(node)
     }

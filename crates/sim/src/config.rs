@@ -6,18 +6,17 @@ use std::time::Duration;
 use base::{Defect, GroupId, NodeId};
 use kernel::Protocol;
 use node::LeaderPolicy;
-use placement::{PartitionCount, PartitionMap, Table};
+use placement::{Factor, PartitionCount, PartitionMap, Topology};
 use txn::CommitProtocol;
 
+use crate::elastic::{GROWN_NODES, ZONES, zone_of};
 use crate::fault::FaultKind;
 use crate::plan::Plan;
-use crate::random::stream;
+use crate::random::{pick, stream};
 use crate::workload::FORKS;
 
-/// The number of nodes in a run with a fixed placement.
+/// The number of nodes in a placed run.
 const PLACED_NODES: u64 = 6;
-/// The number of replicas of each partition in such a run.
-const PLACED_REPLICAS: usize = 3;
 
 /// The set of faults that a run may inject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -117,6 +116,7 @@ impl Profile {
                 K::Lose,
                 K::Wipe,
                 K::Transfer,
+                K::CrashInMove,
             ],
             Self::Clock => &[K::ClockRate, K::ClockJump, K::Pause, K::Weather, K::Transfer],
             Self::WildClock => &[K::ClockRate, K::ClockJump, K::Transfer, K::Crash],
@@ -133,6 +133,7 @@ impl Profile {
                 K::Weather,
                 K::Stall,
                 K::Transfer,
+                K::CrashInMove,
             ],
             Self::Swarm => FaultKind::ALL,
             Self::OverTheLimit => &[K::Rot, K::Lose, K::Crash],
@@ -175,8 +176,12 @@ pub struct Config {
     pub leaders: LeaderPolicy,
     /// Whether a node serves the partitions that it does not lead through remote calls.
     pub remote_calls: bool,
-    /// Whether each partition has replicas on some nodes only. Set by [`Self::with_placement`].
-    pub is_placed: bool,
+    /// The replication factor that the cluster is founded with, which makes it managed.
+    pub factor: Option<Factor>,
+    /// Whether the cluster grows, loses a zone and shrinks. Set by [`Self::with_elasticity`].
+    pub is_elastic: bool,
+    /// Whether a partition loses its majority and is recovered. Set by [`Self::with_lost_partition`].
+    pub loses_partition: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
@@ -214,7 +219,9 @@ impl Config {
             read_levels: false,
             leaders: if stream(seed, 14).below(4) > 0 { LeaderPolicy::Colocated } else { LeaderPolicy::Manual },
             remote_calls: false,
-            is_placed: false,
+            factor: None,
+            is_elastic: false,
+            loses_partition: false,
             commit: None,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,
@@ -242,20 +249,43 @@ impl Config {
     #[must_use]
     pub fn with_partitions(self, count: u16) -> Self {
         let partitions = PartitionCount::new(count).expect("the number of partitions is valid");
-        let (is_placed, remote_calls) = (self.is_placed && count > 1, self.remote_calls && count > 1);
-        Self { partitions, is_placed, remote_calls, ..self }
+        Self { partitions, remote_calls: (self.remote_calls || self.is_managed()) && count > 1, ..self }
     }
 
-    /// Switches to six nodes with a fixed placement, in which each partition has three replicas. A node uses remote
-    /// calls for the others. Colocated leaders become spread ones, and a single partition becomes two.
+    /// Switches to six nodes that are founded with three replicas of each partition. A node uses remote calls for the
+    /// others. A single partition becomes two.
     #[must_use]
     pub fn with_placement(self) -> Self {
-        let leaders = match self.leaders {
-            LeaderPolicy::Manual => LeaderPolicy::Manual,
-            LeaderPolicy::Colocated | LeaderPolicy::Spread => LeaderPolicy::Spread,
-        };
         let config = if self.is_partitioned() { self } else { self.with_partitions(2) };
-        Self { nodes: PLACED_NODES, leaders, remote_calls: true, is_placed: true, ..config }
+        let (leaders, factor) = (LeaderPolicy::Spread, Some(Factor::Three));
+        Self { nodes: PLACED_NODES, leaders, remote_calls: true, factor, is_elastic: false, ..config }
+    }
+
+    /// Like [`Self::with_placement`]. After a third of the run a partition loses its majority, and is then recovered.
+    /// No other damage is permanent.
+    #[must_use]
+    pub fn with_lost_partition(self) -> Self {
+        Self { loses_partition: true, ..self.with_placement() }
+    }
+
+    /// Switches to three nodes that grow to six in three zones, lose a zone unless the profile is calm, and shrink to
+    /// three again. The seed decides whether they are founded with a replication factor. The script needs about 30
+    /// seconds to complete each phase before the next.
+    #[must_use]
+    pub fn with_elasticity(self) -> Self {
+        let factors = [None, None, None, Some(Factor::Three), Some(Factor::Three), Some(Factor::All)];
+        let factor = *pick(&mut stream(self.seed, 71), &factors);
+        // The partitions must have the members of group 0 when the cluster becomes managed.
+        let leaders = if self.leaders == LeaderPolicy::Manual { LeaderPolicy::Spread } else { self.leaders };
+        Self {
+            nodes: ZONES,
+            leaders,
+            remote_calls: self.is_partitioned(),
+            factor,
+            is_elastic: true,
+            loses_partition: false,
+            ..self
+        }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation
@@ -281,16 +311,36 @@ impl Config {
         (0..=last.0).map(GroupId)
     }
 
-    /// The fixed placement, if there is one.
-    pub(crate) fn table(&self) -> Option<Table> {
-        let (members, partitions) = ((1..=self.nodes).map(NodeId), self.groups().skip(1));
-        self.is_placed.then(|| Table::fixed(members, partitions, PLACED_REPLICAS))
+    /// Whether the planner chooses the members of the groups, from the start or from the first join on.
+    pub(crate) const fn is_managed(&self) -> bool {
+        self.factor.is_some() || self.is_elastic
+    }
+
+    /// Whether a node makes remote calls even for a partition that it holds, unless it leads it.
+    pub(crate) fn prefers_leaders(&self) -> bool {
+        self.remote_calls && (!self.is_managed() || stream(self.seed, 72).below(3) == 0)
+    }
+
+    /// The nodes that faults are drawn for.
+    pub(crate) const fn nodes_max(&self) -> u64 {
+        if self.is_elastic { GROWN_NODES } else { self.nodes }
+    }
+
+    /// The zone that a node is started with.
+    pub(crate) fn zone(&self, node: NodeId) -> String {
+        if self.is_elastic { format!("zone-{}", zone_of(node)) } else { String::new() }
+    }
+
+    /// The topology that the founders start with.
+    pub(crate) fn founding(&self) -> Topology {
+        let founding = |factor| Topology::founding((1..=self.nodes).map(NodeId), self.partitions, factor);
+        self.factor.map(founding).unwrap_or_default()
     }
 
     /// The initial voters of a group.
     pub(crate) fn founders(&self, group: GroupId) -> Vec<NodeId> {
-        match self.table().filter(|_| group != GroupId::META) {
-            Some(table) => table.holders(group).to_vec(),
+        match self.founding().rows.get(&group) {
+            Some(row) => row.voters().collect(),
             None => (1..=self.nodes).map(NodeId).collect(),
         }
     }

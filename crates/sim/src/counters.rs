@@ -215,6 +215,46 @@ counters! {
     UnknownPeers = "new members asked about",
     /// Client operations served by members that joined later.
     DoneByJoined = "operations done by new members",
+    /// Changes of the topology.
+    Topologies = "topologies committed",
+    /// Replicas that a running node created.
+    ReplicasCreated = "replicas created",
+    /// Replicas created on a node that had deleted one of the same partition.
+    ReplicasReturned = "replicas returned to a node",
+    /// Replicas that a running node deleted.
+    ReplicasDeleted = "replicas deleted",
+    /// Nodes that were silent for the grace period.
+    NodesDeclaredDead = "nodes declared dead",
+    /// Partitions that were founded again after the loss of their majority.
+    PartitionsRecovered = "partitions recovered",
+    /// Zones whose machines all lost power.
+    ZonesLost = "zones lost",
+    /// Tasks of the administrator that were refused until it skipped them.
+    TasksSkipped = "administrative tasks skipped",
+    /// Crashes at [`MoveStep::OrderLearner`](crate::MoveStep::OrderLearner).
+    CrashesOrderingLearners = "crashes while ordering a learner",
+    /// Crashes at [`MoveStep::OrderVoters`](crate::MoveStep::OrderVoters).
+    CrashesOrderingVoters = "crashes while ordering voters",
+    /// Crashes at [`MoveStep::OrderRemoval`](crate::MoveStep::OrderRemoval).
+    CrashesOrderingRemovals = "crashes while ordering a removal",
+    /// Crashes at [`MoveStep::AddLearner`](crate::MoveStep::AddLearner).
+    CrashesAddingLearners = "crashes while adding a learner",
+    /// Crashes at [`MoveStep::ChangeVoters`](crate::MoveStep::ChangeVoters).
+    CrashesChangingVoters = "crashes while changing voters",
+    /// Crashes at [`MoveStep::RemoveReplica`](crate::MoveStep::RemoveReplica).
+    CrashesRemovingReplicas = "crashes while removing a replica",
+    /// Crashes at [`MoveStep::ChangeMetaVoters`](crate::MoveStep::ChangeMetaVoters).
+    CrashesChangingMetaVoters = "crashes while changing the voters of group 0",
+    /// Crashes at [`MoveStep::BeforeListing`](crate::MoveStep::BeforeListing).
+    CrashesBeforeListing = "crashes before listing a replica",
+    /// Crashes at [`MoveStep::AfterListing`](crate::MoveStep::AfterListing).
+    CrashesAfterListing = "crashes after listing a replica",
+    /// Crashes at [`MoveStep::BeforeUnlisting`](crate::MoveStep::BeforeUnlisting).
+    CrashesBeforeUnlisting = "crashes before unlisting a replica",
+    /// Crashes at [`MoveStep::AfterUnlisting`](crate::MoveStep::AfterUnlisting).
+    CrashesAfterUnlisting = "crashes after unlisting a replica",
+    /// Crashes at [`MoveStep::AfterLogDeletion`](crate::MoveStep::AfterLogDeletion).
+    CrashesAfterLogDeletion = "crashes after deleting a log",
     /// Seconds of healthy periods in which progress was monitored.
     WatchedSeconds = "seconds watched for progress",
 }

@@ -4,6 +4,8 @@ use std::fmt;
 
 use base::{GroupId, NodeId};
 
+use crate::elastic::{MoveStep, Task};
+
 /// A directed link: sender and receiver.
 pub type Link = (NodeId, NodeId);
 
@@ -215,6 +217,15 @@ pub enum Fault {
         /// The time until it restarts.
         down_us: u64,
     },
+    /// The next node that takes this step of a move crashes.
+    CrashInMove {
+        /// The step.
+        step: MoveStep,
+        /// The time until it restarts.
+        down_us: u64,
+    },
+    /// The administrator of a managed cluster gets a task. Only the losses of machines are faults.
+    Administer(Task),
     /// Not a fault: a new member is added.
     Join {
         /// The affected node.
@@ -326,6 +337,10 @@ kinds! {
     Replace = "replacement of a member",
     /// [`Fault::OldCopy`].
     OldCopy = "old copy of a disk",
+    /// [`Fault::CrashInMove`].
+    CrashInMove = "crash in a move",
+    /// [`Fault::Administer`].
+    Administer = "administrative task",
 }
 
 impl Fault {
@@ -359,6 +374,8 @@ impl Fault {
             | Self::Deafen { .. }
             | Self::Silence { .. }
             | Self::CrashInCommit { .. }
+            | Self::CrashInMove { .. }
+            | Self::Administer(_)
             | Self::Join { .. }
             | Self::Leave { .. }
             | Self::Transfer { .. } => None,
@@ -394,6 +411,8 @@ impl Fault {
             Self::Deafen { .. } => FaultKind::Deafen,
             Self::Silence { .. } => FaultKind::Silence,
             Self::CrashInCommit { .. } => FaultKind::CrashInCommit,
+            Self::CrashInMove { .. } => FaultKind::CrashInMove,
+            Self::Administer(_) => FaultKind::Administer,
             Self::Transfer { .. } => FaultKind::Transfer,
             Self::Join { .. } => FaultKind::Join,
             Self::Leave { .. } => FaultKind::Leave,
@@ -472,6 +491,8 @@ impl fmt::Display for Fault {
                 let how = if *is_pause { "paused" } else { "down" };
                 write!(f, "{name} {node} that is {phase} {how} {}", Ms(*down_us))
             }
+            Self::CrashInMove { step, down_us } => write!(f, "{name} at {step:?} down {}", Ms(*down_us)),
+            Self::Administer(task) => write!(f, "{name} {task:?}"),
             Self::Transfer { to } => match to {
                 Some(to) => write!(f, "{name} to {to}"),
                 None => write!(f, "{name}"),

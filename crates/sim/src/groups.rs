@@ -18,6 +18,12 @@ impl<T> ByGroup<T> {
         Self(slots)
     }
 
+    /// Adds, replaces or removes the value of a group.
+    pub(crate) fn set(&mut self, group: GroupId, value: Option<T>) {
+        self.0.resize_with(self.0.len().max(group.0 as usize + 1), || None);
+        self.0[group.0 as usize] = value;
+    }
+
     pub(crate) fn get(&self, group: GroupId) -> Option<&T> {
         self.0.get(group.0 as usize)?.as_ref()
     }

@@ -203,6 +203,16 @@ impl Ledger {
         }
     }
 
+    /// Records that the log of a group is durably replaced by these records.
+    pub(crate) fn restart(&mut self, group: GroupId, records: &[Record]) {
+        let changes: Vec<_> = records.iter().filter_map(|record| Some((group, Change::of(record)?))).collect();
+        for logs in [&mut self.appended, &mut self.durable] {
+            logs.0.remove(&group);
+            logs.apply(&changes);
+        }
+        self.pending.iter_mut().for_each(|(_, changes)| changes.retain(|(of, _)| *of != group));
+    }
+
     /// Checks a recovered state. It must be the synced state plus a prefix of the pending batches, each complete with
     /// the records of all groups.
     pub(crate) fn recovered(&mut self, found: &BTreeMap<GroupId, Recovered>) -> Result<(), String> {

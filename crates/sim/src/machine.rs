@@ -4,6 +4,8 @@
 //! its groups, completion of the directory, known peers, node. The recovered state is compared with the durability
 //! ledger.
 
+mod replicas;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,23 +17,24 @@ use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, MemEngine, Space, State, View};
 use node::consistency::Freshness;
 use node::remote::read::Confirmations;
-use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId};
-use storage::disk::{read_file, replace_file};
+use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId, moves};
+use placement::Topology;
 use storage::wal::{TornTail, WalIdentity, WalOptions};
 use storage::{Disk, KnownPeers, MemDisk, Starts, Wal, WalReader};
 
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::groups::ByGroup;
+use crate::identity::{Holdings, Identity};
 use crate::ledger::{EntryKey, Ledger};
 use crate::locks::LockService;
 use crate::members::Directory;
 use crate::plan::Shape;
-use crate::stores::Stores;
+use crate::stores::{OpenReplicas, Stores};
 use crate::watches::LocalHub;
+pub(crate) use replicas::{PendingChange, Stage, loaded, stored_topology};
 
 const CLUSTER: ClusterId = ClusterId(0xC1);
-const IDENTITY: &str = "IDENTITY";
 
 /// Whether a machine's process runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -115,6 +118,13 @@ pub(crate) struct Running {
     pub(crate) membership: Option<Index>,
 }
 
+impl Running {
+    /// A group whose state has applied the log up to `applied`.
+    const fn new(state: mvcc::Machine, applied: Index) -> Self {
+        Self { state, handed: applied, led: base::Ballot::ZERO, membership: None }
+    }
+}
+
 /// A running node with its host's threads.
 pub(crate) struct Process {
     pub(crate) node: Node,
@@ -123,6 +133,13 @@ pub(crate) struct Process {
     pub(crate) wal: Wal,
     pub(crate) reader: WalReader,
     pub(crate) groups: ByGroup<Running>,
+    /// The content of the identity file.
+    pub(crate) holdings: Holdings,
+    /// The newest topology that the host has seen.
+    pub(crate) topology: Arc<Topology>,
+    pub(crate) changes: BTreeMap<GroupId, PendingChange>,
+    /// The new replicas whose read barrier is in progress.
+    pub(crate) completing: BTreeSet<GroupId>,
     pub(crate) peers: KnownPeers,
     /// `None` in the first release, which does not record starts.
     pub(crate) starts: Option<Starts>,
@@ -197,9 +214,10 @@ pub(crate) struct Machine {
     pub(crate) id: NodeId,
     pub(crate) clock: Clock,
     pub(crate) disk: MemDisk,
-    /// The groups of which it has a replica, in ascending order.
-    groups: Rc<[GroupId]>,
-    /// The rows of those groups. It is private, because it shows any other group as empty.
+    /// What it holds at its first start.
+    initial: Holdings,
+    replicas: OpenReplicas,
+    /// The rows of its replicas. It is private, because it shows any other group as empty.
     engine: Arc<MemEngine>,
     /// The engine's last checkpoint.
     pub(crate) checkpoints: Checkpoints,
@@ -232,12 +250,15 @@ impl Machine {
     pub(crate) fn new(id: NodeId, seed: u64, clock: Clock, config: &Config) -> Self {
         let founder = id.0 <= config.nodes;
         let initial: BTreeSet<NodeId> = (1..=config.nodes).map(NodeId).filter(|_| founder).collect();
-        let holds = |group: &GroupId| !config.is_placed || config.founders(*group).contains(&id);
+        let topology = Arc::new(config.founding());
+        let holds = |group: &GroupId| topology.rows.get(group).is_none_or(|row| row.replica_on(id).is_some());
+        let replicas: BTreeMap<_, _> = config.groups().filter(holds).map(|group| (group, ReplicaId(id.0))).collect();
         Self {
             id,
             clock,
             disk: MemDisk::new(seed),
-            groups: config.groups().filter(holds).collect(),
+            replicas: Rc::new(replicas.clone().into()),
+            initial: Holdings { replicas, topology },
             engine: Arc::default(),
             checkpoints: Checkpoints::new(),
             process: None,
@@ -267,13 +288,12 @@ impl Machine {
 
     /// The groups of which it has a replica, starting with group 0.
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
-        let groups = Rc::clone(&self.groups);
-        (0..groups.len()).map(move |index| groups[index])
+        self.replicas.borrow().keys().copied().collect::<Vec<_>>().into_iter()
     }
 
     /// Whether it has a replica of a group.
     pub(crate) fn holds(&self, group: GroupId) -> bool {
-        self.groups.contains(&group)
+        self.replica_id(group).is_some()
     }
 
     pub(crate) fn holds_all(&self, groups: &[GroupId]) -> bool {
@@ -281,7 +301,7 @@ impl Machine {
     }
 
     pub(crate) fn stores(&self) -> Stores {
-        Stores::new(self.id, Arc::clone(&self.engine), Rc::clone(&self.groups))
+        Stores::new(self.id, Arc::clone(&self.engine), Rc::clone(&self.replicas))
     }
 
     /// A group's store. Panics if the replica is absent.
@@ -339,17 +359,23 @@ impl Machine {
         self.injected = InjectedFaults { wiped: true, removed: self.injected.removed, ..InjectedFaults::default() };
     }
 
+    /// Whether it is lost or has lost its data, so that it will never run again.
+    pub(crate) const fn is_destroyed(&self) -> bool {
+        matches!(self.status, MachineStatus::Lost | MachineStatus::Refused(_))
+    }
+
     /// Whether its process can work right now.
     pub(crate) fn is_working(&self, now: u64) -> bool {
         self.process.is_some() && self.paused_until <= now
     }
 
-    /// The mark of a group in the engine, or the initial mark. A member that joins later learns all memberships from
-    /// the log.
+    /// The mark of a group in the engine, or the initial mark. A replica that is created later learns all memberships
+    /// from the log.
     fn mark(&self, engine: &Arc<MemEngine>, group: GroupId, config: &Config) -> Result<Mark, Fault> {
+        let is_founding = self.founder && self.replica_id(group) == Some(ReplicaId(self.id.0));
         match mvcc::mark(&*store(engine, group).view())? {
             Some(bytes) => decode_mark(bytes),
-            None if self.founder => Ok(Mark { membership: founded_by(config.founders(group)), ..Mark::default() }),
+            None if is_founding => Ok(Mark { membership: founded_by(config.founders(group)), ..Mark::default() }),
             None => Ok(Mark::default()),
         }
     }
@@ -363,40 +389,54 @@ impl Machine {
         random: u64,
     ) -> Result<Started, StartError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let (incarnation, finished) = match read_identity(&*disk)? {
+        let Identity { incarnation, is_ready: finished, holdings } = match Identity::read(&*disk)? {
             Some(found) => found,
             None => {
-                write_identity(&*disk, random, false)?;
-                (random, false)
+                let new = Identity { incarnation: random, is_ready: false, holdings: None };
+                new.write(&*disk)?;
+                new
             }
         };
+        let holdings = holdings.unwrap_or_else(|| self.initial.clone());
+        self.replicas.replace(holdings.replicas.clone());
+        let applied = stored_topology(&*self.view(GroupId::META))?;
+        let topology = applied.filter(|applied| moves::is_newer(applied, &holdings.topology));
+        let topology = topology.unwrap_or_else(|| Arc::clone(&holdings.topology));
         self.directory.load(&*self.view(GroupId::META))?;
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: !finished };
         let (mut wal, log) = Wal::open(Arc::clone(&disk), identity(self.id, incarnation), options)?;
+        self.wipe_unlisted(config, &mut wal, &log)?;
         let recover = |group| Ok((group, log.group(&mut wal, group, self.mark(&self.engine, group, config)?)?));
         let recovered = self.groups().map(recover).collect::<Result<BTreeMap<_, _>, Fault>>()?;
         if !finished {
-            write_identity(&*disk, incarnation, true)?;
+            Identity { incarnation, is_ready: true, holdings: None }.write(&*disk)?;
         }
         self.ledger.recovered(&recovered).map_err(StartError::Forgot)?;
         let peers = KnownPeers::open(Arc::clone(&disk))?;
         let knows_starts = self.understands(shape) > ClusterVersion::FIRST;
         let starts = knows_starts.then(|| Starts::begin(disk, self.id, random.rotate_left(7))).transpose()?;
         let run = |(group, recovered): (&GroupId, &Recovered)| {
-            let state = mvcc::Machine::open(&self.store(*group))?;
-            let handed = recovered.mark.position.index;
-            Ok((*group, Running { state, handed, led: base::Ballot::ZERO, membership: None }))
+            Ok((*group, Running::new(mvcc::Machine::open(&self.store(*group))?, recovered.mark.position.index)))
         };
         let groups = ByGroup::sparse(recovered.iter().map(run).collect::<Result<Vec<_>, Fault>>()?);
-        let reader = wal.reader();
-        let node = self.node(config, shape, recovered, wal.next_lsn(), now, random)?;
+        let (reader, freshness) = (wal.reader(), self.freshness(config, &recovered));
+        let node = self.node_config(config, shape, Arc::clone(&topology), random);
+        let start = |(group, recovered)| GroupStart {
+            config: self.replica(config, shape, group, random.rotate_left(17)),
+            recovered,
+        };
+        let node = self.node(node, recovered.into_iter().map(start).collect(), wal.next_lsn(), now)?;
         let process = Process {
             node,
             confirmations: Confirmations::default(),
-            freshness: self.freshness(config),
+            freshness,
             reader,
             wal,
             groups,
+            holdings,
+            topology,
+            changes: BTreeMap::new(),
+            completing: BTreeSet::new(),
             peers,
             starts,
             incarnation,
@@ -421,9 +461,13 @@ impl Machine {
         Ok(Started { process: Box::new(process), torn: log.torn().cloned(), fresh: !finished })
     }
 
-    fn freshness(&self, config: &Config) -> Freshness {
-        let all: Vec<GroupId> = config.partitions.partitions().map(|partition| partition.group()).collect();
-        if self.holds_all(&all) { Freshness::new(all) } else { Freshness::of_some(self.groups().skip(1)) }
+    /// A replica that a move has created is readable at once only if its stored state includes its promotion.
+    fn freshness(&self, config: &Config, recovered: &BTreeMap<GroupId, Recovered>) -> Freshness {
+        let all = || config.partitions.partitions().map(|partition| partition.group());
+        let is_readable = |group: &GroupId| {
+            self.replica_id(*group).is_some_and(|id| id.0 == self.id.0 || recovered[group].mark.membership.is_voter(id))
+        };
+        Freshness::holding(all().count(), all().filter(is_readable))
     }
 
     /// The highest cluster version that this machine's release supports.
@@ -432,46 +476,30 @@ impl Machine {
         shape.upgrades_from.filter(|_| is_old).unwrap_or(ClusterVersion::LATEST)
     }
 
-    fn node(
-        &self,
-        config: &Config,
-        shape: &Shape,
-        recovered: BTreeMap<GroupId, Recovered>,
-        first_lsn: Lsn,
-        now: u64,
-        random: u64,
-    ) -> Result<Node, Fault> {
-        let start = |(group, recovered)| GroupStart {
-            config: self.replica(config, shape, group, random.rotate_left(17)),
-            recovered,
-        };
-        let starts = recovered.into_iter().map(start).collect();
-        let node = NodeConfig {
+    fn node_config(&self, config: &Config, shape: &Shape, topology: Arc<Topology>, random: u64) -> NodeConfig {
+        NodeConfig {
             id: self.id,
             seed: random.rotate_left(31),
             request_timeout: Duration::from_secs(5) + 2 * shape.election_timeout,
             apply_backlog_max: shape.apply_backlog_max,
             log_retained_bytes: shape.retained_bytes(self.id),
             version_max: self.understands(shape),
-            placement: config.table(),
+            topology,
+            zone: config.zone(self.id),
+            weight: placement::WEIGHT,
             partitions: config.is_partitioned().then_some(PartitionConfig {
                 start: State::FRESH.revision,
                 window: shape.window,
                 leaders: config.leaders,
             }),
-        };
+        }
+    }
+
+    fn node(&self, config: NodeConfig, starts: Vec<GroupStart>, first_lsn: Lsn, now: u64) -> Result<Node, Fault> {
         let now = self.clock.read(now);
-        let mut node = Node::new(node, starts, first_lsn, now)?;
+        let mut node = Node::new(config, starts, first_lsn, now)?;
         for group in self.groups() {
-            let leases = mvcc::leases(&*self.view(group))?;
-            node.handle(now, Event::LeasesLoaded { group, leases });
-            node.handle(now, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*self.view(group))? });
-            node.handle(
-                now,
-                Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*self.view(group))? },
-            );
-            let level = mvcc::level(&*self.view(group))?;
-            node.handle(now, Event::ClusterVersionReached { group, version: level });
+            loaded(group, &*self.view(group))?.into_iter().for_each(|event| node.handle(now, event));
         }
         Ok(node)
     }
@@ -482,7 +510,7 @@ impl Machine {
         kernel::Config {
             group,
             node: self.id,
-            replica: ReplicaId(self.id.0),
+            replica: self.replica_id(group).expect("the machine holds the group"),
             protocol: config.protocol,
             heartbeat_interval: shape.heartbeat,
             election_timeout: shape.election_timeout,
@@ -581,24 +609,4 @@ pub(crate) fn encode_mark(mark: &Mark) -> Bytes {
 
 const fn identity(node: NodeId, incarnation: u64) -> WalIdentity {
     WalIdentity { cluster: CLUSTER, node, incarnation }
-}
-
-/// Reads the stand-in for the server's data directory: its incarnation, and whether its creation completed.
-fn read_identity(disk: &dyn Disk) -> Result<Option<(u64, bool)>, Fault> {
-    if !disk.exists(IDENTITY)? {
-        return Ok(None);
-    }
-    let text = String::from_utf8(read_file(disk, IDENTITY, 4096)?).unwrap_or_default();
-    let mut words = text.split(' ');
-    let number = words.next().and_then(|word| word.parse().ok());
-    match (number, words.next()) {
-        (Some(number), Some("ready")) => Ok(Some((number, true))),
-        (Some(number), Some("creating")) => Ok(Some((number, false))),
-        _ => Err(Fault::Corrupt { place: IDENTITY.into(), detail: "the content is invalid".into() }),
-    }
-}
-
-fn write_identity(disk: &dyn Disk, incarnation: u64, finished: bool) -> Result<(), Fault> {
-    let state = if finished { "ready" } else { "creating" };
-    replace_file(disk, "", IDENTITY, format!("{incarnation} {state} ").as_bytes())
 }

@@ -12,8 +12,9 @@ use base::{ClusterVersion, GroupId, NodeId, Prng};
 use node::revision_oracle::WINDOW;
 
 use crate::config::{Config, Profile};
+use crate::elastic::{self, MoveStep, Task};
 use crate::fault::{Fault, FaultKind, Link, Weather};
-use crate::random::{between, log_uniform, percent, pick, stream};
+use crate::random::{between, log_uniform, percent, pick, shuffle, stream};
 use crate::workload::{self, PlannedOperation};
 
 /// A fault and when it happens.
@@ -97,7 +98,7 @@ fn draw_thresholds(prng: &mut Prng) -> Thresholds {
     if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
 }
 
-/// A quarter of the clusters start with members of an older release. No such release supports a fixed placement.
+/// A quarter of the clusters start with members of an older release. No such release supports a managed topology.
 fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     let prng = &mut stream(config.seed, 7);
     // The first release does not support partitions.
@@ -106,7 +107,7 @@ fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     } else {
         &[ClusterVersion::FIRST, ClusterVersion::SECOND]
     };
-    (percent(prng, 25) && !config.is_placed).then(|| *pick(prng, releases))
+    (percent(prng, 25) && !config.is_managed()).then(|| *pick(prng, releases))
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {
@@ -146,13 +147,15 @@ struct Draw<'a> {
 }
 
 impl Plan {
-    /// The number of machines: initial members and those added later.
-    pub(crate) fn machines(&self, founders: u64) -> u64 {
+    /// The number of machines: these nodes, and those added later.
+    pub(crate) fn machines(&self, nodes: u64) -> u64 {
         let joins = self.faults.iter().filter_map(|planned| match &planned.fault {
-            Fault::Join { node } | Fault::Replace { by: node, .. } => Some(node.0),
+            Fault::Join { node } | Fault::Replace { by: node, .. } | Fault::Administer(Task::Join(node)) => {
+                Some(node.0)
+            }
             _ => None,
         });
-        joins.max().unwrap_or(0).max(founders)
+        joins.max().unwrap_or(0).max(nodes)
     }
 
     /// The nodes that suffer permanent damage.
@@ -172,11 +175,13 @@ impl Shape {
 impl<'a> Draw<'a> {
     fn new(config: &'a Config) -> Self {
         let mut prng = stream(config.seed, 2);
-        let nodes: Vec<NodeId> = (1..=config.nodes).map(NodeId).collect();
+        let nodes: Vec<NodeId> = (1..=config.nodes_max()).map(NodeId).collect();
         let mut victims = nodes.clone();
         shuffle(&mut prng, &mut victims);
         if config.profile != Profile::OverTheLimit {
-            victims = minority(config, victims);
+            // The planner may choose any three voters.
+            let managed = usize::from(!config.loses_partition);
+            victims.truncate(if config.is_managed() { managed } else { (nodes.len() - 1) / 2 });
         }
         let end = config.duration.as_micros() as u64;
         Self { config, prng, nodes, victims, joined: 0, end }
@@ -188,6 +193,16 @@ impl<'a> Draw<'a> {
         if self.end <= WARM_UP_US {
             return faults;
         }
+        if self.config.is_elastic {
+            let victim = self.victims.first().copied().filter(|_| self.config.profile != Profile::Calm);
+            let prng = &mut stream(self.config.seed, 73);
+            let script = elastic::script(prng, self.config.factor, victim, (WARM_UP_US, self.end));
+            faults.extend(script.into_iter().map(|(at, task)| PlannedFault { at, fault: Fault::Administer(task) }));
+        }
+        if self.config.loses_partition {
+            let task = Task::LoseMajority(GroupId(1 + self.prng.below(self.config.partitions.get().into())));
+            faults.push(PlannedFault { at: WARM_UP_US.max(self.end / 3), fault: Fault::Administer(task) });
+        }
         for kind in kinds {
             // Permanent faults occur once or twice, the others repeatedly.
             let pause = match kind {
@@ -196,6 +211,7 @@ impl<'a> Draw<'a> {
                 }
                 FaultKind::LostWrite | FaultKind::MisdirectedWrite | FaultKind::Rot => (self.end / 4, self.end),
                 FaultKind::Join | FaultKind::Leave | FaultKind::Replace => (self.end / 8, self.end / 2),
+                FaultKind::CrashInMove => (self.end / 100, self.end / 6),
                 _ => {
                     let mean = log_uniform(&mut self.prng, 1_500_000, 12_000_000);
                     (mean / 4, mean * 2)
@@ -225,17 +241,22 @@ impl<'a> Draw<'a> {
             | Profile::Members => 65,
         };
         // Old copies appear only in explicit plans, because all peers must reconnect to the victim in between. A single
-        // partition has no cross-partition commits, and a fixed placement has no membership changes.
+        // partition has no cross-partition commits, and the members of a managed cluster change only by its script.
         let is_possible = |kind: &FaultKind| match kind {
-            FaultKind::OldCopy => false,
+            FaultKind::OldCopy | FaultKind::Administer => false,
+            FaultKind::CrashInMove => self.config.is_elastic,
             FaultKind::CrashInCommit => self.config.is_partitioned(),
-            FaultKind::Join | FaultKind::Leave | FaultKind::Replace => !self.config.is_placed,
+            FaultKind::Join | FaultKind::Leave | FaultKind::Replace => !self.config.is_managed(),
             _ => true,
         };
         let all: Vec<_> = all.iter().copied().filter(is_possible).collect();
         let mut kinds: Vec<_> = all.iter().copied().filter(|_| percent(&mut self.prng, chance)).collect();
         if kinds.is_empty() && !all.is_empty() {
             kinds.push(*pick(&mut self.prng, &all));
+        }
+        if all.contains(&FaultKind::CrashInMove) && !kinds.contains(&FaultKind::CrashInMove) {
+            // Few runs are elastic, and each reaches only some of the steps.
+            kinds.push(FaultKind::CrashInMove);
         }
         kinds
     }
@@ -332,6 +353,8 @@ impl<'a> Draw<'a> {
                 let (is_pause, is_decided) = (percent(prng, 30), percent(prng, 50));
                 push(Fault::CrashInCommit { node, is_pause, is_decided, down_us });
             }
+            FaultKind::CrashInMove => push(Fault::CrashInMove { step: *pick(prng, MoveStep::ALL), down_us }),
+            FaultKind::Administer => unreachable!("tasks come from the script"),
             FaultKind::Transfer => push(Fault::Transfer { to: percent(prng, 70).then_some(node) }),
             FaultKind::Join => {
                 if let Some(node) = self.newcomer() {
@@ -400,20 +423,6 @@ impl<'a> Draw<'a> {
     }
 }
 
-/// Takes each of the candidates in order, unless the result would then be half or more of some group.
-fn minority(config: &Config, candidates: Vec<NodeId>) -> Vec<NodeId> {
-    let groups: Vec<Vec<NodeId>> = config.groups().map(|group| config.founders(group)).collect();
-    let mut chosen = Vec::new();
-    for node in candidates {
-        chosen.push(node);
-        if groups.iter().any(|voters| 2 * voters.iter().filter(|voter| chosen.contains(voter)).count() >= voters.len())
-        {
-            chosen.pop();
-        }
-    }
-    chosen
-}
-
 fn lasting(prng: &mut Prng, kind: FaultKind, node: NodeId, down_us: u64) -> Fault {
     match kind {
         FaultKind::Lose => Fault::Lose { node },
@@ -422,12 +431,6 @@ fn lasting(prng: &mut Prng, kind: FaultKind, node: NodeId, down_us: u64) -> Faul
         FaultKind::LostWrite => Fault::LostWrite { node, nth: prng.below(20) },
         FaultKind::MisdirectedWrite => Fault::MisdirectedWrite { node, nth: prng.below(20), block: prng.below(12) },
         _ => Fault::Rot { node, seed: prng.next_u64() },
-    }
-}
-
-fn shuffle<T>(prng: &mut Prng, items: &mut [T]) {
-    for index in (1..items.len()).rev() {
-        items.swap(index, prng.below(index as u64 + 1) as usize);
     }
 }
 
@@ -445,21 +448,6 @@ mod tests {
                 plan(&config).faults.iter().filter_map(|planned| planned.fault.victim()).collect();
             assert!(damaged.len() <= 2, "seed {seed} damages {damaged:?}");
         }
-    }
-
-    #[test]
-    fn under_a_fixed_placement_permanent_damage_hits_a_minority_of_each_group() {
-        let mut victims_max = 0;
-        for seed in 0..100 {
-            let config = Config::new(seed).with_partitions([2, 4, 16][seed as usize % 3]).with_placement();
-            let victims = Draw::new(&config).victims;
-            for voters in config.groups().map(|group| config.founders(group)) {
-                let damaged = voters.iter().filter(|voter| victims.contains(voter)).count();
-                assert!(2 * damaged < voters.len(), "seed {seed} damages {victims:?} of {voters:?}");
-            }
-            victims_max = victims_max.max(victims.len());
-        }
-        assert_eq!(victims_max, 2);
     }
 
     /// Classifies the topology that a cut leaves in a cluster of five nodes.
@@ -503,6 +491,7 @@ mod tests {
             assert!(kinds.len() < FaultKind::ALL.len(), "seed {seed} has every kind of fault instead of a subset");
             seen.extend(kinds);
         }
+        seen.extend(plan(&Config::new(0).with_elasticity()).faults.iter().map(|planned| planned.fault.kind()));
         // A storm is made of crashes, and old copies are not drawn.
         assert_eq!(seen.len(), FaultKind::ALL.len() - 2);
     }

@@ -81,17 +81,18 @@ impl Hunt {
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
-            b'X' | b'N' | b'F' => (4, true),
+            b'X' | b'N' | b'F' | b'E' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
         };
         let leaders = node::LeaderPolicy::Manual;
         let config = Config { duration, protocol, nodes, defect: Some(defect), leaders, distributes_keys, ..usual };
-        let config = Config { read_levels: defect.id().starts_with('L'), ..config.with_partitions(partitions) };
+        let config = Config { read_levels: defect.id().starts_with(['L', 'E']), ..config.with_partitions(partitions) };
         let config = Config { remote_calls: defect.id().starts_with(['V', 'F']), ..config };
         // Remote calls are also used where every node holds every partition.
         let is_placed = defect == Defect::AbsentPartitionEnded || (config.remote_calls && seed.is_multiple_of(2));
         let config = if is_placed { config.with_placement() } else { config };
+        let config = if defect.id().starts_with('E') { config.elastic_in_turn(3 * duration) } else { config };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
@@ -268,6 +269,10 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::PartitionMissing, By::Raft, On::Network, 40),
         hunt(D::FeedNewestWrite, By::Raft, On::Network, 40),
         hunt(D::AbsentPartitionEnded, By::Raft, On::Network, 40),
+        hunt(D::UnlistedWhenOrdered, By::Raft, On::Calm, 20),
+        hunt(D::OldTopologyFollowed, By::Raft, On::Crash, 20),
+        hunt(D::ReplicaIdIsNodeId, By::Raft, On::Network, 40),
+        hunt(D::NewReplicaServes, By::Raft, On::Network, 40),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -34,6 +34,13 @@ pub(crate) fn log_uniform(prng: &mut Prng, low: u64, high: u64) -> u64 {
     between(prng, low, high.max(low))
 }
 
+/// Puts the items in a random order.
+pub(crate) fn shuffle<T>(prng: &mut Prng, items: &mut [T]) {
+    for index in (1..items.len()).rev() {
+        items.swap(index, prng.below(index as u64 + 1) as usize);
+    }
+}
+
 /// An independent stream for each purpose, so that additional draws from one do not shift the others.
 pub(crate) fn stream(seed: u64, purpose: u64) -> Prng {
     let mut prng = Prng::new(seed ^ purpose.wrapping_mul(0xD6E8_FEB8_6659_FD93));

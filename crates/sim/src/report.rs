@@ -26,6 +26,8 @@ pub enum FailureKind {
     Wire,
     /// A node sends or receives more snapshots at a time than it may.
     Transfers,
+    /// A replica was created twice, or deleted while its group relied on it.
+    Placement,
     /// A node stopped without an injected fault that explains it.
     Stopped,
     /// There was no progress although a quorum was healthy.

@@ -141,6 +141,11 @@ impl Settled {
         self.counts.insert(index, number);
     }
 
+    /// The group is founded again at `index`. Commands that it has lost are no longer expected of it.
+    pub(crate) fn restart_at(&mut self, index: Index) {
+        self.reached(index, self.effects.len());
+    }
+
     /// Fills in the outcomes of this group's commands, and removes them from the unmatched requests.
     fn resolve(
         &self,
@@ -152,7 +157,11 @@ impl Settled {
             match Command::decode(payload.clone()) {
                 // Proposed by the operator or the leader, not by a client.
                 Ok(
-                    Command::Member(_) | Command::ClusterVersion(_) | Command::ReserveRevisions(_) | Command::Rule(_),
+                    Command::Member(_)
+                    | Command::ClusterVersion(_)
+                    | Command::ReserveRevisions(_)
+                    | Command::Topology(_)
+                    | Command::Rule(_),
                 ) => continue,
                 // It had no effect, and its procedure may have proposed it again.
                 _ if stamp.is_some()

@@ -38,7 +38,7 @@ const TURNS: &[Profile] = &[
 
 impl Config {
     /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
-    /// have several partitions, and some of those a fixed placement. Runs with more groups are shorter, so that all
+    /// have several partitions, and some are managed: placed on six nodes, or elastic. Runs with more groups are shorter, so that all
     /// take about the same work.
     #[must_use]
     pub fn in_turn(seed: u64, duration: Duration) -> Self {
@@ -65,16 +65,36 @@ impl Config {
         let config = usual.with_profile(profile).with_partitions(partitions);
         let config = if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config };
         let mut placement = stream(seed, 70);
-        // Members do not change under a fixed placement.
-        if partitions == 1 || profile == Profile::Members || placement.below(4) > 0 {
+        if partitions == 1 {
+            let is_elastic = profile != Profile::OverTheLimit && placement.below(40) == 0;
+            return if is_elastic { config.elastic_in_turn(duration) } else { config };
+        }
+        if placement.below(4) > 0 {
             return config;
         }
         // With two partitions, some nodes hold none.
         let is_sparse = partitions == 4 && !config.mostly_transactions && placement.below(2) == 0;
         let config = if is_sparse { config.with_partitions(2) } else { config };
+        let is_placed = match profile {
+            Profile::Members => false,
+            Profile::OverTheLimit => true,
+            _ => partitions == 16 || placement.below(3) == 0,
+        };
+        if !is_placed {
+            return config.elastic_in_turn(duration);
+        }
         // Six nodes exchange more messages.
         let saved = config.duration.saturating_sub(Duration::from_micros(WARM_UP_US)) / 4;
-        Self { duration: config.duration - saved, ..config }.with_placement()
+        let config = Self { duration: config.duration - saved, ..config };
+        let loses_partition = profile != Profile::OverTheLimit && placement.below(3) == 0;
+        if loses_partition { config.with_lost_partition() } else { config.with_placement() }
+    }
+
+    /// An elastic run in a soak of runs with up to this duration. Its script needs more time than other partitioned
+    /// runs have, so its load is lighter.
+    #[must_use]
+    pub fn elastic_in_turn(self, duration: Duration) -> Self {
+        Self { duration: duration / 2, operations_per_second: self.operations_per_second / 2, ..self }.with_elasticity()
     }
 }
 

@@ -2,33 +2,37 @@
 //!
 //! Invariant: access to an absent replica panics, which fails the run. The engine alone would show it as empty.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::{Fault, GroupId, NodeId, Revision};
+use base::{Fault, GroupId, NodeId, ReplicaId, Revision};
 use mvcc::{Engine, GroupEngine, Joined, MemEngine, ReadError, Space, View};
+
+/// The open replicas of a machine. Its handles share them, and so see every change.
+pub(crate) type OpenReplicas = Rc<RefCell<BTreeMap<GroupId, ReplicaId>>>;
 
 /// A handle to the stores of a machine. It is valid until the machine's disk is replaced.
 #[derive(Clone)]
 pub(crate) struct Stores {
     node: NodeId,
     engine: Arc<MemEngine>,
-    held: Rc<[GroupId]>,
+    held: OpenReplicas,
 }
 
 impl Stores {
-    /// `held` must be in ascending order.
-    pub(crate) const fn new(node: NodeId, engine: Arc<MemEngine>, held: Rc<[GroupId]>) -> Self {
+    pub(crate) const fn new(node: NodeId, engine: Arc<MemEngine>, held: OpenReplicas) -> Self {
         Self { node, engine, held }
     }
 
     /// The groups that have a replica here, starting with group 0.
-    pub(crate) fn held(&self) -> &[GroupId] {
-        &self.held
+    pub(crate) fn held(&self) -> Vec<GroupId> {
+        self.held.borrow().keys().copied().collect()
     }
 
     pub(crate) fn holds(&self, group: GroupId) -> bool {
-        self.held.contains(&group)
+        self.held.borrow().contains_key(&group)
     }
 
     pub(crate) fn store(&self, group: GroupId) -> GroupEngine<MemEngine> {
@@ -64,7 +68,8 @@ mod tests {
     #[test]
     #[should_panic(expected = "has no replica of")]
     fn an_absent_replica_is_not_read_as_empty() {
-        let stores = Stores::new(NodeId(1), Arc::default(), [GroupId::META, GroupId(2)].into());
+        let held = [GroupId::META, GroupId(2)].map(|group| (group, ReplicaId(1)));
+        let stores = Stores::new(NodeId(1), Arc::default(), Rc::new(RefCell::new(held.into())));
         drop(stores.joined(&[GroupId(1), GroupId(2)], Revision(1)));
     }
 }

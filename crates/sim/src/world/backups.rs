@@ -76,7 +76,7 @@ impl World<'_> {
     pub(super) fn maybe_back_up_alone(&mut self) {
         let now = self.now();
         let machine = (now / INTERVAL_US) as usize % self.machines.len();
-        if now < START_US + INTERVAL_US || self.machines[machine].process.is_none() {
+        if now < START_US + INTERVAL_US || !self.is_serving(machine) {
             return;
         }
         if self.config.remote_calls && self.config.is_partitioned() {
@@ -88,7 +88,8 @@ impl World<'_> {
     /// Saves as a member does with one partition or without a leader. A member that lacks a partition refuses.
     fn maybe_back_up_local_state(&mut self, machine: usize) {
         let (partitions, now): (Vec<_>, _) = (self.routes.partitions().collect(), self.now());
-        if !self.machines[machine].holds_all(&partitions) || !self.backups.take_turn(Reason::Alone, now) {
+        let has_all = partitions.iter().all(|partition| self.machines[machine].is_readable(*partition));
+        if !has_all || !self.backups.take_turn(Reason::Alone, now) {
             return;
         }
         let result = if self.config.is_partitioned() {

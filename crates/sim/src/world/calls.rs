@@ -15,7 +15,6 @@ use bytes::Bytes;
 use kernel::Replica;
 use node::procedure::{self, Failure};
 use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service};
-use placement::Table;
 
 use super::clients::{self, Caller};
 use super::procedure_host::{Completion, Error, SimHost};
@@ -64,7 +63,6 @@ struct Serving {
 /// The state of remote calls on all machines.
 pub(super) struct Calls {
     random: Prng,
-    table: Option<Table>,
     /// By machine, for its current life.
     locators: BTreeMap<usize, Rc<RefCell<Locator>>>,
     /// By the ticket that the holder has given to the call.
@@ -74,7 +72,7 @@ pub(super) struct Calls {
 impl Calls {
     pub(super) fn new(config: &Config) -> Self {
         let (locators, serving) = Default::default();
-        Self { random: stream(config.seed, 52), table: config.table(), locators, serving }
+        Self { random: stream(config.seed, 52), locators, serving }
     }
 }
 
@@ -99,21 +97,28 @@ async fn reply_to(host: &SimHost, call: &Call) -> Result<Reply, Error> {
         Err(Error::Unknown | Error::Procedure(Failure::Incomplete)) => Err(HolderError::Unknown(String::new())),
         Err(Error::Procedure(Failure::Contention)) => Err(HolderError::Overloaded),
         Err(Error::Procedure(Failure::Rejected(reject))) => Err(HolderError::Rejected(reject)),
+        Err(_) if host.locator(|locator| locator.has_lost_any(&call.partitions)) => Err(HolderError::NotHere),
         Err(error @ (Error::Unexpected(_) | Error::Procedure(Failure::Fault(_)))) => return Err(error),
     };
-    Ok(Reply { leaders: host.locator(|locator| locator.leaders(&call.partitions)), result })
+    Ok(host.locator(|locator| reply(locator, &call.partitions, result)))
+}
+
+fn reply(locator: &Locator, partitions: &[GroupId], result: Result<Bytes, HolderError>) -> Reply {
+    let result = result.map_err(|error| locator.reply_error(partitions, error));
+    Reply { leaders: locator.leaders(partitions), result }
 }
 
 impl World<'_> {
     /// The locator of a machine, brought up to date with its members and its node.
     pub(super) fn locator(&mut self, machine: usize) -> Rc<RefCell<Locator>> {
-        let (state, is_spread) = (&self.machines[machine], self.config.remote_calls);
-        let new = || Rc::new(RefCell::new(Locator::new(state.id, is_spread)));
+        let state = &self.machines[machine];
+        let new = || Rc::new(RefCell::new(Locator::new(state.id, self.config.prefers_leaders())));
         let shared = Rc::clone(self.calls.locators.entry(machine).or_insert_with(new));
-        if let Some(process) = state.process.as_ref().filter(|_| is_spread) {
+        if let Some(process) = state.process.as_ref().filter(|_| self.config.remote_calls) {
             let mut locator = shared.borrow_mut();
             let all = || Holders::All(state.directory.members.iter().copied().collect());
-            let holders = self.calls.table.clone().map_or_else(all, Holders::Table);
+            let holders = process.topology.table().map_or_else(all, Holders::Table);
+            locator.set_readable(process.freshness.readable());
             locator.update(process.groups[GroupId::META].state.level(), holders);
             for (group, leader) in process.node.leaders() {
                 locator.observe(group, leader, process.node.replica(group).map_or(Ballot::ZERO, Replica::ballot));
@@ -141,8 +146,8 @@ impl World<'_> {
     /// Replies to the call `ticket`, unless its holder has crashed since it arrived.
     pub(super) fn finish_call(&mut self, ticket: u64, result: Result<Bytes, HolderError>) {
         let Some(holder) = self.calls.serving.get(&ticket).map(|serving| serving.holder) else { return };
-        let leaders = self.locator(holder).borrow().leaders(&self.calls.serving[&ticket].partitions);
-        self.send_reply_to_call(ticket, &Reply { leaders, result });
+        let reply = reply(&self.locator(holder).borrow(), &self.calls.serving[&ticket].partitions, result);
+        self.send_reply_to_call(ticket, &reply);
     }
 
     /// Sends the reply to the call `ticket`.
@@ -216,10 +221,9 @@ impl World<'_> {
     fn serve_call(&mut self, machine: usize, origin: Origin, call: Call) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.calls.serving.insert(ticket, Serving { holder: machine, origin, partitions: call.partitions.clone() });
-        // The placement never changes, so no caller has a reason to choose a node without the replicas.
-        if !self.machines[machine].holds_all(&call.partitions) {
-            let detail = format!("{} lacks a partition of {call:?}", self.machines[machine].id);
-            return self.fail(FailureKind::Answers, detail);
+        // The caller's topology may be older or newer than the holder's.
+        if self.locator(machine).borrow().has_lost_any(&call.partitions) {
+            return self.finish_call(ticket, Err(HolderError::NotHere));
         }
         if call.service == Service::Feed {
             return self.serve_feed(machine, ticket, self.machines[origin.machine].id, call);

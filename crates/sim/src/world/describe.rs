@@ -2,6 +2,7 @@
 
 use kernel::{Body, Message};
 use node::{ForwardAnswer, PeerMessage};
+use placement::{Replica, Topology};
 use txn::{Answer, Entry, Outcome};
 
 /// One line about a message.
@@ -30,6 +31,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         }
         PeerMessage::Oracle { promised, message, .. } => format!("revision oracle {promised} {message:?}"),
         PeerMessage::Holder(message) => format!("{message:?}"),
+        PeerMessage::Report(report) => format!("report of topology {}", report.topology_version),
         PeerMessage::Ping => "ping".to_owned(),
         PeerMessage::Pong { reach } => format!("pong, reaches {reach} voters"),
         PeerMessage::Quiesce(offers) => format!("quiesce {} groups", offers.len()),
@@ -38,6 +40,27 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         }
         PeerMessage::Understands(level) => format!("supports cluster version {level}"),
     }
+}
+
+/// One line about a topology. Learners are in parentheses.
+pub(super) fn describe_topology(topology: &Topology) -> String {
+    let list = |replicas: &[Replica]| {
+        let name = |replica: &Replica| match replica.is_voter {
+            true => replica.node.to_string(),
+            false => format!("({})", replica.node),
+        };
+        replicas.iter().map(name).collect::<Vec<_>>().join(" ")
+    };
+    let nodes = topology.nodes.iter().map(|(node, record)| match (record.has_started, record.is_dead) {
+        (_, true) => format!("{node} {:?} dead", record.intent),
+        (false, _) => format!("{node} {:?} new", record.intent),
+        (true, _) => format!("{node} {:?}", record.intent),
+    });
+    let rows = topology.rows.iter().map(|(group, row)| {
+        let order = row.order().map_or_else(String::new, |order| format!(" to {}", list(order)));
+        format!("{group} {}{order}, prefers {}", list(row.members()), row.leader)
+    });
+    format!("topology {}: {}", topology.version, nodes.chain(rows).collect::<Vec<_>>().join("; "))
 }
 
 /// One line about an entry of a transaction.

@@ -4,7 +4,7 @@
 //! Invariant: the check runs before the proposal is written, so a missing confirmation is detected even if the node is
 //! still the leader.
 
-use base::{GroupId, NodeId, ReplicaId};
+use base::{GroupId, NodeId};
 use kernel::{Entry, EntryKind, Record};
 use mvcc::Command;
 use node::PeerMessage;
@@ -32,8 +32,8 @@ impl World<'_> {
         let Some(process) = &state.process else { return };
         let (mut ended, mut result) = (0, Ok(()));
         for (group, records) in batch {
-            let replica = process.node.replica(*group).expect("the node has the group");
-            let leader = (ReplicaId(state.id.0), replica.ballot());
+            let Some(replica) = process.node.replica(*group) else { continue };
+            let leader = (replica.replica_id(), replica.ballot());
             let own = commands(records).filter(|entry| entry.origin == leader.1);
             for entry in own.filter(|_| replica.is_leader()) {
                 let Ok(Command::LeaseExpire(end)) = Command::decode(entry.payload.clone()) else { continue };

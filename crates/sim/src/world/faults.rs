@@ -45,6 +45,8 @@ impl World<'_> {
                 let (pause, is_decided, down_us) = (is_pause.then_some(number), *is_decided, *down_us);
                 self.machines[index].crash_in_commit = Some(CrashInCommit { pause, is_decided, down_us });
             }
+            Fault::CrashInMove { step, down_us } => drop(self.move_crashes.insert(*step, *down_us)),
+            Fault::Administer(task) => self.administrator.add(*task),
             Fault::Silence { group, for_us } => {
                 self.silent.insert(number, *group);
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
@@ -345,6 +347,7 @@ impl World<'_> {
                 state.process = Some(started.process);
                 state.status = MachineStatus::Running;
                 self.timeline.comes_up(node, now);
+                self.check_listed(machine);
                 self.dial_all(machine);
                 let (low, high) = self.plan.shape.checkpoint_us;
                 let life = self.machines[machine].life;
@@ -430,10 +433,12 @@ impl World<'_> {
         self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
-    /// `node` if it has a replica of the group, and otherwise a node that has one.
+    /// `node` if it serves the group, and otherwise a node that does.
     fn holder_in_place_of(&self, node: NodeId, group: GroupId) -> NodeId {
-        let holders = self.config.founders(group);
-        if self.machines[self.index_of(node)].holds(group) { node } else { holders[node.0 as usize % holders.len()] }
+        match self.topology.rows.get(&group).map(placement::Row::holders) {
+            Some(holders) if !holders.contains(&node) => holders[node.0 as usize % holders.len()],
+            _ => node,
+        }
     }
 
     /// Ends all faults that are not permanent.
@@ -442,6 +447,7 @@ impl World<'_> {
         self.trace.note(now, 26, || "*** all faults are healed".to_owned());
         self.healed = true;
         self.silent.clear();
+        self.move_crashes.clear();
         self.clients.skip_overdue(now);
         self.timeline.heals(now);
         self.heal_links();

@@ -108,7 +108,7 @@ impl Replicas for LocalReplicas<'_> {
     }
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
-        self.machine.holds(partition).then(|| self.machine.view(partition))
+        self.machine.is_readable(partition).then(|| self.machine.view(partition))
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {
@@ -216,6 +216,14 @@ impl World<'_> {
         let Some(process) = &self.machines[machine].process else { return };
         if let Some(local) = &process.watches.feed {
             local.holder.borrow_mut().compacted(group, &process.groups[group].state.state());
+            self.poll_soon(machine);
+        }
+    }
+
+    /// Wakes the calls that a machine serves, after it has closed a replica.
+    pub(super) fn feed_forgets(&mut self, machine: usize, partition: GroupId) {
+        if let Some(local) = self.local_feed(machine) {
+            local.holder.borrow_mut().forget(partition);
             self.poll_soon(machine);
         }
     }

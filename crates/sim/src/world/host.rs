@@ -173,6 +173,7 @@ impl World<'_> {
                 self.trace.note(at, 1 + 16 * machine as u64, || format!("n{} writes {lsn}", machine + 1));
                 self.only_confirmed_leaders_end_leases(machine, &batch);
                 self.check_revisions(machine, &batch);
+                self.observe_orders(machine, &batch);
                 let (cut, compacted) = self.machines[machine].ledger.issue(lsn, &batch);
                 self.counters.add(Counter::Truncations, cut);
                 self.counters.add(Counter::LogCompactions, compacted);
@@ -198,6 +199,8 @@ impl World<'_> {
             }
             Effect::Apply { group, commands, mark } => {
                 self.decide(machine, group, mark.position.index);
+                let result = self.replicas.on_commit(group, &mark.membership);
+                self.check(FailureKind::Placement, result);
                 if let Some(process) = &mut self.machines[machine].process {
                     process.apply.push_back(ApplyJob::Apply { group, commands, mark });
                 }
@@ -215,6 +218,7 @@ impl World<'_> {
                 self.submit_io(machine, IoJob::SnapshotInstall { group, id, mark });
             }
             Effect::SnapshotDiscard(id) => self.submit_io(machine, IoJob::SnapshotDiscard(id)),
+            Effect::ChangeReplica { group, change, topology } => self.begin_change(machine, group, change, topology),
         }
     }
 
@@ -223,13 +227,16 @@ impl World<'_> {
         let Some(process) = &mut self.machines[machine].process else { return };
         let handed = &mut process.groups[group].handed;
         let from = std::mem::replace(handed, until).next();
-        let ballot = process.node.status(group).expect("the node has its group").ballot;
-        let (machines, checker) = (&self.machines, &mut self.checkers[group]);
+        let status = process.node.status(group);
+        let (machines, replicas, checker) = (&self.machines, &self.replicas, &mut self.checkers[group]);
         let (node, log) = (machines[machine].id, machines[machine].ledger.appended(group));
+        // The node may have dropped the replica later in this turn.
+        let ballot = status.map_or(log.promised, |status| status.ballot);
         let result = (from.0..=until.0).map(Index).try_for_each(|index| {
             let key = log.get(index).ok_or_else(|| format!("{node} applies {index}, which is not in its log"))?;
             let holds = |replica: ReplicaId| {
-                machines.get(replica.0 as usize - 1).is_some_and(|machine| machine.held(group, index, key))
+                let holder = replicas.node_of(group, replica);
+                holder.is_some_and(|holder| machines[holder.0 as usize - 1].held(group, index, key))
             };
             checker.decide((node, ballot), index, key, holds).map(drop)
         });
@@ -240,13 +247,15 @@ impl World<'_> {
     fn observe_members(&mut self, machine: usize) {
         let life = self.machines[machine].life;
         let Some(process) = &mut self.machines[machine].process else { return };
+        let mut changed = Vec::new();
         for (group, running) in process.groups.iter_mut() {
-            let Some(replica) = process.node.replica(group) else { return };
+            let Some(replica) = process.node.replica(group) else { continue };
             let membership = replica.membership();
             if running.membership != Some(membership.index) && !membership.voters.is_empty() {
                 running.membership = Some(membership.index);
                 let is_new = self.checkers[group].memberships.meet(membership);
                 self.counters.add(Counter::JointMemberships, u64::from(is_new && membership.is_joint()));
+                changed.extend(is_new.then_some(group));
             }
         }
         // The partitions follow this group.
@@ -256,6 +265,7 @@ impl World<'_> {
             process.leaves = true;
             self.schedule.after(REMOVAL_GRACE_US, SimEvent::StopRemoved { machine, life });
         }
+        changed.into_iter().for_each(|group| self.observe_change(machine, group));
     }
 
     /// Stops a removed node at the end of its grace period.
@@ -273,8 +283,8 @@ impl World<'_> {
         let now = self.now();
         let state = &mut self.machines[machine];
         let Some(process) = &mut state.process else { return };
-        let Some(replica) = process.node.replica(group) else { return };
-        let (leads, ballot) = (replica.is_leader(), replica.ballot());
+        let replica = process.node.replica(group);
+        let (leads, ballot) = replica.map(|replica| (replica.is_leader(), replica.ballot())).unwrap_or_default();
         let led = &mut process.groups[group].led;
         if leads == (*led != base::Ballot::ZERO) {
             return;
@@ -529,6 +539,7 @@ impl World<'_> {
             replies.extend(task.reply.zip(outcome).map(|(ticket, outcome)| (ticket, ClientReply::Outcome(outcome))));
         }
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
+        let topology_changed = apply.topology_changed();
         let (after, level) = (apply.state().revision, apply.level());
         let revisions = apply.take_revisions();
         let (batch, changes) = apply.finish(encode_mark(mark));
@@ -569,6 +580,9 @@ impl World<'_> {
             let power = percent(&mut self.random.crash, 60);
             self.crash(machine, power, Some(down_us));
             return Ok(());
+        }
+        if topology_changed {
+            self.follow_topology(machine)?;
         }
         self.publish(machine, group, (revision, after), is_kept.then_some(changes));
         let (at, node) = (self.now(), self.machines[machine].id);

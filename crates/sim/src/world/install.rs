@@ -13,7 +13,7 @@ use super::io::rows;
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
-use crate::machine::{Install, decode_mark};
+use crate::machine::{Install, decode_mark, loaded};
 use crate::random::{between, log_uniform, percent};
 use crate::report::FailureKind;
 
@@ -104,11 +104,10 @@ impl World<'_> {
         self.publish(machine, group, (Revision(0), installed.revision), None);
         self.compare_state(machine, group, index)?;
         self.follow_members(machine);
-        let view = store.view();
-        self.notify(machine, Event::LeasesLoaded { group, leases: mvcc::leases(&*view)? });
-        self.notify(machine, Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view)? });
-        self.notify(machine, Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view)? });
-        self.notify(machine, Event::ClusterVersionReached { group, version: mvcc::level(&*view)? });
+        if group == GroupId::META {
+            self.follow_topology(machine)?;
+        }
+        loaded(group, &*store.view())?.into_iter().for_each(|event| self.notify(machine, event));
         self.notify(machine, Event::SnapshotInstalled { id });
         Ok(())
     }

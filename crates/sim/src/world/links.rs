@@ -43,6 +43,7 @@ impl World<'_> {
             | PeerMessage::LeaseReply { .. }
             | PeerMessage::Oracle { .. }
             | PeerMessage::Holder(_)
+            | PeerMessage::Report(_)
             | PeerMessage::Ping
             | PeerMessage::Pong { .. }
             | PeerMessage::Quiesce(_)

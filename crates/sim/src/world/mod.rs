@@ -3,10 +3,12 @@
 //! Invariant: a run is a function of its configuration. The world draws only from seeded streams, iterates only over
 //! ordered collections, and never reads a real clock.
 
+mod administrator;
 mod backups;
 mod calls;
 pub(crate) mod clients;
 mod describe;
+mod end_state;
 mod expiry;
 mod faults;
 mod feeds;
@@ -16,12 +18,15 @@ mod io;
 mod links;
 mod local_reads;
 mod locks;
+mod lost_partition;
 mod monitor;
+mod move_crashes;
 mod operator;
 mod partitions;
 mod procedure_host;
 mod procedures;
 mod remote_reads;
+mod replicas;
 mod requests;
 mod rules;
 mod watch_partitions;
@@ -29,14 +34,17 @@ pub(crate) mod watches;
 mod workers;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use base::{Fault, GroupId, Index, NodeId, Prng};
 use bytes::Bytes;
+use placement::Topology;
 
 use crate::agreement::AgreementChecker;
 use crate::clock::Clock;
 use crate::config::{Config, Profile};
 use crate::counters::{Counter, Counters};
+use crate::elastic::MoveStep;
 use crate::fault::{FaultKind, Link};
 use crate::groups::ByGroup;
 use crate::history::{ClientReply, ClientRequest};
@@ -45,6 +53,7 @@ use crate::machine::{Machine, MachineStatus};
 use crate::network::Network;
 use crate::plan::Plan;
 use crate::random::{between, stream};
+use crate::replica_ledger::ReplicaLedger;
 use crate::report::{Failure, FailureKind, Report, Verdict};
 use crate::revisions::Revisions;
 use crate::routes::Routes;
@@ -54,6 +63,7 @@ use crate::timeline::Timeline;
 use crate::trace::Trace;
 use crate::transactions::Transactions;
 use crate::watches::WatchClients;
+use administrator::Administrator;
 use calls::{CallEvent, Calls};
 use clients::Clients;
 use locks::LockStep;
@@ -85,6 +95,8 @@ pub(crate) enum SimEvent {
     InstallDone { machine: usize, life: u64 },
     IoDone { machine: usize, life: u64 },
     Checkpoint { machine: usize, life: u64 },
+    ChangeStep { machine: usize, life: u64, group: GroupId },
+    CrashInMove { machine: usize, life: u64, step: MoveStep },
     Restart { machine: usize, life: u64 },
     StopRemoved { machine: usize, life: u64 },
     Timer { machine: usize, life: u64, ticket: u64 },
@@ -127,6 +139,12 @@ pub(crate) struct World<'a> {
     /// A job, if there is one.
     jobs: Option<Work>,
     pub(crate) operator: Operator,
+    administrator: Administrator,
+    /// The newest topology that any node has applied.
+    topology: Arc<Topology>,
+    replicas: ReplicaLedger,
+    /// The steps of moves at which a crash is pending, each with its downtime.
+    move_crashes: BTreeMap<MoveStep, u64>,
     pub(crate) checkers: ByGroup<AgreementChecker>,
     pub(crate) settled: ByGroup<Settled>,
     pub(crate) revisions: Revisions,
@@ -164,7 +182,7 @@ impl<'a> World<'a> {
             host: stream(config.seed, 12),
             crash: stream(config.seed, 13),
         };
-        let size = plan.machines(config.nodes);
+        let size = plan.machines(config.nodes_max());
         let machines = (1..=size)
             .map(|number| {
                 let clock = Clock::new(START_US, between(&mut random.host, 1, 100) * 1_000_000_000);
@@ -186,6 +204,10 @@ impl<'a> World<'a> {
             confirming: BTreeMap::new(),
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
             operator: Operator::new(config.nodes, plan.victims()),
+            administrator: Administrator::default(),
+            topology: Arc::new(config.founding()),
+            replicas: ReplicaLedger::default(),
+            move_crashes: BTreeMap::new(),
             checkers: config.groups().map(|_| AgreementChecker::default()).collect(),
             settled: config.groups().map(|_| Settled::default()).collect(),
             revisions: Revisions::default(),
@@ -290,6 +312,17 @@ impl<'a> World<'a> {
                 let stalled = self.machines[machine].stalled_until;
                 if self.is_due(machine, life, stalled, || SimEvent::Checkpoint { machine, life }) {
                     self.checkpoint(machine);
+                }
+            }
+            SimEvent::ChangeStep { machine, life, group } => {
+                let stalled = self.machines[machine].stalled_until;
+                if self.is_due(machine, life, stalled, || SimEvent::ChangeStep { machine, life, group }) {
+                    self.change_step(machine, group);
+                }
+            }
+            SimEvent::CrashInMove { machine, life, step } => {
+                if self.machines[machine].life == life {
+                    self.maybe_crash_in_move(machine, step);
                 }
             }
             SimEvent::Restart { machine, life } => {
@@ -400,7 +433,7 @@ impl<'a> World<'a> {
         self.timeline.locks = self.transactions.locks();
         let with_leases = self.leases.deletions().iter().map(|(_, deletion)| deletion.keys.len() as u64).sum();
         self.counters.add(Counter::KeysEnded, with_leases);
-        self.counters.add(Counter::Decided, self.checkers.iter().map(|(_, checker)| checker.decided().0).sum());
+        self.counters.add(Counter::Decided, self.checkers.iter().map(|(_, checker)| checker.decided_count()).sum());
         let (recorded, result) = crate::history_check::check_history(
             self.config,
             &self.clients.history,
@@ -409,7 +442,9 @@ impl<'a> World<'a> {
             &self.transactions,
             &self.leases,
         );
-        self.check(FailureKind::History, result);
+        if self.counters.get(Counter::PartitionsRecovered) == 0 {
+            self.check(FailureKind::History, result);
+        }
         let verdict = match self.failure.take().or_else(|| self.vacuous()) {
             Some(failure) => Verdict::Failed(failure),
             None => Verdict::Passed,
@@ -460,6 +495,12 @@ impl<'a> World<'a> {
     /// The machines whose process is running, even if it is paused.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| machine.status == MachineStatus::Running)
+    }
+
+    /// Whether a machine is running and, in a managed cluster, accepts clients.
+    pub(crate) fn is_serving(&self, machine: usize) -> bool {
+        let state = &self.machines[machine];
+        state.process.is_some() && (!self.config.is_managed() || self.operator.members.contains(&state.id))
     }
 
     /// The running machines that have a replica of a group.

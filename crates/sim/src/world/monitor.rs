@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{GroupId, NodeId, ReplicaId};
+use base::{GroupId, NodeId};
 
-use super::{START_US, World};
+use super::{MONITOR_INTERVAL_US, START_US, World};
 use crate::counters::Counter;
 use crate::machine::{Machine, MachineStatus};
 use crate::members::is_quorum;
@@ -16,6 +16,8 @@ const PROGRESS_TIMEOUT_US: u64 = 10_000_000;
 const SETTLED_US: u64 = 2_000_000;
 /// All work must finish within this time after the healing and the last request.
 const CONVERGENCE_US: u64 = 30_000_000;
+/// The same in a managed cluster, where each move of a partition takes more than a request timeout.
+const MANAGED_CONVERGENCE_US: u64 = 60_000_000;
 /// Clients continue for this long after the healing.
 pub(super) const TAIL_US: u64 = 4_000_000;
 
@@ -24,7 +26,7 @@ pub(super) const TAIL_US: u64 = 4_000_000;
 enum Scope {
     /// All groups, which have the same members.
     All,
-    /// One group under a fixed placement. Its writes need a majority of its holders and one of group 0.
+    /// One group of a managed cluster. Its writes need a majority of its holders and one of group 0.
     Group(GroupId),
 }
 
@@ -61,11 +63,28 @@ impl World<'_> {
     /// Runs the periodic checks, ten times per second.
     pub(super) fn run_monitor(&mut self) {
         self.operate();
+        if self.config.is_managed() {
+            self.administer();
+            self.run_host_timers();
+        }
         self.check_stalled_leaders();
         self.check_progress();
         if self.healed {
             self.redial_dead_links();
             self.check_convergence();
+        }
+    }
+
+    /// What the hosts of a managed cluster do periodically.
+    fn run_host_timers(&mut self) {
+        let now = self.now();
+        for machine in 0..self.machines.len() {
+            if self.machines[machine].is_working(now) {
+                self.complete_replicas(machine);
+                if now / MONITOR_INTERVAL_US % 10 == machine as u64 {
+                    self.measure_usage(machine);
+                }
+            }
         }
     }
 
@@ -135,7 +154,7 @@ impl World<'_> {
     }
 
     const fn scope_of(&self, group: GroupId) -> Scope {
-        if self.config.is_placed { Scope::Group(group) } else { Scope::All }
+        if self.config.is_managed() { Scope::Group(group) } else { Scope::All }
     }
 
     /// The minimal quorums that are working and connected, and since when.
@@ -158,7 +177,7 @@ impl World<'_> {
         quorums
     }
 
-    /// Whether a holder among these nodes is connected to the leader of group 0. Under a fixed placement, that leader
+    /// Whether a holder among these nodes is connected to the leader of group 0. In a managed cluster, that leader
     /// can keep its majority without any of them, and their partition then gets no revisions.
     fn reaches_oracle(&self, scope: Scope, nodes: &[NodeId]) -> bool {
         let Scope::Group(group) = scope else { return true };
@@ -196,9 +215,10 @@ impl World<'_> {
     fn is_least_quorum(&self, scope: Scope, nodes: &[NodeId]) -> bool {
         let is_needed = |group| group == GroupId::META || scope == self.scope_of(group);
         let decide = |without: Option<&NodeId>| {
-            let holds = |replica: ReplicaId| nodes.iter().any(|node| node.0 == replica.0 && Some(node) != without);
+            let holds = |node: &NodeId| nodes.contains(node) && Some(node) != without;
             let needed = self.checkers.iter().filter(|(group, _)| is_needed(*group));
-            needed.flat_map(|(_, checker)| checker.memberships.current()).all(|membership| is_quorum(membership, holds))
+            let mut current = needed.flat_map(|(_, checker)| checker.memberships.current());
+            current.all(|membership| is_quorum(membership, |replica| holds(&membership.nodes[&replica])))
         };
         decide(None) && !nodes.iter().any(|node| decide(Some(node)))
     }
@@ -210,11 +230,12 @@ impl World<'_> {
         if now < end {
             return;
         }
+        let timeout_us = if self.config.is_managed() { MANAGED_CONVERGENCE_US } else { CONVERGENCE_US };
         match self.unfinished() {
             None => self.settle(),
             // Progress is not required, but the history is still checked.
             Some(_) if now >= end + 10_000_000 && self.is_over_the_limit() => self.settle(),
-            Some(what) if now >= end + CONVERGENCE_US => {
+            Some(what) if now >= end + timeout_us => {
                 self.fail(FailureKind::Liveness, format!("long after all faults were healed, {what}"));
             }
             Some(_) => {}
@@ -247,7 +268,7 @@ impl World<'_> {
         if let Some((ticket, call)) = self.clients.calls.iter().next() {
             return Some(format!("n{} has not responded to request {ticket}", call.machine + 1));
         }
-        if let Some(wrong) = self.wrong_members() {
+        if let Some(wrong) = if self.config.is_managed() { self.unsettled_placement() } else { self.wrong_members() } {
             return Some(wrong);
         }
         for (group, checker) in self.checkers.iter() {

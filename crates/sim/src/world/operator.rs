@@ -41,8 +41,9 @@ struct PendingChange {
 /// The intended members, and the changes in progress.
 pub(crate) struct Operator {
     open: Vec<PendingChange>,
-    /// The voters after the pending removals and before the pending additions.
-    members: BTreeSet<NodeId>,
+    /// The voters after the pending removals and before the pending additions. In a managed cluster, the nodes that
+    /// serve clients and are not being removed.
+    pub(super) members: BTreeSet<NodeId>,
     /// The nodes that may suffer permanent damage.
     victims: BTreeSet<NodeId>,
 }
@@ -120,7 +121,7 @@ impl World<'_> {
                     self.trace.note(now, 42, || format!("{change:?}: sends #{ticket} to n{}: {request:?}", leader + 1));
                     self.notify(leader, Event::Request(Ticket(ticket), request));
                 }
-                Action::Start(node) => self.install_member(first, node),
+                Action::Start(node) => self.start_member(self.machines[first].directory.members.clone(), node),
                 Action::Done => {
                     self.operator.open.remove(index);
                     self.had_effect(kind);
@@ -234,9 +235,8 @@ impl World<'_> {
         !staying.iter().all(|one| staying.iter().any(|other| vouches(one, other)))
     }
 
-    /// Starts a machine with an empty disk as the added member, with the leader's list of members.
-    fn install_member(&mut self, leader: usize, node: NodeId) {
-        let mut members = self.machines[leader].directory.members.clone();
+    /// Starts a machine with an empty disk as the added member, with this list of the others.
+    pub(super) fn start_member(&mut self, mut members: BTreeSet<NodeId>, node: NodeId) {
         members.insert(node);
         let index = self.index_of(node);
         let delay = between(&mut self.random.crash, 10_000, 1_000_000);
@@ -301,18 +301,11 @@ impl World<'_> {
                 return Some(format!("{id} was removed but is still running"));
             }
             for group in self.config.groups() {
-                let replica = machine.process.as_ref().and_then(|process| process.node.replica(group));
-                if replica.is_some() != machine.holds(group) {
-                    return Some(format!("the replicas of {id} differ from its placement in {group}"));
-                }
-                let Some(replica) = replica else { continue };
-                let is_holder = |member: &NodeId| self.machines[self.index_of(*member)].holds(group);
-                let holders: BTreeSet<NodeId> = meant.iter().copied().filter(is_holder).collect();
-                let membership = replica.membership();
+                let membership = machine.process.as_ref()?.node.replica(group)?.membership();
                 let voters: BTreeSet<NodeId> = membership.voters.iter().map(|voter| membership.nodes[voter]).collect();
-                let is_right = voters == holders && !membership.is_joint() && membership.learners.is_empty();
+                let is_right = voters == *meant && !membership.is_joint() && membership.learners.is_empty();
                 if !is_right || machine.directory.members != *meant {
-                    return Some(format!("{id} has the membership {membership:?} for {group}, expected {holders:?}"));
+                    return Some(format!("{id} has the membership {membership:?} for {group}, expected {meant:?}"));
                 }
             }
         }

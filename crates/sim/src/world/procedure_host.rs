@@ -67,6 +67,7 @@ impl Promise {
 }
 
 /// Why a procedure failed.
+#[derive(Debug)]
 pub(super) enum Error {
     NotApplied,
     Unknown,
@@ -140,6 +141,14 @@ impl SimHost {
         }
     }
 
+    /// The revision for a partition that is founded again.
+    pub(super) async fn skip_revisions(&self) -> Result<Revision, Error> {
+        match self.step(Step::Request(Request::SkipRevisions)).await {
+            Completion::Response(Response::ReadReadyAt(revision)) => Ok(revision),
+            other => Err(other.into()),
+        }
+    }
+
     async fn step(&self, step: Step) -> Completion {
         let promise = Promise::default();
         self.steps.borrow_mut().push((step, promise.clone()));
@@ -188,7 +197,10 @@ impl Host for SimHost {
     }
 
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
-        Ok(self.stores.view(group))
+        match group == GroupId::META || self.reads.is_readable(group) {
+            true => Ok(self.stores.view(group)),
+            false => Err(Fault::Refused(format!("there is no readable replica of {group}"))),
+        }
     }
 
     fn known_revision(&self) -> Revision {
@@ -200,11 +212,11 @@ impl Host for SimHost {
     }
 
     /// Simulated members have no quota and no size limit.
-    fn admit(&self, _: &Command, _: &Bytes) -> Result<(), Error> {
+    fn admit(&self, _: GroupId, _: &Command, _: &Bytes) -> Result<(), Error> {
         Ok(())
     }
 
-    fn admit_bytes(&self, _: u64) -> Result<(), Error> {
+    fn admit_bytes(&self, _: &[GroupId], _: u64) -> Result<(), Error> {
         Ok(())
     }
 

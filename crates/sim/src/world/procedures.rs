@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use base::{GroupId, Index};
+use base::{GroupId, Index, ReplicaId, Revision};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
 use node::procedure::{self, Failure, HostError};
 use node::remote::Reply;
@@ -34,6 +34,9 @@ pub(super) enum Finished {
     Call(Reply),
     Read(ClientReply),
     Feed(Box<FeedResult>),
+    RecoveryRevision(Revision),
+    /// The read barrier of a new replica, with its revision if it has passed.
+    Completion(GroupId, ReplicaId, Option<Revision>),
 }
 
 struct Running {
@@ -119,7 +122,18 @@ impl World<'_> {
             return;
         };
         self.procedures.running.remove(&ticket);
+        if let Err(error @ (Error::NotApplied | Error::Unknown | Error::Procedure(Failure::Incomplete))) = &result {
+            self.check_failure(machine, ticket, error);
+        }
         let reply = match result {
+            Ok(Finished::Completion(group, replica, revision)) => {
+                self.clients.calls.remove(&ticket);
+                return self.on_completion(machine, group, replica, revision);
+            }
+            Ok(Finished::RecoveryRevision(revision)) => {
+                self.clients.calls.remove(&ticket);
+                return self.administrator.on_revision(ticket, revision);
+            }
             Ok(Finished::Write(outcome)) => ClientReply::Outcome(outcome),
             Ok(Finished::AddRule(result)) => {
                 self.counters.count(if result.is_ok() { Counter::RulesAdded } else { Counter::RulesRefused });

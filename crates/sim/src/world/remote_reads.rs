@@ -41,6 +41,10 @@ impl ReadState {
         Self { freshness: RefCell::new(Freshness::new([])), confirmations, has_leader, refreshes, trusted }
     }
 
+    pub(super) fn is_readable(&self, partition: GroupId) -> bool {
+        self.freshness.borrow().readable().any(|group| group == partition)
+    }
+
     /// Borrows the state before a poll, or returns it afterwards.
     pub(super) fn swap(&self, machine: &mut Machine) {
         let Some(process) = &mut machine.process else { return };
@@ -68,10 +72,10 @@ impl read::Host for ReadHost<'_> {
     }
 
     fn newest_rule(&self) -> u32 {
-        let rules = |group| self.host.view(group).and_then(|view| AddedRules::load(&*view));
+        let rules = |group| AddedRules::load(&*self.host.stores.view(group));
         let count = |group| rules(group).expect("the engine in memory holds only valid rules").count();
-        let partitions = self.host.stores.held().iter().filter(|group| **group != GroupId::META);
-        partitions.copied().map(count).max().unwrap_or_default()
+        let partitions = self.host.stores.held().into_iter().filter(|group| *group != GroupId::META);
+        partitions.map(count).max().unwrap_or_default()
     }
 
     fn has_leader(&self) -> bool {
@@ -186,6 +190,18 @@ impl World<'_> {
         }
         let locator = self.locator(call.machine);
         self.groups_of(reading).into_iter().any(|group| locator.borrow().is_remote(group))
+    }
+
+    /// Repeats a local read at the holders, if one of its replicas has left the machine. Returns whether it did.
+    pub(super) fn maybe_read_remotely(&mut self, ticket: u64) -> bool {
+        let Some(call @ Call { read: Some(reading), .. }) = &self.clients.calls.get(&ticket).cloned() else {
+            return false;
+        };
+        let has_moved = self.locator(call.machine).borrow().has_lost_any(&self.groups_of(reading));
+        if has_moved {
+            self.start_remote_read(ticket, call.clone(), reading.clone(), Consistency::Strong);
+        }
+        has_moved
     }
 
     pub(super) fn start_remote_read(&mut self, ticket: u64, call: Call, reading: Reading, level: Consistency) {

@@ -1,5 +1,7 @@
 //! Delivers the requests of clients to nodes, and the replies to clients.
 
+use std::fmt::Debug;
+
 use base::{GroupId, NodeId};
 use mvcc::{Command, ReadError, View};
 use node::consistency::Consistency;
@@ -8,8 +10,11 @@ use node::{Event, LeaseAsk, Request, Response, Ticket};
 use super::clients::{Call, Caller, Next, Reading, is_conflict};
 use super::procedure_host::Completion;
 use super::{START_US, SimEvent, World};
+use crate::config::Profile;
 use crate::counters::Counter;
+use crate::fault::Fault;
 use crate::history::{ClientReply, ClientRequest};
+use crate::plan::{PlannedFault, WARM_UP_US};
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -164,6 +169,9 @@ impl World<'_> {
             }
             _ => {}
         }
+        if matches!(response, Response::Refused(_)) && self.maybe_read_remotely(ticket.0) {
+            return;
+        }
         let reply = match response {
             Response::ReadReady | Response::ReadReadyAt(_) => {
                 let read = self.clients.calls.get(&ticket.0).and_then(|call| call.read.clone());
@@ -197,6 +205,9 @@ impl World<'_> {
             }
             Response::Unknown(_) => ClientReply::Unknown,
         };
+        if matches!(reply, ClientReply::NotApplied | ClientReply::Unknown) {
+            self.check_failure(machine, ticket.0, response);
+        }
         self.respond(machine, ticket, reply);
     }
 
@@ -234,10 +245,30 @@ impl World<'_> {
         }
         match call.caller {
             Caller::Client(client) => self.send_reply(client, ticket.0, reply),
-            Caller::Members => self.operator.on_reply(ticket.0),
+            Caller::Members => self.on_operator_reply(ticket.0),
             Caller::Operator | Caller::Hub | Caller::Procedure | Caller::Refresh => {}
             Caller::Job => self.reply_to_job(ticket.0, reply),
             Caller::LockService(lock_call, operation) => self.finish_lock_call(machine, lock_call, operation, reply),
+        }
+    }
+
+    fn on_operator_reply(&mut self, ticket: u64) {
+        self.operator.on_reply(ticket);
+        self.administrator.on_reply(ticket);
+    }
+
+    /// Checks a request that has failed or has an unknown outcome. Planned changes alone must cause neither, except on
+    /// a node that is leaving.
+    pub(super) fn check_failure(&mut self, machine: usize, ticket: u64, cause: &dyn Debug) {
+        let caller = self.clients.calls.get(&ticket).map(|call| call.caller);
+        let is_for_client = matches!(caller, Some(Caller::Client(_) | Caller::LockService(..) | Caller::Job));
+        let is_planned = |planned: &PlannedFault| matches!(planned.fault, Fault::Administer(task) if task.is_planned());
+        let is_calm = self.config.is_elastic && self.plan.faults.iter().all(is_planned);
+        let state = &self.machines[machine];
+        let has_started = self.now() >= START_US + WARM_UP_US;
+        if is_for_client && is_calm && self.config.profile == Profile::Calm && has_started && !state.injected.removed {
+            let detail = format!("request #{ticket} at {} ends with {cause:?}, but every change is planned", state.id);
+            self.fail(FailureKind::Availability, detail);
         }
     }
 
@@ -284,7 +315,7 @@ impl World<'_> {
         for (ticket, call) in gone {
             match call.caller {
                 Caller::Client(client) => self.send_reply(client, ticket, ClientReply::Unknown),
-                Caller::Members => self.operator.on_reply(ticket),
+                Caller::Members => self.on_operator_reply(ticket),
                 Caller::Job => self.reply_to_job(ticket, ClientReply::Unknown),
                 // There is no caller to notify, so the outcome stays unknown.
                 Caller::Operator | Caller::LockService(..) | Caller::Procedure | Caller::Refresh => {}

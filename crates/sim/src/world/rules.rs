@@ -32,7 +32,7 @@ impl World<'_> {
             return 0;
         }
         let machine = self.random.network.below(self.machines.len() as u64) as usize;
-        if self.machines[machine].process.is_none() {
+        if !self.is_serving(machine) {
             return 0;
         }
         self.rules_started += 1;

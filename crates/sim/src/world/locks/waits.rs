@@ -63,7 +63,7 @@ impl World<'_> {
         let idle: Vec<_> = idle.map(|(ticket, wait)| (ticket, wait.key.clone(), wait.created)).collect();
         let is_gone = |(ticket, key, created): (u64, Bytes, Revision)| {
             let (state, group) = (&self.machines[machine], self.group_of_key(&key));
-            if !state.holds(group) {
+            if !state.is_readable(group) {
                 return Ok((ticket, false));
             }
             recipe::is_gone(&*state.view(group), &key, created).map(|gone| (ticket, gone))

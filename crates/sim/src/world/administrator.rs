@@ -1,0 +1,249 @@
+//! The administrator of a managed cluster. As the server does, it gathers the nodes' reports on any member, calls
+//! `placement::admin`, and proposes the result.
+//!
+//! Invariant: a task is done once the committed topology shows it. A lost or outdated proposal is made again, which is
+//! safe because topologies are replaced by compare-and-swap.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use base::{ClusterVersion, GroupId, NodeId, Revision};
+use mvcc::{Command, MemberStep, TopologyChange};
+use node::{Event, Request, Ticket, moves};
+use placement::admin::{Cluster, Refusal};
+use placement::{Intent, Topology, WEIGHT};
+
+use super::World;
+use super::clients::{Call, Caller};
+use crate::config::Profile;
+use crate::counters::Counter;
+use crate::elastic::{Task, zone_of};
+use crate::fault::FaultKind;
+use crate::machine::{Machine, MachineStatus};
+use crate::members::{is_quorum, record};
+
+/// A task that is refused for this long is skipped.
+const REFUSAL_TIMEOUT_US: u64 = 4_000_000;
+/// A proposal without a response is made again after this time.
+const PROPOSAL_TIMEOUT_US: u64 = 1_000_000;
+
+/// The tasks that are not done yet.
+#[derive(Default)]
+pub(super) struct Administrator {
+    tasks: VecDeque<Task>,
+    /// When the first task was first refused.
+    refused_at: Option<u64>,
+    /// The ticket and the time of the proposal in progress.
+    proposal: Option<(u64, u64)>,
+    /// The revision for the next attempt at a recovery.
+    revision: Option<Revision>,
+    /// The destroyed nodes whose removal was requested after the healing.
+    written_off: BTreeSet<NodeId>,
+}
+
+impl Administrator {
+    pub(super) fn add(&mut self, task: Task) {
+        self.tasks.push_back(task);
+    }
+
+    pub(super) fn next_task(&self) -> Option<Task> {
+        self.tasks.front().copied()
+    }
+
+    pub(super) fn on_reply(&mut self, ticket: u64) {
+        self.proposal.take_if(|(proposed, _)| *proposed == ticket);
+    }
+
+    pub(super) fn on_revision(&mut self, ticket: u64, revision: Revision) {
+        if self.proposal.take_if(|(requested, _)| *requested == ticket).is_some() {
+            self.revision = Some(revision);
+        }
+    }
+
+    fn finish_task(&mut self) {
+        self.tasks.pop_front();
+        (self.refused_at, self.proposal, self.revision) = (None, None, None);
+    }
+}
+
+impl World<'_> {
+    /// Continues the first task.
+    pub(super) fn administer(&mut self) {
+        self.follow_records();
+        if self.healed && self.administrator.tasks.is_empty() && self.config.profile != Profile::OverTheLimit {
+            self.clean_up();
+        }
+        while let Some(task) = self.administrator.next_task() {
+            let is_done = match task {
+                Task::LoseZone { zone, down_us } => self.healed || self.maybe_lose_zone(zone, down_us),
+                Task::LoseMajority(partition) => self.healed || self.maybe_lose_majority(partition),
+                _ => is_done(task, &self.topology),
+            };
+            if !is_done {
+                return self.propose_task(task);
+            }
+            self.had_effect(FaultKind::Administer);
+            self.administrator.finish_task();
+        }
+    }
+
+    /// Starts the machines that were admitted, and directs clients to the nodes that serve.
+    fn follow_records(&mut self) {
+        for index in 0..self.machines.len() {
+            let machine = &self.machines[index];
+            let (node, record) = (machine.id, self.topology.nodes.get(&machine.id));
+            let own = machine.process.as_ref().and_then(|process| process.topology.nodes.get(&node));
+            if record.is_some() && machine.status == MachineStatus::Spare {
+                self.machines[index].join(Arc::clone(&self.topology));
+                self.start_member(self.topology.nodes.keys().copied().collect(), node);
+            } else if record.map_or(self.topology.is_managed, |record| is_leaving(record.intent)) {
+                self.counters.add(Counter::MembersRemoved, u64::from(self.operator.members.remove(&node)));
+            } else if own.is_some_and(|own| own.has_started) {
+                self.counters.add(Counter::MembersJoined, u64::from(self.operator.members.insert(node)));
+            }
+        }
+    }
+
+    /// Resumes the planner and removes the nodes that will never return.
+    fn clean_up(&mut self) {
+        if self.topology.is_paused {
+            self.administrator.add(Task::SetPaused(false));
+        }
+        for machine in self.machines.iter().filter(|machine| machine.is_destroyed()) {
+            if self.topology.nodes.contains_key(&machine.id) && self.administrator.written_off.insert(machine.id) {
+                self.administrator.add(Task::Remove(machine.id));
+            }
+        }
+    }
+
+    fn propose_task(&mut self, task: Task) {
+        let now = self.now();
+        if self.administrator.proposal.is_some_and(|(_, at)| now < at + PROPOSAL_TIMEOUT_US) {
+            return;
+        }
+        let Some((machine, cluster)) = self.gather() else { return };
+        if matches!(task, Task::Recover(_)) && self.administrator.revision.is_none() {
+            self.administrator.proposal = Some((self.request_recovery_revision(machine), now));
+            return;
+        }
+        let next = match self.decide_task(task, &cluster) {
+            Some(Ok(next)) => next,
+            Some(Err(refusal)) => {
+                self.trace.note(now, 45, || format!("{task:?} is refused: {refusal}"));
+                return self.maybe_skip_task();
+            }
+            None => return self.maybe_skip_task(),
+        };
+        let step = if let Task::Join(node) = task { Some(MemberStep::Add(record(node))) } else { None };
+        if let Task::Remove(node) | Task::RemoveAtOnce(node) = task {
+            let index = self.index_of(node);
+            self.machines[index].injected.removed = true;
+        }
+        let founders = self.machines[machine].directory.records();
+        let change = TopologyChange { version: next.version, topology: next.encode(), founders, step };
+        let (group, payload) = (GroupId::META, Command::Topology(Box::new(change)).encode());
+        let (ticket, life) = (self.ticket(), self.machines[machine].life);
+        self.clients.calls.insert(ticket, Call { caller: Caller::Members, machine, life, group, read: None });
+        self.administrator.proposal = Some((ticket, now));
+        self.trace.note(now, 42, || format!("{task:?}: sends #{ticket} to n{}", machine + 1));
+        self.notify(machine, Event::Request(Ticket(ticket), Request::Propose { group, payload }));
+    }
+
+    /// Skips a task that has been impossible for a while. A lost partition must be recovered in any case.
+    fn maybe_skip_task(&mut self) {
+        let now = self.now();
+        if now >= *self.administrator.refused_at.get_or_insert(now) + REFUSAL_TIMEOUT_US && !self.config.loses_partition
+        {
+            self.counters.count(Counter::TasksSkipped);
+            self.administrator.finish_task();
+        }
+    }
+
+    /// The topology that a task proposes; `None` for one that changes no topology.
+    fn decide_task(&mut self, task: Task, cluster: &Cluster) -> Option<Result<Topology, Refusal>> {
+        Some(match task {
+            Task::Join(node) => cluster.admit(node, node.0, &self.config.zone(node), WEIGHT),
+            Task::Drain(node) => cluster.drain(node),
+            Task::CancelDrain(node) => cluster.cancel_drain(node),
+            Task::Remove(node) => cluster.remove(node),
+            Task::RemoveAtOnce(node) => cluster.remove_at_once(node),
+            Task::SetFactor(factor) => cluster.set(Some(factor), None),
+            Task::SetGracePeriod(period) => cluster.set(None, Some(period)),
+            Task::SetPaused(is_paused) => Ok(cluster.pause(is_paused)),
+            Task::Recover(partition) => {
+                cluster.recover_partition(partition, self.administrator.revision.take()?).map(|(next, _)| next)
+            }
+            Task::LoseZone { .. } | Task::LoseMajority(_) => return None,
+        })
+    }
+
+    /// A member that would pass a read barrier, another one each time, and the cluster as it sees it.
+    fn gather(&self) -> Option<(usize, Cluster)> {
+        let now = self.now();
+        let leader = self.machines[self.leader(GroupId::META)?].id;
+        let is_usable = |machine: &&Machine| {
+            let is_current = machine.process.as_ref().is_some_and(|process| {
+                process.topology.version == self.topology.version
+                    && process.groups[GroupId::META].state.level() >= ClusterVersion::TOPOLOGY
+            });
+            let serves = self.operator.members.contains(&machine.id) && machine.is_working(now);
+            is_current && serves && self.are_connected(&[machine.id, leader])
+        };
+        let usable: Vec<&Machine> = self.machines.iter().filter(is_usable).collect();
+        let member = usable.get((self.next_ticket as usize).checked_rem(usable.len())?)?;
+        let responds = |other: &&Machine| other.is_working(now) && self.are_connected(&[member.id, other.id]);
+        let report = |other: &Machine| Some((other.id, other.process.as_ref()?.node.report()));
+        let cluster = Cluster {
+            topology: Topology::clone(&self.topology),
+            members: moves::replicas(member.process.as_ref()?.node.replica(GroupId::META)?.membership()),
+            promoting: Vec::new(),
+            reports: self.machines.iter().filter(responds).filter_map(report).collect(),
+        };
+        Some((self.index_of(member.id), cluster))
+    }
+
+    /// Cuts the power of a zone, unless it has half of the voters that some group has or is about to have.
+    fn maybe_lose_zone(&mut self, zone: u64, down_us: Option<u64>) -> bool {
+        let survives = |node: &NodeId| zone_of(*node) != zone;
+        let is_majority = |nodes: Vec<NodeId>| 2 * nodes.iter().filter(|node| survives(node)).count() > nodes.len();
+        let current = || self.checkers.iter().flat_map(|(_, checker)| checker.memberships.current());
+        let is_safe = current().all(|members| is_quorum(members, |replica| survives(&members.nodes[&replica])))
+            && self.topology.rows.values().all(|row| {
+                let ordered = row.order().unwrap_or(row.members()).iter().filter(|replica| replica.is_voter);
+                is_majority(row.target.clone()) && is_majority(ordered.map(|replica| replica.node).collect())
+            });
+        if !is_safe {
+            return false;
+        }
+        self.counters.count(Counter::ZonesLost);
+        for node in (1..=self.config.nodes_max()).map(NodeId).filter(|node| zone_of(*node) == zone) {
+            match down_us {
+                Some(_) => self.crash(self.index_of(node), true, down_us),
+                None => self.lose(node),
+            }
+        }
+        true
+    }
+}
+
+const fn is_leaving(intent: Intent) -> bool {
+    matches!(intent, Intent::Leave | Intent::Remove)
+}
+
+/// Whether a topology shows the effect of a task.
+fn is_done(task: Task, topology: &Topology) -> bool {
+    let intent = |node| topology.nodes.get(&node).map(|record| record.intent);
+    match task {
+        Task::Join(node) => intent(node).is_some(),
+        Task::Drain(node) => topology.is_managed && intent(node) != Some(Intent::Serve),
+        Task::CancelDrain(node) => intent(node) != Some(Intent::Drain),
+        Task::Remove(node) | Task::RemoveAtOnce(node) => topology.is_managed && intent(node).is_none_or(is_leaving),
+        Task::SetFactor(factor) => topology.factor == Some(factor),
+        Task::SetGracePeriod(period) => topology.grace_period.as_millis() == period.as_millis(),
+        Task::SetPaused(is_paused) => topology.is_paused == is_paused,
+        Task::Recover(partition) => {
+            topology.rows[&partition].voters().all(|voter| intent(voter) == Some(Intent::Serve))
+        }
+        Task::LoseZone { .. } | Task::LoseMajority(_) => false,
+    }
+}

@@ -1,0 +1,138 @@
+//! The state that a managed cluster must reach after the healing.
+//!
+//! Invariant: the rules are checked here without the planner's code, against the disks and the groups' own memberships.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{GroupId, NodeId};
+use node::moves;
+use placement::{Factor, Intent, Replica, Row};
+
+use super::World;
+
+impl World<'_> {
+    /// Describes how the cluster differs from that state, if it does.
+    pub(super) fn unsettled_placement(&self) -> Option<String> {
+        if let Some(task) = self.administrator.next_task() {
+            return Some(format!("{task:?} is not done"));
+        }
+        self.wrong_disk().or_else(|| if self.lacks_nodes() { None } else { self.wrong_placement() })
+    }
+
+    /// Whether a destroyed node cannot be removed, so that the planner cannot meet its goals.
+    fn lacks_nodes(&self) -> bool {
+        let stays = |intent| !matches!(intent, Intent::Leave | Intent::Remove);
+        let mut nodes = self.topology.nodes.iter();
+        nodes.any(|(node, record)| stays(record.intent) && self.machines[self.index_of(*node)].is_destroyed())
+    }
+
+    /// Each node must have exactly the replicas that the topology lists, and must serve those that vote.
+    fn wrong_disk(&self) -> Option<String> {
+        let topology = &self.topology;
+        self.running().filter(|machine| !self.is_orphaned(machine)).find_map(|machine| {
+            let (id, process) = (machine.id, machine.process.as_ref()?);
+            if topology.is_managed && !topology.nodes.contains_key(&id) {
+                return Some(format!("{id} was removed but is still running"));
+            }
+            if process.node.topology() != topology || !process.changes.is_empty() {
+                return Some(format!("{id} has not followed topology {}", topology.version));
+            }
+            topology.rows.iter().find_map(|(group, row)| {
+                let (listed, stored) = (row.replica_on(id), machine.replica_id(*group));
+                let running = process.node.replica(*group).map(kernel::Replica::replica_id);
+                if stored != listed || running != listed {
+                    return Some(format!("{id} stores {stored:?} and runs {running:?} of {group}, not {listed:?}"));
+                }
+                if listed.is_none() && machine.has_rows(*group) {
+                    return Some(format!("{id} still has rows of {group}"));
+                }
+                let is_idle = row.voters().any(|voter| voter == id) && !machine.is_readable(*group);
+                is_idle.then(|| format!("{id} votes in {group} but does not serve it"))
+            })
+        })
+    }
+
+    fn wrong_placement(&self) -> Option<String> {
+        let topology = &self.topology;
+        if let Some((node, record)) = topology.nodes.iter().find(|(_, record)| {
+            record.is_dead || !record.has_started || matches!(record.intent, Intent::Leave | Intent::Remove)
+        }) {
+            return Some(format!("{node} still has the record {record:?}"));
+        }
+        let wrong_row = |(group, row)| Some(format!("{group} {}: {row:?}", self.wrong_row(group, row)?));
+        let mut rows = topology.rows.iter().map(|(group, row)| (*group, row));
+        topology
+            .is_managed
+            .then(|| self.wrong_meta().or_else(|| rows.find_map(wrong_row)).or_else(|| self.imbalance()))?
+    }
+
+    fn wrong_meta(&self) -> Option<String> {
+        let (topology, members) = (&self.topology, self.committed_members(GroupId::META));
+        let voters: Vec<NodeId> = members.iter().filter(|member| member.is_voter).map(|member| member.node).collect();
+        let expected = match topology.factor.unwrap_or(Factor::All) {
+            Factor::All => usize::MAX,
+            Factor::Five => 5,
+            Factor::One | Factor::Three => 3,
+        };
+        if !members.iter().map(|member| member.node).eq(topology.nodes.keys().copied()) {
+            return Some(format!("group 0 does not have one member per node: {members:?}"));
+        }
+        if self.config.is_partitioned() && topology.rows.is_empty() {
+            return Some("the topology has no rows".to_owned());
+        }
+        self.wrong_voters(&voters, expected).map(|wrong| format!("group 0 {wrong}: {members:?}"))
+    }
+
+    fn wrong_row(&self, group: GroupId, row: &Row) -> Option<&'static str> {
+        let voters: Vec<NodeId> = row.voters().collect();
+        let expected = self.topology.factor.and_then(Factor::count).unwrap_or(usize::MAX);
+        if row.order().is_some() || voters.len() != row.members().len() {
+            Some("is still moving")
+        } else if self.committed_members(group) != row.members() {
+            Some("has other members than its row")
+        } else if self.leader(group).map(|leader| self.machines[leader].id) != Some(row.leader) {
+            Some("is not led by its preferred leader")
+        } else {
+            self.wrong_voters(&voters, expected)
+        }
+    }
+
+    /// A group needs `expected` voters, or all serving nodes if there are fewer, spread evenly over the zones.
+    fn wrong_voters(&self, voters: &[NodeId], expected: usize) -> Option<&'static str> {
+        let zones = self.serving_zones();
+        let expected = expected.min(zones.values().map(Vec::len).sum());
+        let share = expected.div_ceil(zones.len().max(1));
+        let can_spread = zones.values().map(|nodes| nodes.len().min(share)).sum::<usize>() >= expected;
+        let in_zone = |nodes: &Vec<NodeId>| nodes.iter().filter(|node| voters.contains(node)).count();
+        if zones.values().map(in_zone).sum::<usize>() != voters.len() {
+            Some("has a voter on a drained node")
+        } else if voters.len() != expected {
+            Some("has the wrong number of voters")
+        } else if can_spread && zones.values().any(|nodes| in_zone(nodes) > share) {
+            Some("has too many voters in one zone")
+        } else {
+            None
+        }
+    }
+
+    /// Within a zone any replica can move to any node, so their numbers must differ by at most one.
+    fn imbalance(&self) -> Option<String> {
+        self.serving_zones().into_values().find_map(|nodes| {
+            let counts: BTreeSet<usize> = nodes.iter().map(|node| self.topology.replicas_on(*node).count()).collect();
+            (counts.last()? - counts.first()? > 1).then(|| format!("{nodes:?} have {counts:?} replicas"))
+        })
+    }
+
+    /// The nodes that should hold replicas, by the zone that they were started with.
+    fn serving_zones(&self) -> BTreeMap<String, Vec<NodeId>> {
+        let mut zones: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
+        for (node, _) in self.topology.nodes.iter().filter(|(_, record)| record.intent == Intent::Serve) {
+            zones.entry(self.config.zone(*node)).or_default().push(*node);
+        }
+        zones
+    }
+
+    fn committed_members(&self, group: GroupId) -> Vec<Replica> {
+        self.replicas.committed(group).map(moves::replicas).unwrap_or_default()
+    }
+}
