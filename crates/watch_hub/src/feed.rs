@@ -103,6 +103,12 @@ impl Feeds {
         reached.unwrap_or_else(only)
     }
 
+    /// Like [`Self::needed`] for one partition of a source, including the changes that wait in the merge buffer.
+    pub(crate) fn received(&self, source: Source, partition: GroupId) -> Revision {
+        let merge = self.merge.as_ref().filter(|_| source == Source::All);
+        self.needed(source).max(merge.map(|merge| merge.reached(partition))).unwrap_or_default()
+    }
+
     /// The source is at `now`. Without watches, the changes in the meantime may not have been passed on.
     pub(crate) fn restart_unused(&mut self, source: Source, now: Revision) {
         if let Some(unused) = self.feeds.get_mut(&source).filter(|feed| feed.watchers == 0) {

@@ -3,11 +3,12 @@
 //! Invariant: such a host's earlier steps may lack the keys of a new watch. The watch therefore reads history up to the
 //! revision passed to [`Hub::supplied_after`], and only then uses the hub's recent changes.
 
-use base::Revision;
+use base::{GroupId, Revision};
+use mvcc::Span;
 
 use super::hub::Hub;
 use super::watcher::Mode;
-use super::{Config, Interest, WatcherId};
+use super::{Config, Interest, Source, WatcherId};
 
 impl Hub {
     /// A hub over several partitions whose steps contain only the keys that it reports in [`Hub::take_interests`].
@@ -16,6 +17,19 @@ impl Hub {
         let mut hub = Self::over_partitions(config);
         hub.interests = Some(Vec::new());
         hub
+    }
+
+    /// Makes a hub over several partitions report interests from now on, and returns its watches. The steps so far
+    /// have contained all their keys.
+    pub fn start_interests(&mut self) -> Vec<(WatcherId, Source, Span)> {
+        self.interests.get_or_insert_default();
+        self.watchers.iter().map(|(id, watcher)| (*id, watcher.source, watcher.span.clone())).collect()
+    }
+
+    /// The revision up to which the watches of a source have the changes of one of its partitions; 0 if it is unknown.
+    #[must_use]
+    pub fn received(&self, source: Source, partition: GroupId) -> Revision {
+        self.feeds.received(source, partition)
     }
 
     /// Whether [`Hub::take_interests`] would return anything.

@@ -77,6 +77,11 @@ impl Merge {
         }
     }
 
+    /// The revision up to which the changes of a partition were received.
+    pub(crate) fn reached(&self, partition: GroupId) -> Revision {
+        self.reached.get(&partition).copied().unwrap_or_default()
+    }
+
     /// There is a watch that has not been matched with what waits.
     pub(crate) fn await_buffered(&mut self) {
         let last = self.waiting.last_key_value().map(|(revision, _)| *revision);

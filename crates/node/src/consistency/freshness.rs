@@ -5,6 +5,9 @@
 //!
 //! Age needs no synchronized clocks. A read barrier delivers every write that was acknowledged before it was
 //! *requested*, so the state is no older than that moment on this node's monotonic clock.
+//!
+//! Replicas come and go. A new one is not tracked, and so serves nothing, until a read barrier has shown it to be
+//! complete. What a deleted one may have returned becomes a lower bound for reads from other holders.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,11 +49,15 @@ struct Partition {
 }
 
 /// How recent the state of each local partition is.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Freshness {
+    /// The readable replicas.
     partitions: BTreeMap<GroupId, Partition>,
-    /// Whether these are all partitions. The frontier needs every revision, so it stays at 0 otherwise.
-    has_all: bool,
+    /// The number of partitions in the cluster.
+    partition_count: usize,
+    /// The last state of each replica, from which the frontier starts again.
+    states: BTreeMap<GroupId, State>,
+    /// It needs every revision, so it stays at 0 unless all partitions are readable.
     frontier: Frontier,
     /// See [`Freshness::newest`].
     newest: Revision,
@@ -63,14 +70,52 @@ pub struct Freshness {
 impl Freshness {
     /// For the groups that hold the clients' keys: group 0 alone, or those of several partitions.
     pub fn new(partitions: impl IntoIterator<Item = GroupId>) -> Self {
-        let partitions = partitions.into_iter().map(|group| (group, Partition::default())).collect();
-        let (frontier, newest, told_across, told_elsewhere) = Default::default();
-        Self { partitions, has_all: true, frontier, newest, told_across, told_elsewhere }
+        let partitions: Vec<GroupId> = partitions.into_iter().collect();
+        Self::holding(partitions.len(), partitions)
     }
 
-    /// For a node that holds these partitions, and lacks others.
-    pub fn of_some(partitions: impl IntoIterator<Item = GroupId>) -> Self {
-        Self { has_all: false, ..Self::new(partitions) }
+    /// For a node that starts with readable replicas of these partitions, out of `partition_count`.
+    pub fn holding(partition_count: usize, readable: impl IntoIterator<Item = GroupId>) -> Self {
+        let partitions = readable.into_iter().map(|group| (group, Partition::default())).collect();
+        Self { partitions, partition_count, ..Self::default() }
+    }
+
+    /// Makes a new replica readable. `revision` is the result of a read barrier of its partition that was requested
+    /// after the replica was created.
+    pub fn add(&mut self, partition: GroupId, revision: Revision) {
+        let applied = self.states.get(&partition).map_or(revision, |state| state.revision);
+        let told = self.acknowledged(&[partition]);
+        self.partitions
+            .insert(partition, Partition { complete_to: revision.max(applied), told, ..Partition::default() });
+        self.newest = self.newest.max(revision);
+        if self.has_all() {
+            self.states.iter().for_each(|(group, state)| self.frontier.applied(*group, &[], state));
+        }
+    }
+
+    /// Forgets the replica of a partition, if there is one. No view of it may be opened from now on.
+    pub fn remove(&mut self, partition: GroupId) {
+        self.states.remove(&partition);
+        let readable: Vec<GroupId> = self.readable().collect();
+        if self.has_all() && readable.contains(&partition) {
+            self.told_across = self.told_across.max(self.complete_to(&readable));
+            let reached = std::mem::take(&mut self.frontier).complete_to();
+            self.raise(&readable, |partition| &mut partition.complete_to, reached);
+        }
+        if let Some(removed) = self.partitions.remove(&partition) {
+            self.told(&[partition], removed.told.max(removed.complete_to));
+        }
+    }
+
+    /// The partitions whose local replicas may be read, in ascending order.
+    pub fn readable(&self) -> impl Iterator<Item = GroupId> {
+        self.partitions.keys().copied()
+    }
+
+    /// Whether every partition is readable.
+    #[must_use]
+    pub fn has_all(&self) -> bool {
+        self.partitions.len() == self.partition_count
     }
 
     /// The highest revision that was acknowledged to a client. On a node that lacks partitions, it includes the results
@@ -86,20 +131,28 @@ impl Freshness {
         &self.frontier
     }
 
-    /// A group has applied commands with these revisions, or a snapshot, and readers see `state` now.
+    /// A group has applied commands with these revisions, or a snapshot, and readers see `state` now. This includes
+    /// replicas that are not readable yet.
     pub fn applied(&mut self, group: GroupId, revisions: &[Revision], state: &State) {
         self.raise(&[group], |partition| &mut partition.complete_to, state.revision);
-        if group != GroupId::META && self.has_all {
+        if group == GroupId::META {
+            return;
+        }
+        self.states.insert(group, *state);
+        if planted(Defect::NewReplicaServes) && !self.tracks(&[group]) {
+            self.add(group, self.newest);
+        }
+        if self.has_all() {
             self.frontier.applied(group, revisions, state);
         }
     }
 
     /// A read barrier has shown these of several partitions to be complete at a revision.
     pub fn passed(&mut self, groups: &[GroupId], revision: Revision) {
-        if !self.has_all {
+        if !self.has_all() {
             self.newest = self.newest.max(revision);
         }
-        match self.has_all && groups.len() == self.partitions.len() && self.tracks(groups) {
+        match self.has_all() && groups.len() == self.partitions.len() && self.tracks(groups) {
             true => self.frontier.passed(revision),
             false => self.raise(groups, |partition| &mut partition.complete_to, revision),
         }
@@ -171,7 +224,7 @@ impl Freshness {
         Plan::Local { revision, refresh }
     }
 
-    /// Whether all these groups were passed to [`Freshness::new`]. Nothing is known about any other group.
+    /// Whether all these groups are readable. Nothing is known about any other group.
     fn tracks(&self, groups: &[GroupId]) -> bool {
         groups.iter().all(|group| self.partitions.contains_key(group))
     }
@@ -288,6 +341,44 @@ mod tests {
             check(freshness, 0, groups, level, Plan::Barrier);
         }
         check(freshness, 0, TWO, Consistency::Eventual, local(5, false));
+    }
+
+    #[test]
+    fn a_removed_replica_leaves_lower_bounds_for_reads_from_other_holders() {
+        let freshness = &mut started();
+        apply(freshness, 1, 6);
+        apply(freshness, 2, 9);
+        freshness.remove(GroupId(2));
+        assert_eq!([TWO, BOTH].map(|groups| freshness.acknowledged(groups).0), [9, 6]);
+        assert_eq!((freshness.frontier().gap(), freshness.newest()), (None, Revision(9)));
+        check(freshness, 0, ONE, Consistency::Eventual, local(6, false));
+        check(freshness, 0, TWO, Consistency::Eventual, Plan::Barrier);
+    }
+
+    #[test]
+    fn a_new_replica_is_readable_only_after_a_barrier_of_its_own() {
+        let freshness = &mut started();
+        freshness.remove(GroupId(2));
+        apply(freshness, 2, 3);
+        freshness.passed(BOTH, Revision(7));
+        assert_eq!((freshness.readable().count(), freshness.complete_to(TWO)), (1, Revision(0)));
+
+        freshness.told(TWO, Revision(9));
+        freshness.add(GroupId(2), Revision(8));
+        check(freshness, 0, TWO, Consistency::Session(Revision(8)), local(8, false));
+        check(freshness, 0, TWO, Consistency::Eventual, Plan::Behind);
+        check(freshness, 0, TWO, SECOND, Plan::Barrier);
+    }
+
+    #[test]
+    fn the_frontier_starts_again_with_the_last_partition_and_knows_open_transactions() {
+        let freshness = &mut Freshness::holding(2, [GroupId(1)]);
+        freshness.applied(GroupId(1), &[Revision(8)], &State { revision: Revision(7), ahead: 1, ..State::FRESH });
+        freshness.add(GroupId(2), Revision(7));
+        assert_eq!(freshness.frontier().gap(), Some(Revision(1)));
+        freshness.passed(BOTH, Revision(7));
+        apply(freshness, 2, 8);
+        assert_eq!(freshness.frontier().complete_to(), Revision(7));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(super) async fn respond<H: Host>(host: &H, partitions: &[GroupId], query: &Q
         }
         Query::CountKeys(prefix) => count_keys(host, partitions, prefix).await,
         Query::Prepare { space_bytes, copies } => {
-            host.admit_bytes(*space_bytes)?;
+            host.admit_bytes(partitions, *space_bytes)?;
             copies.within(partitions).make(host).await.map(|()| Response::Done)
         }
         Query::RenewCopies(copies) => copies.within(partitions).renew(host).await.map(Response::Renewed),

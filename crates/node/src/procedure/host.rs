@@ -49,6 +49,12 @@ pub struct Decision {
     pub evaluations: Vec<Bytes>,
 }
 
+/// Whether a step on these local replicas is to be repeated at their current holders: it was not applied, and one of
+/// them has left this member.
+pub(super) fn has_moved<H: Host>(host: &H, groups: &[GroupId], error: &H::Error) -> bool {
+    !error.is_unknown() && host.caller().is_some_and(|caller| caller.locator(|locator| locator.has_lost_any(groups)))
+}
+
 /// The member that runs a procedure. Each asynchronous method sends at most one request to the local node, and never
 /// retries it.
 pub trait Host {
@@ -72,11 +78,11 @@ pub trait Host {
     /// Whether the host uses the revision of a write to wait for other members, so that a lower bound will not do.
     fn needs_exact_revision(&self) -> bool;
 
-    /// Checks the size limit and the quota before each attempt at a client's write.
-    fn admit(&self, command: &Command, payload: &Bytes) -> Result<(), Self::Error>;
+    /// Checks the size limit and the quota before each attempt at a client's write to a group.
+    fn admit(&self, group: GroupId, command: &Command, payload: &Bytes) -> Result<(), Self::Error>;
 
-    /// Checks the quota for a transaction with these [`Command::space_bytes`], as a holder of one of its partitions.
-    fn admit_bytes(&self, space_bytes: u64) -> Result<(), Self::Error>;
+    /// Checks the quota for a transaction with these [`Command::space_bytes`], as a holder of these partitions.
+    fn admit_bytes(&self, partitions: &[GroupId], space_bytes: u64) -> Result<(), Self::Error>;
 
     /// The means to call holders, or `None` if no partition can be remote on this member.
     fn caller(&self) -> Option<&Self::Caller>;

@@ -3,14 +3,15 @@
 //! The member that has the client authorizes and routes the write. The member whose replica it uses checks its own
 //! quota, makes the lease copies and proposes it.
 //!
-//! Invariant: a write whose call may have been executed is reported as unknown, and is never sent again.
+//! Invariant: a write whose call may have been executed is reported as unknown, and is never sent again. One
+//! that was not applied because its local replica has left the member continues at the current holders.
 
 use base::planted::planted;
 use base::{Defect, GroupId, Index};
 use bytes::Bytes;
 use mvcc::{Command, LeaseStep, Outcome, OutcomeResult, RuleStep};
 
-use super::host::Host;
+use super::host::{Host, has_moved};
 use super::lease_copies::LeaseCopies;
 use crate::remote::{CallError, CallFailure, Caller, HolderError, Served, Service, call_holder};
 use crate::revision_oracle::{authorized_at, split_authorized};
@@ -24,7 +25,7 @@ pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
     let (authorized, payload) = split_authorized(&body);
     let outcome = match (partitions, authorized, Command::decode(payload.clone())) {
         (&[partition], Some(_), Ok(command @ (Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)))) => {
-            host.admit(&command, &payload)?;
+            host.admit(partition, &command, &payload)?;
             propose(host, partition, &command, body).await?
         }
         (
@@ -40,12 +41,17 @@ pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
 
 /// Proposes a step of a procedure: a compaction, a step in adding a rule, or the seal of a lease. Group 0 is local.
 pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Bytes) -> Result<Outcome, H::Error> {
-    if let Some(caller) = host.caller()
-        && let Some(outcome) = write_remote(caller, group, payload.clone()).await?
-    {
-        return Ok(outcome);
+    loop {
+        if let Some(caller) = host.caller()
+            && let Some(outcome) = write_remote(caller, group, payload.clone()).await?
+        {
+            return Ok(outcome);
+        }
+        match host.propose(group, payload.clone()).await {
+            Err(error) if has_moved(host, &[group], &error) => {}
+            result => return result,
+        }
     }
-    host.propose(group, payload).await
 }
 
 /// Writes to a partition. `payload` is the encoded command, authorized at index `authorized` of group 0.
@@ -57,20 +63,25 @@ pub(super) async fn write_partition<H: Host>(
     authorized: Index,
 ) -> Result<Outcome, H::Error> {
     let marked = authorized_at(authorized, payload);
-    if let Some(caller) = host.caller()
-        && caller.locator(|locator| locator.is_remote(partition))
-    {
-        host.admit_remote(payload)?;
-        // Boxed to keep the future of a local put small.
-        if let Some(outcome) = Box::pin(write_remote(caller, partition, marked.clone())).await? {
-            if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
-                host.acknowledge(partition, outcome.revision);
+    loop {
+        if let Some(caller) = host.caller()
+            && caller.locator(|locator| locator.is_remote(partition))
+        {
+            host.admit_remote(payload)?;
+            // Boxed to keep the future of a local put small.
+            if let Some(outcome) = Box::pin(write_remote(caller, partition, marked.clone())).await? {
+                if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
+                    host.acknowledge(partition, outcome.revision);
+                }
+                return Ok(outcome);
             }
-            return Ok(outcome);
+        }
+        host.admit(partition, command, payload)?;
+        match propose(host, partition, command, marked.clone()).await {
+            Err(error) if has_moved(host, &[partition], &error) => {}
+            result => return result,
         }
     }
-    host.admit(command, payload)?;
-    propose(host, partition, command, marked).await
 }
 
 /// Returns `None` if no holder has applied the write, and the local replica is to be used.

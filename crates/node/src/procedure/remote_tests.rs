@@ -184,3 +184,23 @@ fn a_permission_for_a_lease_is_checked_in_every_noted_partition() {
         assert_eq!(check("alice", revision, Need::Attached(Right::Write, LeaseId(8))), Ok(()));
     }
 }
+
+#[test]
+fn a_step_whose_replica_leaves_continues_at_the_new_holder_unless_it_may_be_applied() {
+    // Member 2 loses its replica while it runs the request, or while it serves that of member 1.
+    for member in [1, 2] {
+        let cluster = with_leased_keys();
+        let [key, _] = keys(&cluster, "a");
+        let compact = Command::Compact(Compact { revision: cluster.revision.get() });
+        for command in [Command::Put(leased(&key)), compact] {
+            cluster.leaving.replace(Some((2, Error::NotApplied)));
+            run(&cluster, member, &command).unwrap();
+            assert_eq!(cluster.leaving.take(), None, "{command:?}");
+        }
+    }
+    let cluster = with_leased_keys();
+    let ([key, _], revision) = (keys(&cluster, "a"), cluster.revision.get());
+    cluster.leaving.replace(Some((2, Error::Unknown)));
+    assert_eq!(run(&cluster, 2, &Command::Put(leased(&key))), Err(Error::Unknown));
+    assert_eq!(cluster.revision.get(), revision);
+}

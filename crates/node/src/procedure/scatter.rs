@@ -7,7 +7,7 @@ use base::{GroupId, Revision};
 use mvcc::State;
 
 use super::holder::respond;
-use super::host::Host;
+use super::host::{Host, has_moved};
 use super::query::{Query, Response};
 use crate::remote::{self, Call, CallError, Caller, HolderError, Retry, Service, Target};
 
@@ -53,7 +53,11 @@ pub(super) async fn current_revision<H: Host>(host: &H, mut partitions: Vec<Grou
     if let Some(caller) = host.caller() {
         caller.locator(|locator| partitions.retain(|partition| !locator.is_remote(*partition)));
     }
-    Ok(host.read_barrier(partitions).await?.max(State::FRESH.revision))
+    let revision = match host.read_barrier(partitions.clone()).await {
+        Err(error) if has_moved(host, &partitions, &error) => host.read_barrier(Vec::new()).await,
+        revision => revision,
+    };
+    Ok(revision?.max(State::FRESH.revision))
 }
 
 async fn attempt<H: Host>(
@@ -64,7 +68,10 @@ async fn attempt<H: Host>(
     query: &Query,
 ) -> Result<Result<Response, CallError>, H::Error> {
     let Target::Remote(holder) = target else {
-        return respond(host, &partitions, query).await.map(Ok);
+        return match respond(host, &partitions, query).await {
+            Err(error) if has_moved(host, &partitions, &error) => Ok(Err(CallError::NOT_HERE)),
+            response => response.map(Ok),
+        };
     };
     let call = Call { service: Service::Procedure, partitions, body: query.encode() };
     let malformed = |error| internal(format!("cannot decode the response of a holder: {error}"));

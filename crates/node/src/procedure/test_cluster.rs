@@ -41,6 +41,8 @@ pub(super) struct Cluster {
     pub(super) loses_writes: Cell<bool>,
     /// The member whose quota is exhausted.
     pub(super) full: Cell<Option<u64>>,
+    /// The member whose replicas leave it when it next uses one, and the error that it gets.
+    pub(super) leaving: RefCell<Option<(u64, Error)>>,
     /// The number of transactions that have committed.
     pub(super) committed: Cell<usize>,
 }
@@ -61,6 +63,7 @@ impl Cluster {
             mute,
             loses_writes,
             full,
+            leaving: RefCell::default(),
             committed,
         }
     }
@@ -106,6 +109,16 @@ impl Member<'_> {
         assert!(group == GroupId::META || self.locator.borrow().holds(group), "member {} lacks {group}", self.id);
     }
 
+    /// Fails if this member is the one that loses its replicas. Only member 3 holds the partitions afterwards.
+    fn use_replicas(&self, groups: &[GroupId]) -> Result<(), Error> {
+        groups.iter().for_each(|group| self.assert_holds(*group));
+        let is_due = |(id, _): &mut (u64, Error)| *id == self.id && groups.iter().any(|group| *group != GroupId::META);
+        let Some((_, error)) = self.cluster.leaving.borrow_mut().take_if(is_due) else { return Ok(()) };
+        let table = Table::fixed([NodeId(3)], PARTITIONS, 1);
+        self.locator.borrow_mut().update(ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        Err(error)
+    }
+
     fn serve(&self, call: &Call) -> Result<Bytes, HolderError> {
         let result = match call.service {
             Service::Write => serve_write(self, &call.partitions, call.body.clone()).now_or_never(),
@@ -114,6 +127,7 @@ impl Member<'_> {
         };
         result.expect("the host never blocks").map_err(|error| match error {
             Error::Procedure(Failure::Rejected(reject)) => HolderError::Rejected(reject),
+            _ if self.locator.borrow().has_lost_any(&call.partitions) => HolderError::NotHere,
             other => panic!("a holder fails with {other:?}"),
         })
     }
@@ -171,11 +185,11 @@ impl Host for Member<'_> {
         false
     }
 
-    fn admit(&self, command: &Command, _: &Bytes) -> Result<(), Error> {
-        self.admit_bytes(command.space_bytes())
+    fn admit(&self, group: GroupId, command: &Command, _: &Bytes) -> Result<(), Error> {
+        self.admit_bytes(&[group], command.space_bytes())
     }
 
-    fn admit_bytes(&self, space_bytes: u64) -> Result<(), Error> {
+    fn admit_bytes(&self, _: &[GroupId], space_bytes: u64) -> Result<(), Error> {
         let is_refused = space_bytes > 0 && self.cluster.full.get() == Some(self.id);
         if is_refused { Err(Failure::Rejected(Reject::NoSpace).into()) } else { Ok(()) }
     }
@@ -191,7 +205,7 @@ impl Host for Member<'_> {
     fn acknowledge(&self, _: GroupId, _: Revision) {}
 
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
-        self.assert_holds(group);
+        self.use_replicas(&[group])?;
         Ok(self.cluster.apply(group, split_authorized(&payload).1))
     }
 
@@ -215,7 +229,7 @@ impl Host for Member<'_> {
     }
 
     async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
-        partitions.into_iter().for_each(|partition| self.assert_holds(partition));
+        self.use_replicas(&partitions)?;
         Ok(self.cluster.revision.get())
     }
 

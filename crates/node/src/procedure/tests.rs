@@ -88,12 +88,12 @@ impl Host for Scripted {
         false
     }
 
-    fn admit(&self, _: &Command, _: &Bytes) -> Result<(), Error> {
+    fn admit(&self, _: GroupId, _: &Command, _: &Bytes) -> Result<(), Error> {
         self.admitted.set(self.admitted.get() + 1);
         Ok(())
     }
 
-    fn admit_bytes(&self, _: u64) -> Result<(), Error> {
+    fn admit_bytes(&self, _: &[GroupId], _: u64) -> Result<(), Error> {
         Ok(())
     }
 

@@ -17,6 +17,7 @@ use super::query::{Query, Response};
 use super::rules::RuleWait;
 use super::scatter::{current_revision, execute, scatter};
 use crate::TxnPart;
+use crate::remote::Caller as _;
 use crate::revision_oracle::authorized_at;
 use crate::routing::{self, Route, Routing};
 
@@ -41,7 +42,9 @@ pub async fn write<H: Host>(
             None => command.encode_routed(routing.known()),
         };
         match route {
-            Route::Group(GroupId::META) | Route::EveryPartition { .. } => host.admit(command, &payload)?,
+            Route::Group(GroupId::META) | Route::EveryPartition { .. } => {
+                host.admit(GroupId::META, command, &payload)?
+            }
             Route::CrossPartition => host.admit_remote(&payload)?,
             // It is admitted by the member that proposes it.
             Route::Group(_) => {}
@@ -67,7 +70,9 @@ async fn write_metadata<H: Host>(
     payload: Bytes,
     routing: &Routing,
 ) -> Result<Outcome, H::Error> {
-    let any_partition = routing.groups(routing.map().partitions_of(b"", b""));
+    // With a table, the loss of one partition must not delay leases or the changes of the topology that repair it.
+    let has_table = host.caller().is_some_and(|caller| caller.locator(|locator| locator.has_table()));
+    let any_partition = if has_table { Vec::new() } else { routing.groups(routing.map().partitions_of(b"", b"")) };
     let (revision, outcome) = match command {
         Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) => {
             let outcome = revoke(host, *id, payload).await?;

@@ -29,6 +29,9 @@ pub enum CallError {
 }
 
 impl CallError {
+    /// The error of an attempt at a member, possibly this one, that does not serve the partition.
+    pub(crate) const NOT_HERE: Self = Self::Holder(HolderError::NotHere);
+
     /// Whether the call may have been executed.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {

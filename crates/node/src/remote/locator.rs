@@ -5,8 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::planted::{Defect, planted};
 use base::{Ballot, ClusterVersion, GroupId, NodeId};
 use placement::Table;
+
+use super::envelope::HolderError;
 
 /// The members that have a replica of each partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,6 +56,8 @@ pub struct Locator {
     is_spread: bool,
     version: ClusterVersion,
     holders: Holders,
+    /// The partitions whose local replicas may be read; `None` for all of which this member is a holder.
+    readable: Option<BTreeSet<GroupId>>,
     hints: BTreeMap<GroupId, Hint>,
     /// The leader that each local replica follows or is.
     observed: BTreeMap<GroupId, NodeId>,
@@ -65,7 +70,8 @@ impl Locator {
     #[must_use]
     pub fn new(me: NodeId, is_spread: bool) -> Self {
         let (hints, observed, silent) = Default::default();
-        Self { me, is_spread, version: ClusterVersion::FIRST, holders: Holders::All(vec![me]), hints, observed, silent }
+        let (version, holders) = (ClusterVersion::FIRST, Holders::All(vec![me]));
+        Self { me, is_spread, version, holders, readable: None, hints, observed, silent }
     }
 
     pub(super) const fn me(&self) -> NodeId {
@@ -75,6 +81,21 @@ impl Locator {
     /// Sets the cluster version and the holders.
     pub fn update(&mut self, version: ClusterVersion, holders: Holders) {
         (self.version, self.holders) = (version, holders);
+    }
+
+    /// Sets the partitions whose local replicas may be read; see
+    /// [`Freshness::readable`](crate::consistency::Freshness::readable).
+    pub fn set_readable(&mut self, partitions: impl IntoIterator<Item = GroupId>) {
+        self.readable = Some(partitions.into_iter().collect());
+    }
+
+    /// Whether the table lists this member as a holder of a partition, even if its replica is not readable yet.
+    fn is_listed(&self, partition: GroupId) -> bool {
+        match &self.holders {
+            // This includes a member that has just been removed from the list.
+            Holders::All(_) => true,
+            Holders::Table(table) => table.holders(partition).contains(&self.me),
+        }
     }
 
     /// Records the leader that the local replica of a partition knows, and the replica's ballot.
@@ -113,14 +134,35 @@ impl Locator {
         }
     }
 
-    /// Whether this member has a replica of a partition.
+    /// Whether this member serves a partition: it is listed as a holder, and its replica is readable.
     #[must_use]
     pub fn holds(&self, partition: GroupId) -> bool {
-        match &self.holders {
-            // This includes a member that has just been removed from the list.
-            Holders::All(_) => true,
-            Holders::Table(_) => self.holders.of(partition).contains(&self.me),
+        match &self.readable {
+            Some(readable) if planted(Defect::NewReplicaServes) => readable.contains(&partition),
+            Some(readable) => readable.contains(&partition) && self.is_listed(partition),
+            None => self.is_listed(partition),
         }
+    }
+
+    /// Whether this member no longer serves one of these groups, which may include group 0. A replica stops being
+    /// served before it is deleted, so this explains any failure of a request that had chosen it.
+    #[must_use]
+    pub fn has_lost_any(&self, groups: &[GroupId]) -> bool {
+        groups.iter().any(|group| *group != GroupId::META && !self.holds(*group))
+    }
+
+    /// The error with which to reply to a call that has failed: [`HolderError::NotHere`] if it was not executed and one
+    /// of its partitions has left this member meanwhile, so that the caller tries another holder.
+    #[must_use]
+    pub fn reply_error(&self, partitions: &[GroupId], error: HolderError) -> HolderError {
+        let is_unknown = matches!(error, HolderError::Unknown(_));
+        if !is_unknown && self.has_lost_any(partitions) { HolderError::NotHere } else { error }
+    }
+
+    /// Whether each partition has holders of its own.
+    #[must_use]
+    pub const fn has_table(&self) -> bool {
+        matches!(self.holders, Holders::Table(_))
     }
 
     /// Whether requests for a partition go to another member. Group 0 is never remote, so neither is the data of a
@@ -143,9 +185,8 @@ impl Locator {
             return vec![self.me];
         }
         let mut candidates = self.holders.of(partition).to_vec();
-        if self.holds(partition) && !candidates.contains(&self.me) {
-            candidates.push(self.me);
-        }
+        candidates.retain(|node| *node != self.me);
+        candidates.extend(self.holds(partition).then_some(self.me));
         let hint = self.hints.get(&partition);
         candidates.sort_by_key(|node| {
             let rank = match hint.filter(|hint| hint.leader.node == *node) {
@@ -228,6 +269,21 @@ mod tests {
         locator.learn(PARTITION, leader(2, 2));
         check(&locator, &[3, 1]);
         assert_eq!(locator.candidates(GroupId(3)), []);
+    }
+
+    #[test]
+    fn a_member_serves_a_partition_only_while_it_is_listed_and_readable() {
+        let table = |holders: [u64; 2]| Holders::Table(Table::from_iter([(PARTITION, holders.map(NodeId).to_vec())]));
+        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, table([1, 2]));
+        locator.set_readable([]);
+        check(locator, &[1]);
+        locator.set_readable([PARTITION]);
+        check(locator, &[2]);
+        locator.update(ClusterVersion::REMOTE_CALLS, table([1, 3]));
+        check(locator, &[3, 1]);
+        let unknown = HolderError::Unknown(String::new());
+        assert_eq!(locator.reply_error(&[PARTITION], HolderError::Fault(String::new())), HolderError::NotHere);
+        assert_eq!(locator.reply_error(&[PARTITION], unknown.clone()), unknown);
     }
 
     #[test]

@@ -17,6 +17,9 @@
 //!
 //! Invariant: a write goes to another holder only after an error that proves it was not applied. A holder serves a
 //! call from its own replica and never calls onward, so calls cannot form a cycle.
+//!
+//! Partitions move, and members learn of it at different moments. A request whose local replica has left meanwhile
+//! continues like one that another member has refused with [`HolderError::NotHere`], by the current table.
 
 mod caller;
 mod envelope;

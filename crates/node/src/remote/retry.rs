@@ -114,6 +114,7 @@ impl Retry {
 }
 
 /// Calls the holders of one partition in turn, until one serves the call or the local replica is the best one left.
+/// Waits while the partition has no holder, as it may for a moment during a move.
 ///
 /// # Errors
 /// The first error that does not allow another attempt, or the last one before the deadline.

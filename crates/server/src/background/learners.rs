@@ -1,4 +1,4 @@
-//! Promotes new members to voters as soon as they have caught up.
+//! Promotes new members to voters as soon as they have caught up. In a managed cluster the planner does that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use tracing::{debug, info};
 use crate::request::{NodeClient, RequestPath};
 use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::{NodeStatus, learns};
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 
 /// How often the leader checks for learners to promote.
@@ -21,6 +22,7 @@ pub(super) struct Promoter {
     node: Arc<NodeClient>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
 }
 
 impl Promoter {
@@ -29,16 +31,21 @@ impl Promoter {
             node: Arc::clone(&path.node),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
         }
     }
 
-    /// Promotes learners that were added as future voters, while this member leads, until `stop` changes.
+    /// Promotes learners that were added as future voters, while this member leads, until `stop` changes or the
+    /// cluster is managed.
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
         let me = self.member_list.me().id;
         loop {
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = stop.changed() => return,
+            }
+            if self.topology.get().is_managed {
+                return;
             }
             let idle = |status: &GroupStatus| status.leader != Some(me) || status.membership.learners.is_empty();
             if self.node_status.look(idle) {

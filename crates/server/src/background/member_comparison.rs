@@ -159,11 +159,12 @@ impl Comparer {
                 continue;
             }
             let comparisons = match self.inspection.table() {
-                Some(table) => self.request_replica_hashes(table).await,
+                Some(table) => self.request_replica_hashes(&table).await,
                 None => self.request_hashes(me).await.map(|whole| vec![whole]),
             };
             match comparisons {
                 Ok(comparisons) => {
+                    mismatches.retain(|partition, _| comparisons.iter().any(|made| made.partition == *partition));
                     for comparison in comparisons {
                         let mismatch = mismatches.entry(comparison.partition).or_default();
                         let was_known = mismatch.since.is_some();
@@ -192,6 +193,11 @@ impl Comparer {
                 Ok(Err(reason)) => debug!(member = %member.name, reason, "member was not compared"),
                 Err(_) => debug!(member = %member.name, "member did not respond in time and was not compared"),
             }
+        }
+        // A member that has applied the first table hashes in another way.
+        self.node.read_point(OnLearner::Reject).await?;
+        if self.inspection.table().is_some() {
+            return Err(Error::conflict("the partitions were placed during the comparison"));
         }
         Ok(Comparison { partition: None, revision, replies, holders: self.member_list.members().len() })
     }

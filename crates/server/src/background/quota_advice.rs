@@ -180,15 +180,17 @@ impl QuotaAdvisor {
     /// Samples the load, and warns at most once a day, until `stop` changes.
     pub(super) async fn run(self, kept: Option<AutoCompaction>, mut stop: watch::Receiver<bool>) {
         let Some(quota) = self.quota.quota_bytes else { return };
-        if self.stores.held().is_empty() {
-            return;
-        }
-        let mut samples = Samples::default();
+        let (mut samples, mut held) = (Samples::default(), self.stores.held());
         let mut warned: Option<Instant> = None;
         loop {
             tokio::select! {
                 () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
                 _ = stop.changed() => return,
+            }
+            // Samples of different partitions cannot be compared.
+            if std::mem::replace(&mut held, self.stores.held()) != held || held.is_empty() {
+                samples = Samples::default();
+                continue;
             }
             // A fault of the engine is reported elsewhere, and stops the node.
             let Ok(sample @ Sample { at, .. }) = self.sample() else { continue };

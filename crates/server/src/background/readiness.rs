@@ -3,19 +3,23 @@
 //! Invariant: a member is reported ready once, and only after the leader has confirmed its reads and it has become a
 //! voter, unless it is to stay a learner. What happens to the member later is reported by `/readyz`, which checks each
 //! time.
+//!
+//! Under a numeric replication factor, a partition that has lost its majority does not keep a member from starting.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::GroupId;
 use node::{Request, Response};
+use placement::{Intent, NodeRecord};
 use tokio::sync::watch;
 
 use super::revision_gaps;
 use crate::shared::mailbox::{Answer, Mailbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::{NodeStatus, learns, votes};
-use crate::shared::readiness::Readiness;
+use crate::shared::readiness::{Readiness, depends_on_partitions};
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
 
@@ -24,6 +28,8 @@ use crate::store::{Layout, Stores};
 const CONSECUTIVE_READS: u32 = 2;
 /// Time between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long each read waits for the local partitions, if the member is ready without them.
+const PARTITIONS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that follows the member's startup.
 pub(super) struct Startup {
@@ -31,6 +37,7 @@ pub(super) struct Startup {
     stores: Arc<Stores>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
     readiness: watch::Sender<Readiness>,
 }
 
@@ -41,6 +48,7 @@ impl Startup {
             stores: Arc::clone(&state.stores),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
             readiness: state.readiness.clone(),
         }
     }
@@ -88,15 +96,29 @@ impl Startup {
         matches!(answer, Some(Answer::Node(Response::ReadReady)))
             && match self.stores.layout() {
                 Layout::Single => true,
-                Layout::Partitioned(_) => revision_gaps::pass(&self.stores, &self.mailbox).await,
+                Layout::Partitioned(_) => self.have_partitions_caught_up().await,
             }
+    }
+
+    async fn have_partitions_caught_up(&self) -> bool {
+        let passed = revision_gaps::pass(&self.stores, &self.mailbox, self.stores.held());
+        if depends_on_partitions(&self.topology.get()) {
+            return passed.await;
+        }
+        // Requests for a partition that is still behind wait for it, or report that it is unavailable.
+        let _ = tokio::time::timeout(PARTITIONS_TIMEOUT, passed).await;
+        true
     }
 
     /// The member's readiness, if its role is final; `None` if it has yet to become a voter.
     fn final_readiness(&self) -> Option<Readiness> {
         let me = self.member_list.me().id;
         let (votes, learns) = self.node_status.look(|status| (votes(status, me), learns(status, me)));
-        let is_promoted = || self.member_list.member(me).is_some_and(|member| member.promotes);
+        let topology = self.topology.get();
+        let is_promoted = || match topology.is_managed {
+            true => !matches!(topology.nodes.get(&me), Some(NodeRecord { intent: Intent::Learn, .. })),
+            false => self.member_list.member(me).is_some_and(|member| member.promotes),
+        };
         match (votes, learns) {
             (true, false) => Some(Readiness::Ready),
             (false, true) if !is_promoted() => Some(Readiness::ReadyToLearn),

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::GroupId;
 use tokio::sync::watch;
 
 use crate::shared::mailbox::Mailbox;
@@ -26,7 +27,7 @@ pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: wa
             };
             tokio::time::sleep(GAP_TIMEOUT).await;
             if stores.gap() == Some(gap) {
-                pass(&stores, &mailbox).await;
+                pass(&stores, &mailbox, stores.freshness(|freshness| freshness.readable().collect())).await;
             }
         }
     };
@@ -36,9 +37,8 @@ pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: wa
     }
 }
 
-/// Waits until the local partitions have applied everything acknowledged before the call; returns false if that
+/// Waits until these local partitions have applied everything acknowledged before the call; returns false if that
 /// times out. It bypasses the node client, which rejects a learner's reads.
-pub(super) async fn pass(stores: &Stores, mailbox: &Arc<Mailbox>) -> bool {
-    let groups = stores.held();
+pub(super) async fn pass(stores: &Stores, mailbox: &Arc<Mailbox>, groups: Vec<GroupId>) -> bool {
     mailbox.read_partitions(groups.clone()).await.map(|revision| stores.completed(&groups, revision)).is_ok()
 }

@@ -11,7 +11,7 @@ use crate::grpc::recipe::{self, QueueEntry, Store};
 use crate::request::{Context, Kv, Leases, Reader, RequestPath, run_to_completion};
 use crate::shared::key_waits::{KeyWaits, On, read_when_available};
 use crate::state::MemberState;
-use crate::store::Stores;
+use crate::store::{StoreError, Stores};
 
 /// The TTL of the lease granted to a client that specifies none (etcd's value). That lease is never renewed.
 const OWN_LEASE_TTL_S: i64 = 60;
@@ -64,13 +64,15 @@ impl QueueBackend {
     /// Whether the key that was created at this revision is deleted. The client's permission is checked by the query
     /// for its position, which follows.
     async fn is_gone(&self, key: &Bytes, created: Revision) -> Result<bool, Error> {
-        if self.key_waits.has_feed() {
-            let context = Context::MEMBER;
-            let read = || self.reader.range(&context, recipe::get(key));
-            return Ok(recipe::shows_gone(&Box::pin(read_when_available(read)).await?.response, created));
+        if !self.key_waits.has_feed() {
+            match self.stores.latest(self.stores.routing().map().partitions_of(key, b"")) {
+                Err(StoreError::NotHere(_)) => {}
+                view => return Ok(recipe::is_gone(&*view?, key, created)?),
+            }
         }
-        let view = self.stores.latest(self.stores.routing().map().partitions_of(key, b""))?;
-        Ok(recipe::is_gone(&*view, key, created)?)
+        let context = Context::MEMBER;
+        let read = || self.reader.range(&context, recipe::get(key));
+        Ok(recipe::shows_gone(&Box::pin(read_when_available(read)).await?.response, created))
     }
 }
 

@@ -17,7 +17,7 @@ use crate::config::API_VERSION;
 use crate::errors::{self, Error};
 use crate::host::maintenance::Maintenance;
 use crate::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, Writer};
-use crate::shared::node_status::NodeStatus;
+use crate::shared::node_status::{NodeStatus, votes};
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
 use crate::store::Stores;
@@ -93,6 +93,21 @@ impl MaintenanceService {
         }
     }
 
+    /// Refuses a member that clients see as a voter, but that has no vote in group 0. The node checks all others.
+    fn require_voter(&self, target: NodeId) -> Result<(), Error> {
+        let membership = self.node_status.meta_membership();
+        let voters: Vec<NodeId> = membership.all_voters().filter_map(|id| membership.nodes.get(&id).copied()).collect();
+        if voters.contains(&target) || !self.node_status.look(|status| votes(status, target)) {
+            return Ok(());
+        }
+        let voters: Vec<String> = voters.iter().map(|id| format!("{:x}", id.0)).collect();
+        Err(Error::precondition(format!(
+            "sinew: member {:x} does not vote in group 0, so it cannot lead the cluster; choose one of {}",
+            target.0,
+            voters.join(", ")
+        )))
+    }
+
     /// Raises or clears an alarm through the log. Returns the alarm, unless it was to be cleared and was not raised.
     async fn change_alarm(
         &self,
@@ -150,6 +165,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
         let target = NodeId(request.into_inner().target_id);
+        self.require_voter(target)?;
         if target != self.me {
             self.node.move_leader(Some(target)).await?;
         }

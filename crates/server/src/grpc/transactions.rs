@@ -136,7 +136,7 @@ impl Transactions {
 
     /// Fails unless some holder of each partition has responded. Without a placement, this member is one.
     fn require_holders(&self, silent: &BTreeSet<NodeId>) -> Result<(), Error> {
-        match self.locator.placement().and_then(|table| unreported(table, silent)) {
+        match self.locator.placement().and_then(|table| unreported(&table, silent)) {
             Some(GroupId(partition)) => Err(Error::unavailable(format!(
                 "sinew: the transactions of partition {partition} are unknown: no member that holds it has responded"
             ))),

@@ -208,12 +208,18 @@ impl WatchStream {
         let (service, hub) = (Arc::clone(&self.service), Arc::clone(&self.hub));
         self.service.metrics.watch_history_reads.add(1);
         self.read = Some(Box::pin(async move {
-            let watcher = read.watcher;
-            let page = match hub.remote_partitions(&read) {
-                Some(partitions) => service.feeds.history(&partitions, &read.query, read.until, read.budget).await,
-                None => service.blocking.read_history(move || Ok(hub.read(&read)?)).await.and_then(|page| page),
+            let page = loop {
+                if let Some(partitions) = hub.remote_partitions(&read) {
+                    break service.feeds.history(&partitions, &read.query, read.until, read.budget).await;
+                }
+                let (reader, request) = (Arc::clone(&hub), read.clone());
+                match service.blocking.read_history(move || Ok(reader.read(&request)?)).await.and_then(|page| page) {
+                    // The feed was enabled, and a replica deleted, in the meantime.
+                    Err(_) if hub.remote_partitions(&read).is_some() => {}
+                    page => break page,
+                }
             };
-            (watcher, page)
+            (read.watcher, page)
         }));
     }
 

@@ -1,7 +1,7 @@
 //! The health endpoints `/health`, `/livez` and `/readyz`.
 //!
-//! They describe group 0 and this member's replicas, so that the loss of one partition does not take the members that
-//! serve the others out of service. Only `/readyz?consistency=` needs every partition.
+//! Under a numeric replication factor they describe this member and group 0, so that the loss of one partition does not
+//! take the members that serve the others out of service. Only `/readyz?consistency=` always needs every partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use crate::metrics::Metrics;
 use crate::request::{NodeClient, OnLearner, Reader, RequestPath};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
-use crate::shared::readiness::Readiness;
+use crate::shared::readiness::{Readiness, depends_on_partitions};
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
 
@@ -64,6 +65,7 @@ pub(super) struct Health {
     stores: Arc<Stores>,
     quota: Arc<StorageQuota>,
     node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
     metrics: Arc<Metrics>,
     readiness: watch::Sender<Readiness>,
 }
@@ -76,6 +78,7 @@ impl Health {
             stores: Arc::clone(&state.stores),
             quota: Arc::clone(&state.quota),
             node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
             metrics: Arc::clone(&state.metrics),
             readiness: state.readiness.clone(),
         }
@@ -139,7 +142,7 @@ impl Health {
                 }
             }
         }
-        if !failed && checks == READYZ && self.quota.is_out_of_space() {
+        if !failed && checks == READYZ && self.quota.is_alarmed_in(&self.topology.get(), &self.stores.held()) {
             // Stay ready: load balancers must keep sending reads here.
             lines.push_str("[+]reads only: alarm NOSPACE is active, and writes that need space are refused\n");
         }
@@ -180,6 +183,7 @@ impl Health {
                 self.stores.held_state().map(drop).map_err(|fault| fault.to_string())
             }
             Check::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, self.read()).await {
+                Ok(Ok(())) if !depends_on_partitions(&self.topology.get()) => Ok(()),
                 Ok(Ok(())) => match self.node_status.leaderless().len() {
                     0 => Ok(()),
                     count => Err(format!("no leader in {count} partitions")),
@@ -208,7 +212,10 @@ impl Health {
     async fn read(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
         let is_starting = !self.readiness.borrow().is_reached();
-        if is_starting && let Layout::Partitioned(_) = self.stores.layout() {
+        if is_starting
+            && depends_on_partitions(&self.topology.get())
+            && let Layout::Partitioned(_) = self.stores.layout()
+        {
             self.node.read_barrier(self.stores.held(), OnLearner::Reject).await?;
         }
         Ok(())

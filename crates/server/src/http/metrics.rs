@@ -17,6 +17,7 @@ use crate::shared::clients::Clients;
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 use crate::store::Stores;
 use crate::watch::Publisher;
@@ -27,6 +28,7 @@ pub(super) struct Exporter {
     stores: Arc<Stores>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
     quota: Arc<StorageQuota>,
     publisher: Arc<Publisher>,
     clients: Arc<Clients>,
@@ -41,6 +43,7 @@ impl Exporter {
             stores: Arc::clone(&state.stores),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
             quota: Arc::clone(&state.quota),
             publisher: Arc::clone(&state.publisher),
             clients: Arc::clone(&state.clients),
@@ -63,6 +66,7 @@ impl Exporter {
             partitions: (!leaders.is_empty()).then(|| (self.stores.groups(Reach::All).len(), lacking)),
             held_partitions: self.stores.held().len(),
             under_replicated: self.node_status.under_replicated().len(),
+            topology: self.topology.get(),
             complete_revision: self.stores.complete_to().0,
             transactions: self.node_status.transactions(),
             is_leader: status.leader == Some(me),

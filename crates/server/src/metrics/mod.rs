@@ -9,14 +9,17 @@ mod process;
 pub(crate) mod refusals;
 mod remote_calls;
 mod snapshots;
+mod topology;
 mod transactions;
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use base::NodeId;
 use mvcc::{Alarm, AlarmKind};
+use placement::Topology;
 
 use crate::config::{API_VERSION, CLUSTER_VERSION};
 use crate::metrics::calls::AllCalls;
@@ -146,6 +149,7 @@ pub(crate) struct Gauges {
     pub(crate) partitions: Option<(usize, usize)>,
     pub(crate) held_partitions: usize,
     pub(crate) under_replicated: usize,
+    pub(crate) topology: Arc<Topology>,
     pub(crate) complete_revision: i64,
     pub(crate) transactions: Option<node::TxnCounts>,
     pub(crate) is_leader: bool,
@@ -207,6 +211,7 @@ impl Metrics {
             gauge(o, "sinew_partitions_complete_revision", help, gauges.complete_revision);
             self.remote_calls.write(o);
         }
+        topology::render(o, &gauges.topology, |node| node == gauges.member || self.traffic.is_connected(node));
         if let Some(counts) = &gauges.transactions {
             transactions::render(o, counts);
         }

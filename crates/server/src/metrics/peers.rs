@@ -45,6 +45,11 @@ impl Traffic {
         Arc::clone(self.0.lock().entry(id).or_default())
     }
 
+    /// Whether there is a connection to a member.
+    pub(crate) fn is_connected(&self, id: NodeId) -> bool {
+        self.0.lock().get(&id).is_some_and(|link| link.is_connected.load(Ordering::Relaxed))
+    }
+
     /// Writes the metrics, with `me` as the local member.
     pub(crate) fn write(&self, out: &mut String, me: NodeId) {
         let links = self.0.lock();

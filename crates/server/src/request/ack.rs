@@ -13,6 +13,7 @@ use std::time::Duration;
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse};
 use base::{ClusterVersion, NodeId, Revision};
 use parking_lot::Mutex;
+use placement::{Intent, NodeRecord};
 
 use super::other_member::OtherMember;
 use super::{Peers, Shared, Views, reaches_version};
@@ -22,12 +23,15 @@ use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 
 /// The method that confirms a revision, at the peer port.
 pub(crate) const CATCH_UP: &str = "/sinew.v1.Members/CatchUp";
 /// How long a member may take to confirm. Below etcdctl's timeout of 5 s, so that the user sees who is missing.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The backoff before a member that is joining or leaving is contacted again.
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The state of the confirmations from each member.
 #[derive(Default)]
@@ -51,6 +55,7 @@ pub(crate) struct Acks {
     peers: Arc<Peers>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
     metrics: Arc<Metrics>,
 }
 
@@ -62,6 +67,7 @@ impl Acks {
             peers: Arc::clone(peers),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
             metrics: Arc::clone(&state.metrics),
         }
     }
@@ -94,7 +100,7 @@ impl Acks {
             let acks = self.clone();
             // The task continues if the client cancels, so that later writes know of a missing member.
             let task = tokio::spawn(async move {
-                let confirmed = tokio::time::timeout(TIMEOUT, acks.confirm_at(id, &link, revision)).await;
+                let confirmed = tokio::time::timeout(TIMEOUT, acks.confirm_while_member(id, &link, revision)).await;
                 let confirmed = confirmed.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
                 link.is_responsive.store(confirmed.is_ok(), Ordering::Release);
                 confirmed
@@ -118,6 +124,24 @@ impl Acks {
         let mut links = self.links.0.lock();
         *links = members.into_values().map(|id| (id, links.get(&id).cloned().unwrap_or_default())).collect();
         links.clone()
+    }
+
+    /// A member of a managed cluster that is joining or leaving may be unreachable for a moment, which must not fail a
+    /// write. One that has left need not confirm it.
+    async fn confirm_while_member(&self, id: NodeId, link: &Link, revision: Revision) -> Result<(), String> {
+        let is_changing =
+            |node: &NodeRecord| !node.has_started || matches!(node.intent, Intent::Leave | Intent::Remove);
+        loop {
+            let Err(reason) = self.confirm_at(id, link, revision).await else { return Ok(()) };
+            let topology = self.topology.get();
+            if !topology.is_managed || topology.nodes.get(&id).is_some_and(|node| !is_changing(node)) {
+                return Err(reason);
+            }
+            if !self.node_status.look(|status| status.membership.nodes.values().any(|member| *member == id)) {
+                return Ok(());
+            }
+            tokio::time::sleep(RETRY_BACKOFF).await;
+        }
     }
 
     async fn confirm_at(&self, id: NodeId, link: &Link, revision: Revision) -> Result<(), String> {

@@ -91,13 +91,22 @@ impl Backups {
     pub(crate) async fn open(self: &Arc<Self>) -> Result<Contents, Error> {
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
         let saves_own = self.quota.is_corrupt() && self.stores.holds_all();
-        if self.has_leader() && self.has_remote_partitions() && !saves_own {
-            // Not a permit for a large read: the pages of the local replicas need those.
-            let permit = self.blocking.merge_permit().await?;
-            let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Reject };
-            let download = Download::open(&host, clock::random(), &self.stores.partitioning(), WINDOW).await?;
-            return Ok(Contents::Remote(RemoteBackup { host, download, permit }));
+        let is_remote = || self.has_leader() && self.has_remote_partitions();
+        if saves_own || !is_remote() {
+            match self.open_local().await {
+                // A replica has left this member in the meantime.
+                Err(_) if !self.stores.holds_all() && is_remote() => {}
+                contents => return contents,
+            }
         }
+        // Not a permit for a large read: the pages of the local replicas need those.
+        let permit = self.blocking.merge_permit().await?;
+        let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Reject };
+        let download = Download::open(&host, clock::random(), &self.stores.partitioning(), WINDOW).await?;
+        Ok(Contents::Remote(RemoteBackup { host, download, permit }))
+    }
+
+    async fn open_local(&self) -> Result<Contents, Error> {
         let permit = self.blocking.read_permit().await?;
         let (cluster, partitions) = match self.stores.layout() {
             Layout::Single => (self.stores.cluster(), None),
@@ -199,10 +208,7 @@ impl Host for BackupHost {
     }
 
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Error> {
-        let view = self.member.stores.of(group)?.view();
-        // A replica that was removed while its view was opened would look empty.
-        self.member.stores.of(group)?;
-        Ok(view)
+        Ok(self.member.stores.view(group)?)
     }
 
     fn pins<T>(&self, with: impl FnOnce(&mut Pins) -> T) -> T {

@@ -72,9 +72,14 @@ impl Feeds {
         }
     }
 
-    /// Sends the fetches of the member's feed, if it has one, until `stop` changes. One client thread runs this.
+    /// Sends the fetches of the member's feed, from when it starts until `stop` changes. One client thread runs this.
     pub(crate) async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         let Some(host) = self.host() else { return };
+        tokio::select! {
+            () = host.feed.started() => self.key_waits.join_feed(&host.feed),
+            _ = stop.changed() => return,
+        }
+        let mut moved = self.stores.held_changed();
         let (mut fetches, mut next_warning) = (JoinSet::new(), Instant::default());
         loop {
             let now = clock::now();
@@ -88,6 +93,7 @@ impl Feeds {
             let backoff = deadline.map(|deadline| deadline.since(now));
             tokio::select! {
                 () = host.feed.changed.notified() => {}
+                Ok(()) = moved.changed() => {}
                 () = tokio::time::sleep(backoff.unwrap_or_default()), if backoff.is_some() => {}
                 Some(fetched) = fetches.join_next() => {
                     let fetched = fetched.expect("a fetch task fails only if the node stops");
@@ -183,9 +189,7 @@ impl Replicas for Feeds {
     }
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
-        let view = self.stores.of(partition).ok()?.view();
-        // A replica that was removed while its view was opened would look empty.
-        self.stores.of(partition).is_ok().then_some(view)
+        self.stores.view(partition).ok()
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {

@@ -65,7 +65,7 @@ impl Holder {
                 "sinew: a remote call must name its partitions in ascending order".into(),
             ));
         }
-        if !call.partitions.iter().all(|partition| self.holds(*partition)) {
+        if !self.accepts(call) {
             return Err(HolderError::NotHere);
         }
         let (partitions, body) = (&call.partitions[..], call.body.clone());
@@ -81,8 +81,13 @@ impl Holder {
         result.map_err(HolderError::from)
     }
 
-    fn holds(&self, partition: GroupId) -> bool {
-        partition != GroupId::META && self.stores.of(partition).is_ok()
+    /// Whether this member serves the partitions of a call. The view that a snapshot has pinned outlives its replica.
+    fn accepts(&self, call: &Call) -> bool {
+        let is_held = || {
+            call.partitions.iter().all(|partition| self.stores.is_complete(*partition))
+                && !self.locator.with(|locator| locator.has_lost_any(&call.partitions))
+        };
+        !call.partitions.contains(&GroupId::META) && (call.service == Service::Snapshot || is_held())
     }
 }
 
@@ -90,6 +95,9 @@ impl Handler for Holder {
     async fn handle(&self, from: NodeId, call: Call) -> Reply {
         self.metrics.remote_calls.count_served(call.service);
         let result = self.serve(from, &call).await;
-        Reply { leaders: self.locator.with(|locator| locator.leaders(&call.partitions)), result }
+        self.locator.with(|locator| Reply {
+            leaders: locator.leaders(&call.partitions),
+            result: result.map_err(|error| locator.reply_error(&call.partitions, error)),
+        })
     }
 }

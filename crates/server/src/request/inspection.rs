@@ -57,7 +57,7 @@ impl Inspection {
     }
 
     /// The placement table, if the cluster has one and several partitions.
-    pub(crate) fn table(&self) -> Option<&Table> {
+    pub(crate) fn table(&self) -> Option<Arc<Table>> {
         self.locator.placement().filter(|_| matches!(self.stores.layout(), Layout::Partitioned(_)))
     }
 
@@ -90,20 +90,18 @@ impl Inspection {
 
     /// The revision of the change before the last `count` ones; `None` if the history is shorter.
     pub(crate) async fn revision_before_last(&self, count: i64) -> Result<Option<Revision>, Error> {
-        if !self.stores.holds_all() {
-            return Ok(inspect::revision_before_last(self, count.unsigned_abs()).await?);
+        match self.views.if_all_held(self.views.latest()).await? {
+            Some(view) => Ok(self.blocking.read(view, move |view| mvcc::revision_before_last(view, count)).await??),
+            None => Ok(inspect::revision_before_last(self, count.unsigned_abs()).await?),
         }
-        let view = self.views.latest().await?;
-        Ok(self.blocking.read(view, move |view| mvcc::revision_before_last(view, count)).await??)
     }
 
     /// See [`inspect::sample`].
     pub(super) async fn sample(&self, candidates: Vec<Bytes>) -> Result<Vec<Sampled>, Error> {
-        if !self.stores.holds_all() {
-            return Ok(inspect::sample(self, candidates).await?);
+        match self.views.if_all_held(self.views.open_all(Recency::SERIALIZABLE)).await? {
+            Some(view) => Ok(self.blocking.read(view, move |view| sample_locally(view, &candidates)).await??),
+            None => Ok(inspect::sample(self, candidates).await?),
         }
-        let view = self.views.open_all(Recency::SERIALIZABLE).await?;
-        Ok(self.blocking.read(view, move |view| sample_locally(view, &candidates)).await??)
     }
 
     /// Serves an inspection call of another member.
@@ -138,7 +136,7 @@ impl Host for Inspection {
 
     async fn run(&self, partitions: &[GroupId], query: &Query) -> Result<Vec<Finding>, Error> {
         let (stores, partitions, query) = (Arc::clone(&self.stores), partitions.to_vec(), query.clone());
-        let run = move |partition| Ok(query.run(&*stores.of(partition)?.view())?);
+        let run = move |partition| Ok(query.run(&*stores.view(partition)?)?);
         self.blocking.run(move || partitions.into_iter().map(run).collect()).await?
     }
 }

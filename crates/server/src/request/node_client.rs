@@ -125,6 +125,14 @@ impl NodeClient {
         }
     }
 
+    /// Makes the revision oracle skip ahead, and returns a revision above any that a partition may have used.
+    pub(crate) async fn skip_revisions(&self) -> Result<Revision, Error> {
+        match self.call_voter(Request::SkipRevisions).await? {
+            Answer::Node(Response::ReadReadyAt(revision)) => Ok(revision),
+            other => Err(other.into_error()),
+        }
+    }
+
     /// Renews a lease or reads its time to live, at the leader; `None` if there is no such lease.
     pub(super) async fn lease_times(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Option<LeaseTimes>, Error> {
         match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {

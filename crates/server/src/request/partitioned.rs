@@ -133,7 +133,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
-        Ok(self.member.stores.of(group)?.view())
+        Ok(self.member.stores.view(group)?)
     }
 
     fn known_revision(&self) -> Revision {
@@ -144,12 +144,12 @@ impl Host for ServerHost<'_> {
         self.ack == Ack::All
     }
 
-    fn admit(&self, command: &Command, payload: &Bytes) -> Result<(), Error> {
-        self.member.write_limits.check(command, payload.len())
+    fn admit(&self, group: GroupId, command: &Command, payload: &Bytes) -> Result<(), Error> {
+        self.member.write_limits.check(group, command, payload.len())
     }
 
-    fn admit_bytes(&self, space_bytes: u64) -> Result<(), Error> {
-        self.member.write_limits.check_quota(space_bytes)
+    fn admit_bytes(&self, partitions: &[GroupId], space_bytes: u64) -> Result<(), Error> {
+        self.member.write_limits.check_quota(partitions, space_bytes)
     }
 
     fn caller(&self) -> Option<&Remote> {

@@ -28,7 +28,7 @@ use crate::errors::{self, Error};
 use crate::metrics::Metrics;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
-use crate::store::{Bookmark, ReadView, Stores};
+use crate::store::{Bookmark, ReadView, StoreError, Stores};
 
 /// A read that returns no more than this runs on the client thread. A larger one runs on a blocking thread, so that it
 /// does not delay other clients.
@@ -53,8 +53,34 @@ enum ChunkSource {
         /// The view for the first chunk. Later chunks reopen it, and read history.
         first: Option<ReadView>,
         bookmark: Bookmark,
+        progress: Box<Progress>,
     },
-    Remote(ReadHost, Stream),
+    /// The progress is present if the range was begun on local replicas.
+    Remote(ReadHost, Stream, Option<Box<Progress>>),
+    /// The last chunk has been returned.
+    Ended,
+}
+
+/// How far a range has been read from local replicas, so that holders can continue it if a replica leaves.
+struct Progress {
+    /// The pairs that have not been returned, at the revision of the stream.
+    rest: RangeRequest,
+    returned: i64,
+    /// The revision for the header.
+    opened_at: Revision,
+}
+
+impl Progress {
+    fn advance(&mut self, chunk: &Chunk) {
+        let Some(last) = chunk.kvs.last() else { return };
+        let pairs = i64::try_from(chunk.kvs.len()).unwrap_or(i64::MAX);
+        self.rest.key = [&last.key[..], &[0]].concat().into();
+        self.returned += pairs;
+        // The chunk that reaches a limit is the last one.
+        if self.rest.limit > 0 {
+            self.rest.limit -= pairs;
+        }
+    }
 }
 
 /// Serves reads.
@@ -141,28 +167,47 @@ impl Reader {
             return boxed(self.remote_cursor(context, &request)).await;
         };
         let verdict = self.authorizer.allow(&context, || request.needs()).await?;
-        let stream = view.read(&self.stores, |view| RangeStream::open(view, request))?;
-        Ok(Cursor {
-            context,
-            verdict,
-            source: ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) },
-        })
+        let stream = view.read(&self.stores, |view| RangeStream::open(view, request.clone()))?;
+        let opened_at = view.read(&self.stores, mvcc::state)?.revision;
+        let rest = RangeRequest { revision: stream.pinned(), ..request };
+        let progress = Box::new(Progress { rest, returned: 0, opened_at });
+        let source = ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view), progress };
+        Ok(Cursor { context, verdict, source })
     }
 
     /// Reads the next chunk of at most `keys_max` pairs; `None` at the end of the range.
     pub(crate) async fn next_chunk(&self, cursor: Cursor, keys_max: usize) -> Result<Option<(Cursor, Chunk)>, Error> {
-        let Cursor { context, verdict, source } = cursor;
+        let Cursor { context, verdict, mut source } = cursor;
         let bytes_max = self.max_request_bytes;
-        let (source, chunk) = match source {
-            ChunkSource::Local { mut stream, first, bookmark } => {
-                let view = first.map_or_else(|| bookmark.reopen(&self.stores), Ok)?;
-                let read = move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
-                let (stream, chunk) = self.blocking.read(view, read).await??;
-                (ChunkSource::Local { stream, first: None, bookmark }, chunk)
-            }
-            ChunkSource::Remote(host, mut stream) => {
-                let chunk = stream.chunk(&host, keys_max, bytes_max).await?;
-                (ChunkSource::Remote(host, stream), chunk)
+        let (source, chunk) = loop {
+            match source {
+                ChunkSource::Local { mut stream, first, bookmark, mut progress } => {
+                    let view = match first.map_or_else(|| bookmark.reopen(&self.stores), Ok) {
+                        Err(StoreError::NotHere(_)) => {
+                            source = boxed(self.continue_at_holders(progress)).await?;
+                            continue;
+                        }
+                        view => view?,
+                    };
+                    let read =
+                        move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
+                    let (stream, chunk) = self.blocking.read(view, read).await??;
+                    match &chunk {
+                        Some(unfinished @ Chunk { end: None, .. }) => progress.advance(unfinished),
+                        Some(_) | None => break (ChunkSource::Ended, chunk),
+                    }
+                    break (ChunkSource::Local { stream, first: None, bookmark, progress }, chunk);
+                }
+                ChunkSource::Remote(host, mut stream, progress) => {
+                    let mut chunk = stream.chunk(&host, keys_max, bytes_max).await?;
+                    if let Some((end, local)) =
+                        chunk.as_mut().and_then(|chunk| chunk.end.as_mut()).zip(progress.as_ref())
+                    {
+                        (end.revision, end.count) = (local.opened_at, end.count.saturating_add(local.returned));
+                    }
+                    break (ChunkSource::Remote(host, stream, progress), chunk);
+                }
+                ChunkSource::Ended => return Ok(None),
             }
         };
         self.authorizer.confirm(&context, &verdict)?;
@@ -189,8 +234,8 @@ impl Reader {
 
     /// Waits until a read of all keys could be served at `level`.
     pub(crate) async fn wait_until_readable(&self, level: Consistency) -> Result<(), Error> {
-        if self.stores.holds_all() {
-            return self.views.wait_until_readable(level).await;
+        if self.views.if_all_held(self.views.wait_until_readable(level)).await?.is_some() {
+            return Ok(());
         }
         // Only a read shows that a holder of every partition responds.
         let all = Bytes::from_static(b"\0");
@@ -234,7 +279,14 @@ impl Reader {
         let snapshot = Snapshot::open(&host, Subject::Range(request), recency_of(&context, request)).await?;
         let verdict = self.authorizer.allow(&context, || request.needs()).await?;
         let stream = snapshot.stream(&host, request).await?;
-        Ok(Cursor { context, verdict, source: ChunkSource::Remote(host, stream) })
+        Ok(Cursor { context, verdict, source: ChunkSource::Remote(host, stream, None) })
+    }
+
+    async fn continue_at_holders(&self, progress: Box<Progress>) -> Result<ChunkSource, Error> {
+        let (host, rest) = (self.remote.host(OnLearner::Serve), &progress.rest);
+        let recency = Recency { revision: rest.revision, ..Recency::at(Consistency::Snapshot) };
+        let stream = Snapshot::open(&host, Subject::Range(rest), recency).await?.stream(&host, rest).await?;
+        Ok(ChunkSource::Remote(host, stream, Some(progress)))
     }
 
     /// A holder may have reported a change that a local replica lacks, so this reads up to the oracle's revision.

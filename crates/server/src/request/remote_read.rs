@@ -70,6 +70,11 @@ impl RemoteReads {
         }
     }
 
+    /// See [`node::remote::Locator::has_lost_any`].
+    pub(super) fn has_lost_any(&self, layout: &Layout, reach: Reach) -> bool {
+        self.is_enabled(layout) && self.remote.locator(|locator| locator.has_lost_any(&self.stores.groups(reach)))
+    }
+
     pub(super) fn host(self: &Arc<Self>, on_learner: OnLearner) -> ReadHost {
         ReadHost { member: Arc::clone(self), on_learner, merge_permit: OnceCell::new() }
     }
@@ -138,11 +143,7 @@ impl Host for ReadHost {
     }
 
     fn views(&self, partitions: &[GroupId]) -> Result<Vec<Box<dyn View>>, Error> {
-        let stores = &self.member.stores;
-        let views: Result<Vec<_>, _> = partitions.iter().map(|id| stores.of(*id).map(|store| store.view())).collect();
-        // A replica that was removed while its view was opened would look empty.
-        let views = views.ok().filter(|_| partitions.iter().all(|id| stores.of(*id).is_ok()));
-        views.ok_or_else(|| Error::unavailable("sinew: this member no longer holds a partition of the read"))
+        partitions.iter().map(|partition| Ok(self.member.stores.view(*partition)?)).collect()
     }
 
     async fn catch_up(&self) -> Result<(), Error> {

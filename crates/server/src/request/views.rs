@@ -71,7 +71,11 @@ impl Views {
             if self.remote.is_needed(&layout, reach) {
                 return self.check(recency).map(|()| None);
             }
-            let view = Some(self.open_in(&layout, reach, recency).await?);
+            let view = match self.open_in(&layout, reach, recency).await {
+                // A replica has left this member in the meantime.
+                Err(_) if self.remote.has_lost_any(&layout, reach) => continue,
+                view => Some(view?),
+            };
             let Layout::Partitioned(routing) = layout else { return Ok(view) };
             if self.stores.newest_rule() <= routing.known() {
                 return Ok(view);
@@ -95,6 +99,20 @@ impl Views {
             Box::pin(self.remote.host(OnLearner::Serve).make_visible(revision)).await?;
         }
         Ok(())
+    }
+
+    /// Runs a request that needs every partition. Returns `None` if this member lacks one, or loses one meanwhile.
+    pub(super) async fn if_all_held<T>(
+        &self,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Option<T>, Error> {
+        if !self.stores.holds_all() {
+            return Ok(None);
+        }
+        match request.await {
+            Err(_) if !self.stores.holds_all() => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// A view of all keys, which needs no routing.

@@ -118,7 +118,7 @@ impl Writer {
             Layout::Single => {
                 // The state machine checks the permissions of this identity again.
                 let payload = command.encode_by(authorized.identity.as_ref());
-                self.write_limits.check(command, payload.len())?;
+                self.write_limits.check(GroupId::META, command, payload.len())?;
                 self.node.propose(GroupId::META, payload).await?
             }
             Layout::Partitioned(_) => self.partitioned.write(context, authorized, command).await?,
@@ -138,5 +138,8 @@ impl Writer {
 /// Whether a command is needed to repair a corrupt cluster: to replace members and to clear alarms. For that root must
 /// authenticate, which may need a new token secret.
 const fn is_repair(command: &Command) -> bool {
-    matches!(command, Command::Alarm(_) | Command::Member(_) | Command::Auth(AuthChange::Secret(_)))
+    matches!(
+        command,
+        Command::Alarm(_) | Command::Member(_) | Command::Topology(_) | Command::Auth(AuthChange::Secret(_))
+    )
 }

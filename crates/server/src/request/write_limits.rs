@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use base::ClusterVersion;
 use base::limits::ENTRY_BYTES_FIRST;
+use base::{ClusterVersion, GroupId};
 use mvcc::Command;
 
 use crate::config::Config;
@@ -13,6 +13,7 @@ use crate::metrics::refusals::Reason;
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::{Reserve, StorageQuota};
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 
 /// The limits on one proposal.
@@ -20,6 +21,7 @@ pub(super) struct WriteLimits {
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
     quota: Arc<StorageQuota>,
+    topology: Arc<SharedTopology>,
     reserve: Reserve,
     metrics: Arc<Metrics>,
     max_request_bytes: usize,
@@ -31,16 +33,17 @@ impl WriteLimits {
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
             quota: Arc::clone(&state.quota),
+            topology: Arc::clone(&state.topology),
             reserve,
             metrics: Arc::clone(&state.metrics),
             max_request_bytes: config.max_request_bytes,
         }
     }
 
-    /// Checks a command whose log entry has `payload_bytes`, and counts a refusal.
-    pub(super) fn check(&self, command: &Command, payload_bytes: usize) -> Result<(), Error> {
+    /// Checks a command whose entry in the log of `group` has `payload_bytes`, and counts a refusal.
+    pub(super) fn check(&self, group: GroupId, command: &Command, payload_bytes: usize) -> Result<(), Error> {
         self.check_size(payload_bytes)?;
-        self.quota.admit(command, self.reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
+        self.check_quota(&[group], command.space_bytes())
     }
 
     /// Checks a write that a holder is to propose, and counts a refusal. The quota that applies is the holder's.
@@ -53,9 +56,11 @@ impl WriteLimits {
         Ok(())
     }
 
-    /// Checks the quota alone, as a holder of a partition of a transaction that may store this many bytes.
-    pub(super) fn check_quota(&self, bytes: u64) -> Result<(), Error> {
-        self.quota.admit_bytes(bytes, self.reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
+    /// Checks the quota alone, as a holder of these groups, for a write that may store this many bytes.
+    pub(super) fn check_quota(&self, groups: &[GroupId], bytes: u64) -> Result<(), Error> {
+        let is_exempt = self.quota.is_out_of_space() && !self.quota.is_alarmed_in(&self.topology.get(), groups);
+        let reserve = if is_exempt { Reserve::NotNeeded } else { self.reserve };
+        self.quota.admit(bytes, reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
     }
 
     fn check_size(&self, payload_bytes: usize) -> Result<(), Error> {

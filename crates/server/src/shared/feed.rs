@@ -2,24 +2,32 @@
 //!
 //! Invariant: steps reach the queues of the hubs while the feed is locked, so a hub that learns that a revision is
 //! settled finds every step up to it. A hub's lock is taken before the feed's.
+//!
+//! A member that holds every partition leaves its feed idle, and passes changes directly from the apply thread to the
+//! hubs. It enables the feed before it first loses a replica, and keeps it until it stops.
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{GroupId, Revision};
 use mvcc::Span;
 use node::remote::feed::{Feed, Settlement, SubscriptionId};
 use parking_lot::Mutex;
 use placement::Reach;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 use watch_hub::Source;
 
 use crate::store::{Layout, Stores};
 
-/// The feed of a member on which partitions can be remote. It supplies the changes of all partitions, local or not.
+/// The feed of a member of a partitioned cluster. Once it is enabled, it supplies the changes of all partitions, local
+/// or not.
 pub(crate) struct SharedFeed {
     feed: Mutex<Feed>,
     stores: Arc<Stores>,
+    is_enabled: AtomicBool,
+    /// Set when the feed has adopted all hubs.
+    started: SetOnce<()>,
     /// Notified when the feed may have something new to fetch.
     pub(crate) changed: Notify,
     /// Notified when cursors may have advanced.
@@ -38,7 +46,26 @@ impl SharedFeed {
     pub(crate) fn for_partitions(stores: &Arc<Stores>) -> Option<Arc<Self>> {
         let Layout::Partitioned(routing) = stores.layout() else { return None };
         let feed = Mutex::new(Feed::new(routing.groups(Reach::All)));
-        Some(Arc::new(Self { feed, stores: Arc::clone(stores), changed: Notify::new(), advanced: Notify::new() }))
+        let (is_enabled, started, changed, advanced) = Default::default();
+        Some(Arc::new(Self { feed, stores: Arc::clone(stores), is_enabled, started, changed, advanced }))
+    }
+
+    /// Whether the feed has replaced the apply thread as the source of steps.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::SeqCst)
+    }
+
+    /// Enables the feed, unless it is enabled already. Fetches start after `adopt_hubs` has returned.
+    pub(crate) fn enable(&self, adopt_hubs: impl FnOnce()) {
+        if !self.is_enabled.swap(true, Ordering::SeqCst) {
+            adopt_hubs();
+            self.started.set(()).expect("only the first call gets here");
+        }
+    }
+
+    /// Waits until fetches may start.
+    pub(crate) async fn started(&self) {
+        self.started.wait().await;
     }
 
     /// Runs `with` on the feed, which must not need other fetches afterwards.
@@ -63,6 +90,7 @@ impl SharedFeed {
     /// Waits until the hubs have all steps of these partitions up to a revision from the revision oracle. Returns false
     /// if the feed no longer follows one of them.
     pub(crate) async fn settle(&self, partitions: &[GroupId], revision: Revision) -> bool {
+        self.started().await;
         let mut advanced = pin!(self.advanced.notified());
         let mut settlement = self.change(|feed| feed.settle(partitions, revision));
         while settlement == Settlement::Pending {

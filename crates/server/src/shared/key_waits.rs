@@ -32,6 +32,8 @@ type Waiters = BTreeMap<u64, Arc<Notify>>;
 struct Waiting {
     keys: BTreeMap<Bytes, Waiters>,
     prefixes: BTreeMap<Bytes, Waiters>,
+    /// The subscription of each request, from when the feed has started.
+    subscriptions: Option<BTreeMap<u64, Subscription>>,
 }
 
 /// The requests that wait, by key and by prefix.
@@ -40,7 +42,7 @@ pub(crate) struct KeyWaits {
     count: AtomicUsize,
     next: AtomicU64,
     waiting: Mutex<Waiting>,
-    /// Present if a partition can be remote on this member.
+    /// Present if there are several partitions.
     feed: Option<Arc<SharedFeed>>,
 }
 
@@ -69,7 +71,6 @@ pub(crate) struct Wait {
     on: On,
     number: u64,
     notify: Arc<Notify>,
-    _subscription: Option<Subscription>,
 }
 
 impl Wait {
@@ -87,6 +88,9 @@ impl Wait {
 impl Drop for Wait {
     fn drop(&mut self) {
         let mut waiting = self.waits.waiting.lock();
+        if let Some(subscriptions) = &mut waiting.subscriptions {
+            subscriptions.remove(&self.number);
+        }
         let (map, key) = match &self.on {
             On::Key(key) => (&mut waiting.keys, key),
             On::Prefix(prefix) => (&mut waiting.prefixes, prefix),
@@ -107,8 +111,22 @@ impl KeyWaits {
     }
 
     /// Whether changes are also reported from other members, so that waiting requests must read linearizably.
-    pub(crate) const fn has_feed(&self) -> bool {
-        self.feed.is_some()
+    pub(crate) fn has_feed(&self) -> bool {
+        self.feed.as_ref().is_some_and(|feed| feed.is_enabled())
+    }
+
+    /// Subscribes to the keys of all present and future requests in the feed, once that has started. The present ones
+    /// are woken, because a replica may have stopped reporting before this call.
+    pub(crate) fn join_feed(&self, feed: &Arc<SharedFeed>) {
+        let mut waiting = self.waiting.lock();
+        let keys = waiting.keys.iter().map(|(key, waiters)| (On::Key(key.clone()), waiters));
+        let prefixes = waiting.prefixes.iter().map(|(prefix, waiters)| (On::Prefix(prefix.clone()), waiters));
+        let mut subscriptions = BTreeMap::new();
+        for (on, waiters) in keys.chain(prefixes) {
+            subscriptions.extend(waiters.keys().map(|number| (*number, feed.subscribe(on.span()))));
+            wake(Some(waiters));
+        }
+        waiting.subscriptions = Some(subscriptions);
     }
 
     /// Registers a request, which must read the state after that, and only then wait.
@@ -125,9 +143,10 @@ impl KeyWaits {
             On::Prefix(prefix) => (&mut waiting.prefixes, prefix),
         };
         map.entry(key.clone()).or_default().insert(number, Arc::clone(&notify));
-        drop(waiting);
-        let subscription = self.feed.as_ref().map(|feed| feed.subscribe(on.span()));
-        Ok(Wait { waits: Arc::clone(self), on, number, notify, _subscription: subscription })
+        if let Some((subscriptions, feed)) = waiting.subscriptions.as_mut().zip(self.feed.as_ref()) {
+            subscriptions.insert(number, feed.subscribe(on.span()));
+        }
+        Ok(Wait { waits: Arc::clone(self), on, number, notify })
     }
 
     /// Whether any request waits. The caller must check again after it has written the state: a request that registered

@@ -2,13 +2,16 @@
 //!
 //! Invariant: the replicated state decides what is refused: an active alarm refuses the same commands on every member.
 //! Commands that free space are never refused. [`crate::background::quota_alarm`] raises and clears the alarm.
+//!
+//! Where partitions have holders of their own, a `NOSPACE` alarm concerns only the partitions of its member.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use base::limits;
-use mvcc::{Alarm, AlarmKind, Command, Reject};
+use base::{GroupId, limits};
+use mvcc::{Alarm, AlarmKind, Reject};
 use parking_lot::Mutex;
+use placement::Topology;
 use tokio::sync::Notify;
 
 use crate::shared::disk_space::{DiskSpace, SpaceLevel};
@@ -66,6 +69,8 @@ pub(crate) enum Reserve {
     StateMachine,
     /// This member, because the state machines of several partitions know no alarms.
     Member,
+    /// Nothing, because the alarm does not concern the groups of the write.
+    NotNeeded,
 }
 
 /// The quota of this member, and the alarms of all.
@@ -104,14 +109,9 @@ impl StorageQuota {
         self.quota_bytes.map_or(-1, |quota| i64::try_from(quota).unwrap_or(i64::MAX))
     }
 
-    /// Refuses a command that needs space if there is none. The state machine would refuse it as well, but only after
-    /// it has gone through the log.
-    pub(crate) fn admit(&self, command: &Command, reserve: Reserve) -> Result<(), Reject> {
-        self.admit_bytes(command.space_bytes(), reserve)
-    }
-
-    /// [`Self::admit`] for a command with these [`Command::space_bytes`].
-    pub(crate) fn admit_bytes(&self, bytes: u64, reserve: Reserve) -> Result<(), Reject> {
+    /// Refuses a command with these [`mvcc::Command::space_bytes`] if there is no space. The state machine would refuse
+    /// it as well, but only after it has gone through the log.
+    pub(crate) fn admit(&self, bytes: u64, reserve: Reserve) -> Result<(), Reject> {
         if bytes == 0 {
             return Ok(());
         }
@@ -119,7 +119,7 @@ impl StorageQuota {
         let is_small = bytes <= limits::RESERVED_WRITE_BYTES_MAX;
         let room = if self.disk.log_has_space() { self.disk.room() } else { SpaceLevel::Short };
         let is_refused = match room {
-            SpaceLevel::Ample => self.no_space.load(Ordering::Relaxed) && !is_small,
+            SpaceLevel::Ample => self.is_out_of_space() && reserve != Reserve::NotNeeded && !is_small,
             // Before the alarm is up on all members.
             SpaceLevel::Low => !is_small,
             SpaceLevel::Short => true,
@@ -167,6 +167,14 @@ impl StorageQuota {
         self.no_space.load(Ordering::Relaxed)
     }
 
+    /// Whether a `NOSPACE` alarm concerns one of these groups. With rows, that is a partition of which the member of
+    /// the alarm has a replica, and never group 0.
+    pub(crate) fn is_alarmed_in(&self, topology: &Topology, groups: &[GroupId]) -> bool {
+        let rows = || groups.iter().filter_map(|group| topology.rows.get(group));
+        let concerns = |member| topology.rows.is_empty() || rows().any(|row| row.replica_on(member).is_some());
+        self.alarms.lock().iter().any(|alarm| alarm.kind == AlarmKind::NoSpace && concerns(alarm.member))
+    }
+
     /// The active alarms.
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         self.alarms.lock().clone()
@@ -176,6 +184,8 @@ impl StorageQuota {
 #[cfg(test)]
 mod tests {
     use base::NodeId;
+    use mvcc::Command;
+    use placement::{Factor, Table};
 
     use super::*;
 
@@ -186,15 +196,30 @@ mod tests {
         let fit = limits::RESERVED_BYTES / put.space_bytes();
         for _ in 0..2 {
             quota.alarmed(&[Alarm { member: NodeId(9), kind: AlarmKind::NoSpace }]);
-            assert_eq!((0..fit + 9).filter(|_| quota.admit(&put, Reserve::Member).is_ok()).count() as u64, fit);
+            assert_eq!(
+                (0..fit + 9).filter(|_| quota.admit(put.space_bytes(), Reserve::Member).is_ok()).count() as u64,
+                fit
+            );
             quota.alarmed(&[]);
         }
     }
 
     #[test]
+    fn with_rows_an_alarm_concerns_only_the_partitions_of_its_member() {
+        let quota = StorageQuota::new(Arc::default(), None, Arc::default());
+        quota.alarmed(&[Alarm { member: NodeId(2), kind: AlarmKind::NoSpace }]);
+        let table = Table::from_iter([1, 2].map(|id| (GroupId(id), vec![NodeId(id)])));
+        let placed = Topology::of_table([NodeId(1), NodeId(2)], &table, Factor::One);
+        let alarmed = |topology| [0, 1, 2].map(|group| quota.is_alarmed_in(topology, &[GroupId(group)]));
+        assert_eq!(alarmed(&placed), [false, false, true]);
+        assert_eq!(alarmed(&Topology::default()), [true; 3]);
+        assert_eq!(quota.admit(4000, Reserve::NotNeeded), Ok(()));
+    }
+
+    #[test]
     fn commands_that_need_no_space_are_always_admitted() {
         let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default());
-        let admit = |command: &Command| quota.admit(command, Reserve::StateMachine);
+        let admit = |command: &Command| quota.admit(command.space_bytes(), Reserve::StateMachine);
         let put = |bytes: usize| {
             Command::Put(mvcc::Put { key: "k".into(), value: vec![0; bytes].into(), ..mvcc::Put::default() })
         };

@@ -1,5 +1,7 @@
 //! The startup progress of this member, for everything that reports it.
 
+use placement::{Factor, Topology};
+
 /// The startup progress of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Readiness {
@@ -21,4 +23,10 @@ impl Readiness {
     pub fn is_reached(self) -> bool {
         matches!(self, Self::Ready | Self::ReadyToLearn)
     }
+}
+
+/// Whether a member is ready only while its partitions have leaders. Under a numeric replication factor it is not, so
+/// that the loss of one partition does not take its remaining holders out of service.
+pub(crate) fn depends_on_partitions(topology: &Topology) -> bool {
+    topology.factor.and_then(Factor::count).is_none()
 }

@@ -22,6 +22,7 @@ use super::shared_steps::SharedSteps;
 use crate::clock;
 use crate::errors::Error;
 use crate::shared::clients::ConnectionId;
+use crate::shared::feed::SharedFeed;
 
 /// The number of changes passed to the hub before yielding to other tasks of the thread.
 const CHANGES_PER_BATCH: usize = 64;
@@ -73,11 +74,7 @@ impl LocalHub {
             budget: EventBudget { events_max: limits::WATCH_EVENTS_MAX, bytes_max: limits::WATCH_RESPONSE_BYTES },
             seed,
         };
-        let hub = match partitions.feed() {
-            Some(_) => Hub::with_interests(config),
-            None if is_single_partition(&*partitions) => Hub::new(config),
-            None => Hub::over_partitions(config),
-        };
+        let hub = if is_single_partition(&*partitions) { Hub::new(config) } else { Hub::over_partitions(config) };
         let inner = Inner {
             hub,
             questions: Vec::new(),
@@ -88,6 +85,11 @@ impl LocalHub {
         };
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         Arc::new(Self { number, queue: SharedSteps::default(), inner: Mutex::new(inner), partitions, watches, streams })
+    }
+
+    /// Subscribes to the keys of all present and future watches in a feed that has just been enabled.
+    pub(super) fn join_feed(&self, feed: &SharedFeed) {
+        self.change(|inner| feed.change(|feed| feed.adopt_hub(self.number, &mut inner.hub)));
     }
 
     /// Passes changes to the hub until `stop` changes, then terminates all streams.

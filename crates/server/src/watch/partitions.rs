@@ -25,7 +25,7 @@ pub(crate) trait Partitions: Send + Sync {
     /// The partitions that hold these keys, or have held them since revision `start`.
     fn source_of(&self, span: &Span, start: Revision) -> Source;
 
-    /// The member's feed, if partitions can be remote. Watches then never use [`Self::stores`].
+    /// The member's feed, once it is enabled. From then on [`Self::stores`] may fail, and watches do not use it.
     fn feed(&self) -> Option<&SharedFeed>;
 
     /// Views of the current local stores of a source.
@@ -40,7 +40,7 @@ pub(crate) trait Partitions: Send + Sync {
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier;
 }
 
-/// The partitions of the cluster: this member's replicas, or its feed if it has one.
+/// The partitions of the cluster: this member's replicas, or its feed once that is enabled.
 pub(crate) struct ClusterPartitions {
     stores: Arc<Stores>,
     mailbox: Arc<Mailbox>,
@@ -63,21 +63,25 @@ impl Partitions for ClusterPartitions {
     }
 
     fn feed(&self) -> Option<&SharedFeed> {
-        self.feed.as_deref()
+        self.feed.as_deref().filter(|feed| feed.is_enabled())
     }
 
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
         match source {
-            Source::Partition(group) => Ok(vec![self.stores.of(group)?.view()]),
+            Source::Partition(group) => Ok(vec![self.stores.view(group)?]),
             Source::All => Ok(self.stores.views()?),
         }
     }
 
     fn state(&self, source: Source) -> Result<State, Fault> {
-        match self.feed {
-            Some(_) => Ok(State { revision: self.stores.revision()?, ..State::FRESH }),
-            None => mvcc::newest_state(&self.stores(source)?),
+        if self.feed().is_none() {
+            match self.stores(source) {
+                // The feed was enabled, and a replica deleted, in the meantime.
+                Err(_) if self.feed().is_some() => {}
+                stores => return mvcc::newest_state(&stores?),
+            }
         }
+        Ok(State { revision: self.stores.revision()?, ..State::FRESH })
     }
 
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
@@ -87,10 +91,12 @@ impl Partitions for ClusterPartitions {
                 // A watch need not wait for more than the local state.
                 return Ok(stores.state()?.revision);
             }
-            let local = if feed.is_some() { Vec::new() } else { groups.clone() };
+            let enabled = || feed.as_deref().filter(|feed| feed.is_enabled());
+            let local = if enabled().is_some() { Vec::new() } else { groups.clone() };
             let revision = mailbox.read_partitions(local.clone()).await?;
             stores.completed(&local, revision);
-            match feed {
+            // If the feed was enabled during the barrier, the local replicas have not published all their steps.
+            match enabled() {
                 Some(feed) if !feed.settle(&groups, revision).await => {
                     Err(Error::unavailable("sinew: the partitions are no longer watched"))
                 }

@@ -21,7 +21,7 @@ use crate::shared::feed::SharedFeed;
 #[derive(Default)]
 pub(crate) struct Publisher {
     hubs: Vec<Arc<LocalHub>>,
-    /// If present, it is the only source of steps.
+    /// Once it is enabled, it is the only source of steps.
     feed: Option<Arc<SharedFeed>>,
     /// What the feed calls on this member share.
     pub(crate) holder: Mutex<Holder>,
@@ -36,7 +36,21 @@ impl Publisher {
 
     /// Whether any hub has watches that need the changes of this group, so that they must be collected.
     pub(crate) fn is_wanted(&self, group: GroupId) -> bool {
-        self.feed.is_none() && self.hubs.iter().any(|hub| hub.queue.is_wanted(group))
+        let is_direct = self.feed.as_ref().is_none_or(|feed| !feed.is_enabled());
+        is_direct && self.hubs.iter().any(|hub| hub.queue.is_wanted(group))
+    }
+
+    /// Makes the feed the source of all steps, if there are several partitions. Open watches continue. Call this before
+    /// the member first lacks a partition, and not while a batch is being applied.
+    pub(crate) fn enable_feed(&self) {
+        if let Some(feed) = &self.feed {
+            feed.enable(|| self.hubs.iter().for_each(|hub| hub.join_feed(feed)));
+        }
+    }
+
+    /// Forgets a replica that is being deleted.
+    pub(crate) fn forget(&self, group: GroupId) {
+        self.holder.lock().forget(group);
     }
 
     /// Publishes that the group's state machine advanced from `before` to `after`. Call this once the engine shows the

@@ -55,6 +55,11 @@ impl Holder {
         }
     }
 
+    /// Forgets a replica that was deleted. Its successor may be at another floor.
+    pub fn forget(&mut self, partition: GroupId) {
+        self.compactions.remove(&partition);
+    }
+
     /// Records that a read barrier from [`Poll::take_barriers`](super::Poll::take_barriers) has passed or failed.
     pub fn barrier_ended(&mut self, partition: GroupId) {
         self.settling.remove(&partition);

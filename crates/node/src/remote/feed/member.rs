@@ -151,6 +151,25 @@ impl Feed {
         }
     }
 
+    /// Takes over a hub that has so far received every step directly from the local replicas. The host must adopt all
+    /// its hubs before it first calls [`Feed::plan`] or [`Feed::settle`], because steps cover only subscribed keys.
+    ///
+    /// The cursors start where the hub is. A gap would make the watches of an idle partition read compacted history.
+    pub fn adopt_hub(&mut self, number: usize, hub: &mut Hub) {
+        for (watcher, source, span) in hub.start_interests() {
+            self.subscriptions.insert(Subscriber::Watch(number, watcher), source, span);
+        }
+        for source in hub.sources() {
+            for partition in self.partitions_of(source) {
+                let (cursor, received) =
+                    (&mut self.followed.entry(partition).or_default().cursor, hub.received(source, partition));
+                if cursor.after == NO_CURSOR || (received != NO_CURSOR && received < cursor.after) {
+                    cursor.after = received;
+                }
+            }
+        }
+    }
+
     /// Follows the keys under a prefix in all partitions, since a new rule may place them in any.
     pub fn reroute(&mut self, prefix: &[u8]) {
         if self.subscriptions.reroute(prefix) {

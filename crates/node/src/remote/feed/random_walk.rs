@@ -1,4 +1,4 @@
-//! Random walks of a feed and a hub against lagging replicas, compactions, and late, lost or repeated responses.
+//! Random walks of a feed and a hub against lagging replicas, moves, compactions, and late, lost or repeated responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +42,7 @@ struct Walk {
 }
 
 impl Walk {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, new_hub: fn(Config) -> Hub) -> Self {
         let config = Config {
             progress_interval: Duration::from_secs(3600),
             watchers_per_stream_max: 1,
@@ -52,7 +52,7 @@ impl Walk {
             seed,
         };
         let (writes, watches, polls, responses, questions, cursors) = Default::default();
-        let (prng, cluster, hub) = (Prng::new(seed), Cluster::new(), Hub::with_interests(config));
+        let (prng, cluster, hub) = (Prng::new(seed), Cluster::new(), new_hub(config));
         Self { prng, cluster, hub, writes, watches, polls, responses, questions, cursors }
     }
 
@@ -67,6 +67,10 @@ impl Walk {
             1 => drop(self.cluster.write(&[])),
             2 if self.below(8) == 0 => {
                 self.cluster.compact(Revision(self.cluster.oracle.get().0 - self.prng.below(3) as i64))
+            }
+            2 if self.below(16) == 0 => {
+                let holder = HOLDERS[self.below(3)];
+                self.cluster.move_to(holder);
             }
             3..=5 => {
                 let (holder, partition, count) = (HOLDERS[self.below(3)], PARTITIONS[self.below(2)], self.below(8));
@@ -112,6 +116,11 @@ impl Walk {
     fn create(&mut self) {
         let (key, now) = (KEYS.get(self.below(5)).copied(), self.cluster.oracle.get());
         let start = Revision((now.0 + 1 - self.below(6) as i64).max(1));
+        self.create_at(key, start);
+    }
+
+    fn create_at(&mut self, key: Option<&'static str>, start: Revision) {
+        let now = self.cluster.oracle.get();
         let (source, create) = match key {
             Some(key) => (Source::Partition(partition_of(key)), Create { key: key.into(), start, ..Create::default() }),
             None => (Source::All, Create { range_end: "\0".into(), start, ..Create::default() }),
@@ -235,7 +244,7 @@ impl Walk {
 
 /// Returns the number of events that the watches received.
 fn walk(seed: u64) -> Result<usize, String> {
-    let mut walk = Walk::new(seed);
+    let mut walk = Walk::new(seed, Hub::with_interests);
     (0..400).try_for_each(|_| walk.step())?;
     walk.finish()?;
     Ok(walk.watches.iter().map(|watch| watch.events.len()).sum())
@@ -245,6 +254,21 @@ fn walk(seed: u64) -> Result<usize, String> {
 fn watches_receive_every_event_once_and_in_order() {
     let events: usize = (0..SEEDS).map(|seed| walk(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"))).sum();
     assert!(events > 10 * SEEDS as usize, "only {events} events");
+}
+
+#[test]
+fn an_adopted_hub_misses_no_event_and_keeps_the_watch_of_an_idle_partition() {
+    let mut walk = Walk::new(0, Hub::over_partitions);
+    walk.create_at(Some("a"), Revision(2));
+    walk.cluster.write(&["c"]);
+    walk.cluster.compact(walk.cluster.write(&["c"]));
+    // The replica has stopped publishing before the hub is adopted.
+    walk.writes.push((walk.cluster.write(&["a"]), "a"));
+    walk.cluster.feed.borrow_mut().adopt_hub(0, &mut walk.hub);
+    walk.cursors.insert(PARTITIONS[0], Revision(1));
+    walk.finish().unwrap();
+    assert!(walk.watches[0].is_open);
+    assert_eq!(walk.watches[0].events, [(Revision(4), b"a".to_vec())]);
 }
 
 /// F1 needs an open transaction, and is found by the simulator.

@@ -114,6 +114,12 @@ impl Cluster {
         }
     }
 
+    /// Makes one member the only holder of both partitions.
+    pub(super) fn move_to(&self, holder: NodeId) {
+        let table = PARTITIONS.into_iter().map(|partition| (partition, vec![holder])).collect();
+        self.locator.borrow_mut().update(ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+    }
+
     pub(super) fn plan(&self) -> Vec<Fetch> {
         self.feed.borrow_mut().plan(&self.locator.borrow(), self.now.get())
     }

@@ -25,14 +25,23 @@ pub(super) async fn gather<H: Host>(
         host.caller().locator(|locator| partitions.iter().partition(|partition| locator.holds(**partition)));
     let local =
         async { if held.is_empty() { Ok(Findings::new()) } else { attempt(host, Target::Local, &held, query).await } };
-    let remote = remote::scatter(host.caller(), Service::Inspect, &absent, |target, partitions| async move {
+    let (local, remote) = join(local, scatter(host, &absent, query)).await;
+    let local = match local {
+        // One of the local replicas has left this member.
+        Err(Error::Call(_)) => scatter(host, &held, query).await,
+        local => local,
+    };
+    Ok(local?.into_iter().chain(remote?).collect())
+}
+
+async fn scatter<H: Host>(host: &H, partitions: &[GroupId], query: &Query) -> Result<Findings, Error<H::Error>> {
+    let findings = remote::scatter(host.caller(), Service::Inspect, partitions, |target, partitions| async move {
         match attempt(host, target, &partitions, query).await {
             Err(Error::Call(error)) => Ok(Err(error)),
             findings => findings.map(Ok),
         }
     });
-    let (local, remote) = join(local, remote).await;
-    Ok(local?.into_iter().chain(remote?.into_iter().flatten()).collect())
+    Ok(findings.await?.into_iter().flatten().collect())
 }
 
 /// Runs a query on the replicas of one member.
@@ -43,7 +52,9 @@ pub(super) async fn attempt<H: Host>(
     query: &Query,
 ) -> Result<Findings, Error<H::Error>> {
     let found = match target {
-        Target::Local => holder::respond(host, partitions, query).await?,
+        Target::Local => {
+            holder::respond(host, partitions, query).await.map_err(|error| error.of_local(host.caller(), partitions))?
+        }
         Target::Remote(holder) => {
             let call = Call { service: Service::Inspect, partitions: partitions.to_vec(), body: query.encode() };
             decode_findings(remote::call(host.caller(), holder, &call).await?).map_err(Error::Malformed)?

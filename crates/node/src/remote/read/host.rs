@@ -33,6 +33,14 @@ pub enum Error<E> {
     Host(E),
 }
 
+impl<E> Error<E> {
+    /// Converts the error of an attempt at these local replicas. If one of them has left this member, another holder
+    /// is to be tried.
+    pub(crate) fn of_local(self, caller: &impl Caller, partitions: &[GroupId]) -> Self {
+        if caller.locator(|locator| locator.has_lost_any(partitions)) { Self::Call(CallError::NOT_HERE) } else { self }
+    }
+}
+
 impl<E> From<ReadError> for Error<E> {
     fn from(error: ReadError) -> Self {
         match error {

@@ -36,10 +36,21 @@ pub async fn confirm<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Revisi
 
 /// Returns once reads at any level through this member include everything up to `revision`.
 pub async fn make_visible<H: Host>(host: &H, revision: Revision) -> Result<(), Error<H::Error>> {
-    let mut held = host.routing().groups(Reach::All);
-    host.caller().locator(|locator| held.retain(|partition| locator.holds(*partition)));
-    if holder::settle(host, &held, revision).await? < revision {
+    let all = host.routing().groups(Reach::All);
+    let mut held = all.clone();
+    let settled = loop {
+        host.caller().locator(|locator| held.retain(|partition| locator.holds(*partition)));
+        match holder::settle(host, &held, revision).await {
+            Err(_) if host.caller().locator(|locator| locator.has_lost_any(&held)) => {}
+            settled => break settled?,
+        }
+    };
+    if settled < revision {
         return Err(Error::Rejected(Reject::FutureRevision));
+    }
+    if held != all {
+        // A replica that is being filled may become readable at an earlier revision.
+        host.acknowledge(&all, revision);
     }
     host.confirmations(|known| known.raise_visible(revision));
     Ok(())
@@ -93,7 +104,11 @@ pub(super) async fn choose<H: Host>(host: &H, partitions: &[GroupId], recency: R
 pub(super) async fn current<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Revision, Error<H::Error>> {
     let mut local = partitions.to_vec();
     host.caller().locator(|locator| local.retain(|partition| !locator.is_remote(*partition)));
-    Ok(host.read_barrier(local).await.map_err(Error::Host)?.max(State::FRESH.revision))
+    let revision = match host.read_barrier(local.clone()).await {
+        Err(_) if host.caller().locator(|locator| locator.has_lost_any(&local)) => host.read_barrier(Vec::new()).await,
+        revision => revision,
+    };
+    Ok(revision.map_err(Error::Host)?.max(State::FRESH.revision))
 }
 
 /// [`confirm`] for a read that can do without it. An error that also prevents the read is reported by the read.

@@ -58,13 +58,13 @@ pub(super) async fn scatter<H: Host>(
             attempts.push(attempt(host, target, partitions, request));
         }
         for (target, result) in join_all(attempts).await {
-            match (target, result) {
-                (_, Ok(response)) => {
+            match result {
+                Ok(response) => {
                     check(request, &response)?;
                     coverage = coverage.with(response).map_err(|_| Error::Mismatched("partitions"))?;
                 }
-                (Target::Remote(holder), Err(Error::Call(error))) => retry.failed(holder, error)?,
-                (_, Err(error)) => return Err(error),
+                Err(Error::Call(error)) => retry.failed(target.member(host.caller()), error)?,
+                Err(error) => return Err(error),
             }
         }
         coverage = match coverage.finish() {
@@ -81,7 +81,9 @@ async fn attempt<H: Host>(
     request: &Request,
 ) -> (Target, Result<Response, Error<H::Error>>) {
     let result = match target {
-        Target::Local => holder::respond(host, &partitions, request).await,
+        Target::Local => holder::respond(host, &partitions, request)
+            .await
+            .map_err(|error| error.of_local(host.caller(), &partitions)),
         Target::Remote(holder) => {
             let call = Call { service: Service::Read, partitions, body: request.encode() };
             match remote::call(host.caller(), holder, &call).await {

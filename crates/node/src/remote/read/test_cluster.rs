@@ -41,6 +41,8 @@ pub(super) struct Cluster {
     complete_to: RefCell<BTreeMap<(NodeId, GroupId), Revision>>,
     pub(super) now: Cell<Instant>,
     pub(super) has_leader: Cell<bool>,
+    /// Whether a member loses its replicas at its next read barrier over any.
+    pub(super) is_leaving: Cell<bool>,
     pub(super) failure_percent: Cell<u64>,
     pub(super) page_bytes: Cell<usize>,
     pub(super) before_call: RefCell<Option<Interference>>,
@@ -73,6 +75,7 @@ impl Cluster {
             complete_to: RefCell::default(),
             now: Cell::default(),
             has_leader: Cell::new(true),
+            is_leaving: Cell::new(false),
             failure_percent: Cell::new(0),
             page_bytes: Cell::new(64),
             before_call: RefCell::default(),
@@ -235,6 +238,10 @@ impl Host for Member<'_> {
 
     async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, NoLeader> {
         self.assert_holds(&partitions);
+        if !partitions.is_empty() && self.cluster.is_leaving.take() {
+            self.locator.borrow_mut().set_readable([]);
+            return Err(NoLeader);
+        }
         if !self.has_leader() {
             return Err(NoLeader);
         }

@@ -20,6 +20,7 @@ use super::message::{At, Request};
 use super::test_cluster::{Cluster, MEMBERS, Member, NoLeader};
 use super::{Error, Host as _, Snapshot, Stream, Subject, make_visible, serve};
 use crate::consistency::{Consistency, Recency};
+use crate::remote::Caller as _;
 use crate::routing::Routing;
 
 type Failed = Error<NoLeader>;
@@ -390,4 +391,30 @@ fn weak_reads_include_what_was_acknowledged_and_catch_up_with_idle_partitions() 
     check(Consistency::Eventual, old);
     cluster.now.set(cluster.now.get() + Duration::from_secs(1));
     check(Consistency::Eventual, new);
+}
+
+#[test]
+fn a_read_whose_local_replica_leaves_continues_at_another_holder() {
+    for is_strong in [true, false] {
+        let cluster = filled(1);
+        let holders_of = |key: &String| {
+            let partition = cluster.routing.borrow().map().partition_of(key.as_bytes()).group();
+            cluster.member(1).locator(|locator| locator.candidates(partition))
+        };
+        let key = (0..40).map(|number| format!("{number:02}/key")).find(|key| holders_of(key).len() == 2).unwrap();
+        let member = cluster.member(holders_of(&key)[0].0);
+        let level = if is_strong { STRONG } else { Consistency::Session(cluster.revision.get()) };
+        cluster.is_leaving.set(true);
+        assert_eq!(read(&member, &span(key, ""), level).unwrap().result.count, 1, "{level:?}");
+        assert!(!cluster.is_leaving.get() && !cluster.replies.borrow().is_empty(), "{level:?}");
+    }
+}
+
+#[test]
+fn a_write_that_all_members_confirm_is_a_lower_bound_for_replicas_that_arrive_later() {
+    let cluster = filled(1);
+    let member = cluster.member(2);
+    cluster.is_leaving.set(true);
+    ready(make_visible(&member, cluster.revision.get())).unwrap();
+    assert_eq!(member.acknowledged(&[]), cluster.revision.get());
 }

@@ -185,14 +185,14 @@ impl Merge {
             }
             let (renew_at, results) = (host.caller().now() + RENEWAL_INTERVAL, join_all(attempts).await);
             for ((holder, partitions), result) in targets.into_iter().zip(results) {
-                match (holder, result) {
-                    (_, Ok(page)) => {
+                match result {
+                    Ok(page) => {
                         missing.retain(|partition| !partitions.contains(partition));
                         let cursor = Cursor { holder, partitions, after: request.after.clone(), renew_at };
                         self.receive(cursor, page, page_bytes)?;
                     }
-                    (Target::Remote(node), Err(Error::Call(error))) => retry.failed(node, error)?,
-                    (_, Err(error)) => return Err(error),
+                    Err(Error::Call(error)) => retry.failed(holder.member(host.caller()), error)?,
+                    Err(error) => return Err(error),
                 }
             }
         }
@@ -223,7 +223,9 @@ async fn attempt<H: Host>(
     request: &Request,
 ) -> Result<Page, Error<H::Error>> {
     match holder {
-        Target::Local => holder::respond(host, partitions, request).await,
+        Target::Local => {
+            holder::respond(host, partitions, request).await.map_err(|error| error.of_local(host.caller(), partitions))
+        }
         Target::Remote(node) => {
             let call = Call { service: Service::Snapshot, partitions: partitions.to_vec(), body: request.encode() };
             Page::decode(remote::call(host.caller(), node, &call).await?).map_err(Error::Malformed)
