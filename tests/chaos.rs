@@ -50,7 +50,7 @@ fn nodes_killed_and_frozen_at_random_tell_no_lie() {
 
 #[test]
 fn members_that_lack_partitions_stay_consistent_when_killed_and_frozen() {
-    kill_and_freeze(Duration::ZERO, 4, &["--partition-replicas=3"]);
+    kill_and_freeze(Duration::ZERO, 4, &["--replication-factor=3"]);
 }
 
 #[test]

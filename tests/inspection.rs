@@ -76,21 +76,17 @@ async fn check_reports(cluster: &Cluster, at: usize, last_write: i64) {
     }
 }
 
-/// Of the four members, one holds both partitions, two hold one each, and one holds none.
+/// Of the three members, two hold one partition each, and one holds none.
 #[test]
 fn every_member_reports_the_whole_store_whatever_it_holds() {
     if is_reference() {
         return;
     }
     run(async {
-        let flags = ["--partitions=2", "--partition-replicas=2", "--corrupt-check-time=1s"];
-        let mut cluster = Cluster::start_with(4, &[&flags[..], &["--auto-compaction-retention=1s"]].concat()).await;
-        let mut by_replicas = Vec::new();
-        for at in 0..4 {
-            by_replicas.push((gauge(&cluster, at, "sinew_partitions_held").await as u64, at));
-        }
-        by_replicas.sort_unstable();
-        let [(0, empty), (1, _), (1, half), (2, full)] = by_replicas[..] else { panic!("{by_replicas:?}") };
+        let flags = ["--partitions=2", "--replication-factor=1", "--corrupt-check-time=1s"];
+        let mut cluster = Cluster::start_with(3, &[&flags[..], &["--auto-compaction-retention=1s"]].concat()).await;
+        let holders = cluster.holders().await;
+        let (empty, holder) = (holders.empty[0], holders.leaders[0]);
         let client = cluster.client(empty);
         // The leader compacts and compares.
         let target_id = client.id().await;
@@ -103,13 +99,13 @@ fn every_member_reports_the_whole_store_whatever_it_holds() {
         let started = Instant::now();
         let mut written = Vec::new();
         for number in 0..KEYS {
-            written.push(put(&cluster.client(full), &format!("{number}/key"), "value").await);
+            written.push(put(&cluster.client(holder), &format!("{number}/key"), "value").await);
         }
         let last_write = written[written.len() - 1];
         wait_for_equal_hashes(&cluster, written[0]).await;
         assert!(started.elapsed() >= RETENTION, "history was compacted within its retention");
         wait_for_equal_hashes(&cluster, last_write).await;
-        for at in 0..4 {
+        for at in 0..3 {
             check_reports(&cluster, at, last_write).await;
         }
         for client in cluster.clients() {
@@ -137,14 +133,49 @@ fn every_member_reports_the_whole_store_whatever_it_holds() {
         .await;
         assert_eq!(eventually("the alarms", || alarms(&client)).await, []);
 
-        cluster.kill(half);
-        cluster.kill(full);
+        cluster.kill(holder);
         eventually("one partition is reported as unknown", || async {
             let listed = partitions(&cluster, empty);
             let unknown = listed.iter().filter(|partition| partition["keys"].is_null()).count();
             if unknown == 1 { Ok(()) } else { Err(format!("{listed:?}")) }
         })
         .await;
+    });
+}
+
+/// A member whose partition has lost its majority starts, is ready, and serves group 0.
+#[test]
+fn a_lost_partition_takes_no_member_out_of_service() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        // Group 0 has five voters, so it outlives two of the three holders of a partition.
+        let mut cluster = Cluster::start_with(7, &["--partitions=4", "--replication-factor=3"]).await;
+        let listed = cluster.settled().await;
+        let position = |id: &u64| {
+            let name = &listed.nodes.iter().find(|node| node.id == *id).expect("a member").name;
+            cluster.nodes.iter().position(|node| node.name == *name).expect("a node of the test")
+        };
+        let holders: Vec<usize> = listed.partitions[0].voters.iter().map(position).collect();
+        let is_lost = |voters: &[u64]| voters.iter().filter(|id| holders[1..].contains(&position(id))).count() > 1;
+        let lost = listed.partitions.iter().filter(|partition| is_lost(&partition.voters)).count();
+        holders.iter().for_each(|at| cluster.kill(*at));
+        let starts = |cluster: &Cluster| cluster.output(holders[0]).matches("ready to serve client requests").count();
+        let started_before = starts(&cluster);
+        cluster.restart(holders[0]);
+
+        let (client, port) = (cluster.client(holders[0]), cluster.nodes[holders[0]].client_port);
+        eventually("the survivor is ready and reports the loss", || async {
+            let (code, body) = http::get(port, "/readyz").map_err(|error| error.to_string())?;
+            let unavailable = gauge(&cluster, holders[0], "sinew_partitions_unavailable").await as usize;
+            let unreachable = metrics(&cluster, holders[0]).await.values("sinew_nodes", "unreachable");
+            let is_ready = code == 200 && starts(&cluster) > started_before;
+            let is_reported = is_ready && unavailable == lost && unreachable == [2.0];
+            if is_reported { Ok(()) } else { Err(format!("{body}, {unavailable} of {lost}, {unreachable:?}")) }
+        })
+        .await;
+        eventually("a lease", || async { client.grant(60).await.map_err(|status| status.to_string()) }).await;
     });
 }
 
@@ -161,13 +192,13 @@ fn the_corruption_check_names_a_damaged_replica_and_its_partition() {
             put(&source.client(0), "key", value).await;
             prints(&source.endpoints()[0], &["snapshot", "save", &path(value)], "");
         }
-        let flags = ["--partitions=2", "--partition-replicas=3", "--corrupt-check-time=1s"];
+        let flags = ["--partitions=2", "--replication-factor=3", "--corrupt-check-time=1s"];
         let mut cluster = Cluster::prepare(3, &flags);
         for (at, value) in ["right", "right", "wrong"].into_iter().enumerate() {
             let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
             let own = cluster.nodes[at].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
             let mut restore = Command::new(binary());
-            restore.args(["snapshot", "restore", &path(value), flags[0]]).args(own);
+            restore.args(["snapshot", "restore", &path(value), flags[0], flags[1]]).args(own);
             let ended = run_to_end(restore);
             assert!(ended.status.success(), "{}", ended.output);
             cluster.restart(at);

@@ -102,9 +102,11 @@ impl Metrics {
 #[test]
 fn everything_that_dashboards_and_alert_rules_read_is_there_and_measured() {
     let ours = if is_reference() { Vec::new() } else { read_by_ours() };
+    // Only a managed cluster has the metrics of placement.
+    let flags: &[&str] = if is_reference() { &[] } else { &["--replication-factor=all"] };
     assert!(ours.len() >= 15 || is_reference(), "{ours:?}");
     run(async {
-        let cluster = Cluster::start(3).await;
+        let cluster = Cluster::start_with(3, flags).await;
         let leader = cluster.leader().await;
         for at in 0..3 {
             cluster.client(at).put("metrics/large", vec![7; 100_000]).await.expect("a put");

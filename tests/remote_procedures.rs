@@ -8,10 +8,11 @@ use tonic::Code;
 
 use crate::client::{Client, prefix_request, put_request, revision, with_metadata};
 use crate::cluster::{Cluster, is_reference};
+use crate::holders::Holders;
 use crate::{eventually, run};
 
 /// With three members, two hold one partition each, and the third holds none.
-pub(crate) const ABSENT_REPLICAS: [&str; 2] = ["--partitions=2", "--partition-replicas=1"];
+pub(crate) const ABSENT_REPLICAS: [&str; 2] = ["--partitions=2", "--replication-factor=1"];
 
 /// Keys in ascending order, some in each partition.
 pub(crate) fn keys(prefix: &str) -> Vec<String> {
@@ -65,25 +66,34 @@ async fn commit_revoke_and_compact(client: &Client, other: &Client, protocol: &s
     assert!(compact(revoked + 1_000_000).await.expect_err("it is not reached").message().contains("future"));
 }
 
+/// The `NOSPACE` alarm of a member refuses writes only in its partition.
+async fn check_alarm_of_one_holder(client: &Client, holder: &Client) {
+    let (action, alarm) = (pb::alarm_request::AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
+    let request = pb::AlarmRequest { action, alarm, member_id: holder.id().await };
+    // The holder clears the alarm when it finds that it has space.
+    eventually("only some writes are refused", || async {
+        client.maintenance().alarm(request).await.map_err(|status| status.to_string())?;
+        client.grant(600).await.expect("a lease");
+        let mut codes = Vec::new();
+        for key in keys("alarm") {
+            codes.push(client.put(&key, [7; 2000]).await.err().map(|status| status.code()));
+        }
+        let is_partial = codes.contains(&None) && codes.contains(&Some(Code::ResourceExhausted));
+        if is_partial { Ok(()) } else { Err(format!("{codes:?}")) }
+    })
+    .await;
+}
+
 #[test]
 fn members_without_replicas_serve_transactions_leases_compaction_and_rules() {
     if is_reference() {
         return;
     }
     run(async {
-        let mut cluster = Cluster::prepare(3, &ABSENT_REPLICAS);
-        // At least one of these two members holds a partition.
-        cluster.nodes[1..].iter_mut().for_each(|node| node.flags.push("--quota-backend-bytes=1000000".to_owned()));
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        let (clients, mut ids) = (cluster.clients(), Vec::new());
-        for client in &clients {
-            ids.push(client.status().await.expect("a status").header.expect("a header").member_id);
-        }
-        // The placement follows the order of the ids.
-        let mut order = [0, 1, 2];
-        order.sort_by_key(|at| ids[*at]);
-        let (holder, without_replicas) = (order[0], &clients[order[2]]);
+        let mut cluster =
+            Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--quota-backend-bytes=1000000"]].concat()).await;
+        let (clients, Holders { leaders, empty }) = (cluster.clients(), cluster.holders().await);
+        let (holder, without_replicas) = (leaders[0], &clients[empty[0]]);
         eventually("both partitions have leaders", || async {
             count(without_replicas, "t", 0).await.map_err(|code| code.to_string())
         })
@@ -115,7 +125,8 @@ fn members_without_replicas_serve_transactions_leases_compaction_and_rules() {
         })
         .await;
 
-        let too_large = clients[0].txn(put_all("large", &[7; 110_000], 0)).await;
+        check_alarm_of_one_holder(without_replicas, &clients[holder]).await;
+        let too_large = without_replicas.txn(put_all("large", &[7; 110_000], 0)).await;
         assert!(too_large.expect_err("it exceeds the quota of a holder").message().contains("database space exceeded"));
 
         let unknown = || ResolveRequest { id: "1-1".to_owned() };

@@ -80,7 +80,7 @@ fn a_member_that_lacks_partitions_saves_all_of_them_or_fails() {
     }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut old = Cluster::start_with(3, &["--partitions=4", "--partition-replicas=1"]).await;
+        let mut old = Cluster::start_with(3, &["--partitions=4", "--replication-factor=1"]).await;
         let client = old.client(0);
         for number in 0..DIRECTORIES {
             let (key, value) = (format!("d{number}/large"), vec![number as u8; VALUE_BYTES]);

@@ -15,16 +15,6 @@ use crate::jobs::{file, job, path};
 use crate::metrics::metrics;
 use crate::{TIMEOUT, eventually, run};
 
-/// The positions and IDs of the members, in ascending order of the IDs. Partition N is held from the Nth on.
-async fn by_id(cluster: &Cluster) -> Vec<(usize, u64)> {
-    let mut members = Vec::new();
-    for (at, client) in cluster.clients().iter().enumerate() {
-        members.push((at, client.status().await.expect("a status").header.expect("a header").member_id));
-    }
-    members.sort_by_key(|(_, id)| *id);
-    members
-}
-
 /// Repeats an idempotent call while the leaders change. The call has no timeout, so a lost wake-up is not hidden.
 async fn available<T, F: Future<Output = Result<T, Status>>>(what: &str, call: impl Fn() -> F) -> T {
     let response = eventually(what, || async {
@@ -45,14 +35,14 @@ async fn wait_for_count(client: &Client, prefix: &str, expected: i64) {
 }
 
 /// A lock that one client holds and another waits for.
-struct Contended {
+pub(crate) struct Contended {
     key: String,
     token: i64,
     waiter: JoinHandle<(String, i64)>,
 }
 
 impl Contended {
-    async fn new(name: String, holder: (&Client, i64), waiter: (&Client, i64)) -> Self {
+    pub(crate) async fn new(name: String, holder: (&Client, i64), waiter: (&Client, i64)) -> Self {
         let (key, token) = available("a free lock", || holder.0.lock(&name, holder.1)).await;
         let (client, lease, prefix) = (waiter.0.clone(), waiter.1, format!("{name}/"));
         let waiter = tokio::spawn(async move { available("a held lock", || client.lock(&name, lease)).await });
@@ -60,7 +50,7 @@ impl Contended {
         Self { key, token, waiter }
     }
 
-    async fn unlock(self, holder: &Client) {
+    pub(crate) async fn unlock(self, holder: &Client) {
         assert!(!self.waiter.is_finished(), "{} has two holders", self.key);
         available("an unlock", || holder.unlock(&self.key)).await;
         self.wait_for_handover().await;
@@ -113,10 +103,9 @@ fn locks_and_elections_are_handed_over_on_a_member_without_replicas() {
         return;
     }
     run(async {
-        // The second member holds both partitions and prefers to lead one; the last holds none.
-        let mut cluster = Cluster::start_with(5, &["--partitions=2", "--partition-replicas=3"]).await;
-        let members = by_id(&cluster).await;
-        let (holder, waiter) = (cluster.client(members[3].0), cluster.client(members[4].0));
+        let mut cluster = Cluster::start_with(4, &["--partitions=2", "--replication-factor=3"]).await;
+        let killed = cluster.set_drained(3, true).await.leaders[1];
+        let (holder, waiter) = (cluster.client((killed + 1) % 3), cluster.client(3));
         let first = available("a lease", || holder.grant(600)).await;
         let second = available("a lease", || waiter.grant(600)).await;
 
@@ -151,7 +140,7 @@ fn locks_and_elections_are_handed_over_on_a_member_without_replicas() {
         assert_eq!(observed(&mut observer, "one").await, ["one"]);
         let successor = tokio::spawn(async move { two.campaign("two").await });
 
-        cluster.kill(members[1].0);
+        cluster.kill(killed);
         for lock in locks {
             lock.unlock(&holder).await;
         }
@@ -173,8 +162,9 @@ fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
         return;
     }
     run(async {
-        let cluster = Cluster::start_with(3, &["--partitions=2", "--partition-replicas=1"]).await;
-        let (at, target_id) = by_id(&cluster).await[2];
+        let cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1"]).await;
+        let at = cluster.holders().await.empty[0];
+        let target_id = cluster.client(at).id().await;
         eventually("the member without replicas leads", || async {
             let leader = cluster.client(cluster.leader().await);
             let moved = MaintenanceClient::new(leader.channel()).move_leader(MoveLeaderRequest { target_id }).await;

@@ -11,16 +11,6 @@ use crate::metrics::metrics;
 use crate::watch::{Stream, compact, from, key, prefix, revisions, shorts};
 use crate::{eventually, run};
 
-/// The positions of the members, ordered by id as in the placement table.
-async fn by_id(cluster: &Cluster) -> Vec<usize> {
-    let mut members = Vec::new();
-    for (at, client) in cluster.clients().iter().enumerate() {
-        members.push((client.status().await.expect("a status").header.expect("a header").member_id, at));
-    }
-    members.sort_unstable();
-    members.into_iter().map(|(_, at)| at).collect()
-}
-
 /// Writes these keys at one revision. An attempt with an unknown outcome may write them at an earlier one too.
 async fn write(client: &Client, keys: &[String]) -> i64 {
     let txn = TxnRequest { success: keys.iter().map(|key| put_op(key, "v")).collect(), ..Default::default() };
@@ -29,7 +19,7 @@ async fn write(client: &Client, keys: &[String]) -> i64 {
 }
 
 /// The events up to revision `last`. Each response must have whole revisions, above those of the one before.
-async fn events_through(stream: &mut Stream, last: i64) -> Vec<Event> {
+pub(crate) async fn events_through(stream: &mut Stream, last: i64) -> Vec<Event> {
     let mut events = Vec::new();
     while revisions(&events).last() < Some(&last) {
         let response = stream.next().await;
@@ -50,11 +40,10 @@ fn a_member_without_replicas_serves_watches_while_a_holder_is_killed() {
         return;
     }
     run(async {
-        // The first member prefers to lead the first partition. The last one holds none.
-        let flags = ["--partitions=2", "--partition-replicas=3", "--client-threads=2"];
-        let mut cluster = Cluster::start_with(5, &flags).await;
-        let members = by_id(&cluster).await;
-        let client = cluster.client(members[4]);
+        let flags = ["--partitions=2", "--replication-factor=3", "--client-threads=2"];
+        let mut cluster = Cluster::start_with(4, &flags).await;
+        let leader = cluster.set_drained(3, true).await.leaders[0];
+        let client = cluster.client(3);
         // These directories are in both partitions.
         let keys: Vec<_> = (0..8).map(|number| format!("w{number}/k")).collect();
         let start = write(&client, &["start".to_owned()]).await + 1;
@@ -69,7 +58,7 @@ fn a_member_without_replicas_serves_watches_while_a_holder_is_killed() {
             }
             seen.extend(events_through(&mut all, written.last().expect("a write").0).await);
             if round == 0 {
-                cluster.kill(members[0]);
+                cluster.kill(leader);
             }
         }
         let (found, last) = (revisions(&seen), written.last().expect("a write").0);
@@ -118,9 +107,9 @@ fn the_calls_between_members_do_not_grow_with_the_number_of_watching_clients() {
         return;
     }
     run(async {
-        let flags = ["--partitions=2", "--partition-replicas=1", "--client-threads=2"];
+        let flags = ["--partitions=2", "--replication-factor=1", "--client-threads=2"];
         let cluster = Cluster::start_with(3, &flags).await;
-        let at = by_id(&cluster).await[2];
+        let at = cluster.holders().await.empty[0];
         let (client, keys) = (cluster.client(at), ["w/k".to_owned()]);
         write(&client, &keys).await;
         let mut streams = Vec::new();
