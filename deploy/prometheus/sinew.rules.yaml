@@ -26,6 +26,41 @@ groups:
             Writes and linearizable reads fail there. If all members say so, a majority is down: start members until
             one is back. If a single one does, it cannot reach the others: check the network and its peer port.
 
+      # Each member reports what it reaches itself. The minimum ignores a member that is cut off from the others.
+      - alert: SinewPartitionUnavailable
+        expr: min by (job) (sinew_partitions_unavailable) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} partitions have lost their majority"
+          description: >-
+            Requests for their keys fail, and the other partitions keep serving. `sinew partition list` names them and
+            `sinew node list` shows the unreachable nodes. Restart those nodes. If their data is lost, see
+            `sinew partition recover` in docs/recovery.md; this is never repaired automatically.
+
+      - alert: SinewPartitionUnderReplicated
+        expr: min by (job) (sinew_partitions_under_replicated) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} partitions have too few reachable replicas"
+          description: >-
+            They tolerate fewer failures than they should, and have not been rebuilt. `sinew node list` shows what the
+            cluster is waiting for. Restart the unreachable nodes, add a node, or run `sinew node resume`.
+
+      - alert: SinewMovesStalled
+        expr: min by (job) (sinew_partitions_moving) > 0
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: "partitions have been moving for two hours"
+          description: >-
+            `sinew node list` shows the progress, and what the cluster is waiting for. Moves need reachable nodes with
+            free quota, and must not be paused.
+
       - alert: SinewAlarm
         expr: max by (job, kind, member) (sinew_alarm) > 0
         labels:
