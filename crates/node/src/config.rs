@@ -1,9 +1,10 @@
 //! The configuration of a node, and the durable state that it starts from.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterVersion, GroupId, NodeId, Revision};
-use placement::Table;
+use placement::Topology;
 
 /// The identity and the limits of a node.
 #[derive(Clone, Debug)]
@@ -23,15 +24,20 @@ pub struct NodeConfig {
     pub version_max: ClusterVersion,
     /// Set if the groups from 1 on are partitions of one store. Otherwise each group is a store of its own.
     pub partitions: Option<PartitionConfig>,
-    /// Set if nodes hold only some partitions. The members of all groups are then fixed.
-    pub placement: Option<Table>,
+    /// The newest topology that the node has: the one that it last followed, the one in the state of group 0, or the
+    /// default. [`Event::TopologyChanged`](crate::Event::TopologyChanged) replaces it.
+    pub topology: Arc<Topology>,
+    /// The node's failure domain; empty if it has none.
+    pub zone: String,
+    /// The node's share of the replicas, relative to the other nodes.
+    pub weight: u32,
 }
 
 impl NodeConfig {
     /// The policy in effect. Under a placement table no node needs to hold all partitions, so they cannot be colocated.
     pub(crate) fn leader_policy(&self) -> Option<LeaderPolicy> {
         let policy = self.partitions?.leaders;
-        Some(if policy == LeaderPolicy::Colocated && self.placement.is_some() { LeaderPolicy::Spread } else { policy })
+        Some(if policy == LeaderPolicy::Colocated && !self.topology.rows.is_empty() { LeaderPolicy::Spread } else { policy })
     }
 
     /// Clears the leader priority of partitions if their leaders are spread, because it would undo the spreading.

@@ -46,6 +46,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::Member(_)
         | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
+        | Command::Topology(_)
         | Command::Rule(_)
         | Command::Auth(_) => return Route::Group(GroupId::META),
     };
