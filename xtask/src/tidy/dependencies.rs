@@ -20,11 +20,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("txn", &["base", "fuzz"]),
     // It applies the entries of transactions over several groups.
     ("mvcc", &["base", "txn", "fuzz"]),
-    ("placement", &["base"]),
+    ("placement", &["base", "fuzz"]),
     ("watch_hub", &["base", "mvcc", "placement"]),
     ("node", &["base", "kernel", "mvcc", "placement", "txn", "fuzz", "watch_hub"]),
     ("jobs", &["base", "mvcc"]),
-    ("explore", &["base", "kernel", "node", "txn"]),
+    ("explore", &["base", "kernel", "node", "placement", "txn"]),
     ("storage", &["base", "kernel", "mvcc", "fuzz"]),
     ("api", &[]),
     ("client", &["api"]),
