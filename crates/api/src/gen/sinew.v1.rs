@@ -1936,6 +1936,9 @@ pub struct RemoveNodeRequest {
     /// Checks the change and returns its forecast, without making it.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
+    /// Removes an unreachable node even if a partition can then never regain its majority.
+    #[prost(bool, tag = "3")]
+    pub r#unsafe: bool,
 }
 /// The settings to change. Absent fields keep their values.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -76,6 +76,15 @@ impl Listing {
         }
     }
 
+    /// Why pending work does not proceed, with names in place of the IDs of nodes.
+    pub fn obstacle(&self) -> Option<String> {
+        let with_name = |text: String, node: &Node| {
+            text.replace(&format!("node {:x} ", node.id), &format!("node {} ", self.name(node.id)))
+        };
+        let waiting = &self.response.waiting;
+        (!waiting.is_empty()).then(|| self.response.nodes.iter().fold(printable(waiting), with_name))
+    }
+
     /// The nodes that vote in group 0.
     pub(crate) fn voters(&self) -> impl Iterator<Item = u64> {
         self.response.nodes.iter().filter(|node| matches!(node.role(), Role::Voter | Role::Leader)).map(|node| node.id)
@@ -99,18 +108,15 @@ impl Listing {
         if self.moves().next().is_some() {
             lines.push(summarize(self.moves()));
         }
-        if !self.response.waiting.is_empty() {
-            lines.push(format!("waiting: {}", printable(&self.response.waiting)));
-        }
+        lines.extend(self.obstacle().map(|obstacle| format!("waiting: {obstacle}")));
         lines
     }
 
     /// The unavailable and the under-replicated partitions, one line for each kind.
     pub(crate) fn problems(&self) -> Vec<String> {
         let line = |health, text: &str| {
-            let numbers: Vec<String> = self.partitions_with(health).iter().map(u32::to_string).collect();
-            let noun = if numbers.len() == 1 { "partition" } else { "partitions" };
-            (!numbers.is_empty()).then(|| format!("{noun} {}: {text}", numbers.join(", ")))
+            let numbers = self.partitions_with(health);
+            (!numbers.is_empty()).then(|| format!("{}: {text}", describe_partitions(&numbers)))
         };
         let lost =
             "no majority of the replicas is reachable; start the missing nodes, or see `sinew partition recover`";
@@ -207,6 +213,11 @@ pub(super) fn summarize<'a>(moves: impl IntoIterator<Item = &'a ReplicaMove>) ->
         (1, left) => format!("1 replica to move, {} to copy", bytes(left)),
         (count, left) => format!("{count} replicas to move, {} to copy", bytes(left)),
     }
+}
+
+fn describe_partitions(numbers: &[u32]) -> String {
+    let noun = if numbers.len() == 1 { "partition" } else { "partitions" };
+    format!("{noun} {}", numbers.iter().map(u32::to_string).collect::<Vec<_>>().join(", "))
 }
 
 pub(super) fn describe_settings(settings: &PlacementSettings) -> String {
@@ -330,6 +341,7 @@ mod tests {
         listing.response.nodes[1].set_state(State::Draining);
         listing.response.nodes[2].reachable = false;
         listing.response.partitions[0].set_health(Health::UnderReplicated);
+        listing.response.waiting = "node 3 does not respond".to_owned();
         let expected = "\
 +------+----+-------------+------+--------+-----------+----------+---------+------+----------+
 | NAME | ID |    STATE    | ZONE | WEIGHT |  GROUP 0  | REPLICAS | LEADERS | SIZE | ENDPOINT |
@@ -342,6 +354,7 @@ mod tests {
 replication factor 3, grace period 10m0s
 partition 1: m2 -> m4, 1.0 kB of 4.0 kB
 2 replicas to move, 12 kB to copy
+waiting: node m3 does not respond
 partition 1: under-replicated
 ";
         assert_eq!(listing.text(), expected);

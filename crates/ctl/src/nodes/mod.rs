@@ -75,6 +75,9 @@ enum NodeCommand {
     Remove {
         /// Name or hexadecimal ID of the node
         node: String,
+        /// Remove an unreachable node even if a partition can then never regain its majority; see `partition recover`
+        #[arg(long = "unsafe")]
+        is_unsafe: bool,
         #[command(flatten)]
         flags: ChangeFlags,
     },
@@ -141,8 +144,9 @@ pub(crate) async fn run(arguments: NodeArgs, settings: &Settings, streams: &mut 
             let kind = if cancel { Change::CancelDrain } else { Change::Drain };
             change(kind, DrainNodeRequest { node, cancel, dry_run: flags.dry_run }, flags, settings, streams).await
         }
-        NodeCommand::Remove { node, flags } => {
-            change(Change::Remove, RemoveNodeRequest { node, dry_run: flags.dry_run }, flags, settings, streams).await
+        NodeCommand::Remove { node, is_unsafe, flags } => {
+            let request = RemoveNodeRequest { node, dry_run: flags.dry_run, r#unsafe: is_unsafe };
+            change(Change::Remove, request, flags, settings, streams).await
         }
         NodeCommand::Pause => change(Change::Configure, pause(true), ChangeFlags::RECORD_ONLY, settings, streams).await,
         NodeCommand::Resume => {
@@ -215,11 +219,6 @@ async fn change(
         Stage::Finished
     };
     let is_json = settings.style.format == Format::Json;
-    let was = before.settings();
-    let now = changed.settings.clone().unwrap_or_default();
-    if !matches!(kind, Change::Configure) && was.replication_factor != now.replication_factor {
-        writeln!(streams.err, "This changes the replication factor to {}.", now.replication_factor)?;
-    }
     if stage == Stage::Finished {
         let goal = match kind {
             Change::Drain => Goal::Drained(changed.node_id),
@@ -233,7 +232,7 @@ async fn change(
             "node": (changed.node_id != 0).then(|| before.node_json(changed.node_id)),
             "dry_run": stage == Stage::Checked,
             "finished": stage == Stage::Finished,
-            "settings": settings_json(&now),
+            "settings": settings_json(&changed.settings.unwrap_or_default()),
             "moves": changed.forecast.iter().map(|one| before.move_json(one)).collect::<Vec<_>>(),
         });
         return Ok(writeln!(streams.out, "{json}")?);

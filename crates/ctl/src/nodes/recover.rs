@@ -17,9 +17,9 @@ use crate::streams::Streams;
 /// Arguments of `partition recover`.
 #[derive(Debug, Args)]
 #[command(after_help = "Use this only if a majority of the partition's nodes is lost for good. Remove those
-nodes with `sinew node remove` first, so that they cannot return. The partition
-continues from its most advanced surviving replica, or starts empty if there is
-none. Without --unsafe, the command only prints what may be lost.
+nodes with `sinew node remove --unsafe` first, so that they cannot return. The
+partition continues from its most advanced surviving replica, or starts empty if
+there is none. Without --unsafe, the command only prints what may be lost.
 
 Examples:
   sinew partition recover 7 --dry-run

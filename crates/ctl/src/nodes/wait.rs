@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep};
 
 use super::listing::Listing;
 use crate::print::{bytes, duration};
-use crate::quote::printable;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum time between two lines of progress without a terminal.
@@ -101,7 +100,7 @@ pub(super) async fn wait(
     let reachable = known.response.nodes.iter().filter(|node| node.reachable);
     settings.endpoints.extend(reachable.filter_map(|node| node.client_urls.first().cloned()));
     let client = Client::new(&settings);
-    let display = Display { bar: progress_bar(STEPS, "[{bar:30}] {percent:>3}%  {wide_msg}"), err, printed: None };
+    let display = Display { bar: progress_bar(STEPS, "[{bar:20}] {percent:>3}%  {wide_msg}"), err, printed: None };
     tokio::select! {
         // The handlers must be installed before the first line appears.
         biased;
@@ -127,15 +126,17 @@ async fn poll(goal: Goal, version: u64, client: &Client, mut display: Display<'_
                 }
                 progress.update(listing.moves().filter(|one| goal.depends_on(one)));
                 let text = progress.describe(started.elapsed()).unwrap_or_else(|| goal.last_step().to_owned());
-                let obstacle = match (listing.response.leader, listing.response.waiting.as_str()) {
+                let obstacle = match (listing.response.leader, goal) {
                     (0, _) => {
                         // This member may be cut off from the others, or removed.
                         client.skip_endpoint();
-                        "the member knows no leader"
+                        Some("the member knows no leader".to_owned())
                     }
-                    (_, reason) => reason,
+                    // A recovery does not depend on the planner.
+                    (_, Goal::Available(_)) => None,
+                    (_, Goal::Drained(_) | Goal::Removed(_) | Goal::Settled) => listing.obstacle(),
                 };
-                display.show(progress.position(), &text, &printable(obstacle))?;
+                display.show(progress.position(), &text, &obstacle.unwrap_or_default())?;
             }
             Ok(_) => client.skip_endpoint(),
             Err(Failure::Request(reason)) if last_contact.elapsed() < CONTACT_TIMEOUT => {
@@ -199,17 +200,18 @@ impl Progress {
     fn describe(&self, elapsed: Duration) -> Option<String> {
         let (Self { moves, bytes: copied }, fraction) = (self, self.fraction());
         let time_left = if fraction <= 0.0 {
-            "estimating the time left".to_owned()
+            "time left unknown".to_owned()
         } else if fraction >= 1.0 {
             "finishing".to_owned()
         } else {
             let seconds = (elapsed.as_secs_f64() * (1.0 - fraction) / fraction).ceil();
             format!("about {} left", duration(Duration::from_secs(seconds as u64)))
         };
-        (moves.left > 0).then(|| {
-            let (done, total) = (bytes(copied.done), bytes(copied.total()));
-            format!("{} of {} replicas moved, {done} of {total}, {time_left}", moves.done, moves.total())
-        })
+        let size = match copied.total() {
+            0 => String::new(),
+            total => format!("{} of {}, ", bytes(copied.done), bytes(total)),
+        };
+        (moves.left > 0).then(|| format!("{size}{time_left}, {} of {} moves", moves.done, moves.total()))
     }
 }
 
@@ -255,10 +257,10 @@ mod tests {
             progress.update(moves.iter());
             assert_eq!(progress.describe(Duration::from_secs(elapsed_s)).as_deref(), expected);
         };
-        check(&[20_000, 60_000], 0, Some("0 of 2 replicas moved, 0 B of 80 kB, estimating the time left"));
-        check(&[60_000], 30, Some("1 of 2 replicas moved, 20 kB of 80 kB, about 1m30s left"));
-        check(&[60_000, 80_000], 40, Some("1 of 3 replicas moved, 20 kB of 160 kB, about 4m40s left"));
-        check(&[0], 50, Some("2 of 3 replicas moved, 160 kB of 160 kB, finishing"));
+        check(&[20_000, 60_000], 0, Some("0 B of 80 kB, time left unknown, 0 of 2 moves"));
+        check(&[60_000], 30, Some("20 kB of 80 kB, about 1m30s left, 1 of 2 moves"));
+        check(&[60_000, 80_000], 40, Some("20 kB of 160 kB, about 4m40s left, 1 of 3 moves"));
+        check(&[0], 50, Some("160 kB of 160 kB, finishing, 2 of 3 moves"));
         check(&[], 60, None);
     }
 

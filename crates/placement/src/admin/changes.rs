@@ -8,7 +8,9 @@ use base::{GroupId, NodeId};
 
 use super::cluster::Cluster;
 use super::refusal::{GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, WEIGHT_MAX, ZONE_BYTES_MAX};
-use crate::layout::{Observed, choose_voters, is_removed, is_serving, memberships, replica_count, voters_of};
+use crate::layout::{
+    Observed, choose_voters, is_majority, is_removed, is_serving, memberships, replica_count, voters_of,
+};
 use crate::topology::{Factor, Intent, NodeRecord, Replica, Topology};
 
 /// Checks the name of a zone. The empty name means no zone.
@@ -83,42 +85,22 @@ impl Cluster {
     }
 
     /// Drains a node and then removes it. A silent node that cannot be drained is removed at once.
-    pub fn remove(&self, node: NodeId) -> Result<Topology, Refusal> {
+    ///
+    /// `is_unsafe` allows that even if a partition then never regains its majority and needs
+    /// [`Cluster::recover_partition`].
+    pub fn remove(&self, node: NodeId, is_unsafe: bool) -> Result<Topology, Refusal> {
         match self.record(node)?.intent {
-            Intent::Learn | Intent::Remove => self.remove_at_once(node),
+            Intent::Learn | Intent::Remove => self.expel(node, is_unsafe),
             Intent::Serve | Intent::Drain | Intent::Leave => match self.evacuate(node, Intent::Leave) {
-                Err(_) if !self.reports.contains_key(&node) => self.remove_at_once(node),
+                Err(_) if !self.reports.contains_key(&node) => self.expel(node, is_unsafe),
                 result => result,
             },
         }
     }
 
     /// Removes a node without draining it, as etcd's `member remove` does. Fewer nodes than the factor may remain.
-    ///
-    /// Removing a silent node takes no live voter from any group, so it is allowed even if a partition has lost its
-    /// majority. That partition then needs [`Cluster::recover_partition`].
     pub fn remove_at_once(&self, node: NodeId) -> Result<Topology, Refusal> {
-        self.record(node)?;
-        let next = self.with_intent(node, Intent::Remove);
-        let observed = self.observed();
-        let completed = self.completed(&next, &observed);
-        if serving_nodes(&completed) == 0 {
-            return Err(Refusal::LastNode(node));
-        }
-        if !observed.is_live(node) {
-            return Ok(next);
-        }
-        let rows = completed.rows.iter().flat_map(|(id, row)| memberships(row).map(|members| (*id, members)));
-        for (group, members) in [(GroupId::META, &self.members[..])].into_iter().chain(rows) {
-            let remaining = voters_of(members).filter(|voter| !is_removed(&completed, *voter));
-            if votes_in(members, node)
-                && !(observed.has_majority(voters_of(members)) && observed.has_majority(remaining))
-            {
-                return Err(Refusal::LosesMajority { group, node });
-            }
-        }
-        self.check_quotas(&next, &observed)?;
-        Ok(next)
+        self.expel(node, false)
     }
 
     /// Changes the replication factor, the grace period, or both.
@@ -166,6 +148,39 @@ impl Cluster {
             return Err(Refusal::TooManyNodes);
         }
         next.nodes.insert(node, NodeRecord { has_started: false, ..record });
+        Ok(next)
+    }
+
+    /// Gives a node [`Intent::Remove`]. A live node takes part in the changes that remove it, but a silent one cannot.
+    fn expel(&self, node: NodeId, is_unsafe: bool) -> Result<Topology, Refusal> {
+        let was_removed = self.record(node)?.intent == Intent::Remove;
+        let next = self.with_intent(node, Intent::Remove);
+        if was_removed {
+            return Ok(next);
+        }
+        let observed = self.observed();
+        let completed = self.completed(&next, &observed);
+        if serving_nodes(&completed) == 0 {
+            return Err(Refusal::LastNode(node));
+        }
+        let stays = |voter: NodeId| !is_removed(&completed, voter);
+        let rows = completed.rows.iter().flat_map(|(id, row)| memberships(row).map(|members| (*id, members)));
+        let mut rows = rows.filter(|(_, members)| votes_in(members, node));
+        if !observed.is_live(node) {
+            // The node may only be restarting, and its return would save the partition.
+            return match rows.find(|(_, members)| !is_unsafe && !is_majority(voters_of(members), stays)) {
+                Some((partition, _)) => Err(Refusal::Irreversible { partition, node }),
+                None => Ok(next),
+            };
+        }
+        let group_0 = votes_in(&self.members, node).then_some((GroupId::META, &self.members[..]));
+        for (group, members) in group_0.into_iter().chain(rows) {
+            let remaining = voters_of(members).filter(|voter| stays(*voter));
+            if !observed.has_majority(voters_of(members)) || !observed.has_majority(remaining) {
+                return Err(Refusal::LosesMajority { group, node });
+            }
+        }
+        self.check_quotas(&next, &observed)?;
         Ok(next)
     }
 

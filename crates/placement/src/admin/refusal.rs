@@ -79,6 +79,18 @@ pub enum Refusal {
         /// The node that was to go.
         node: NodeId,
     },
+    /// Without the silent node, a partition could never form a majority again.
+    #[error(
+        "partition {} could never regain its majority without node {:x}: start the node, or if it is lost for good, \
+         run `sinew node remove --unsafe` and then `sinew partition recover`, which may lose writes",
+        .partition.0, .node.0
+    )]
+    Irreversible {
+        /// The partition.
+        partition: GroupId,
+        /// The node that was to go.
+        node: NodeId,
+    },
     /// A group cannot change its members.
     #[error("{}", NoMajority(*.0))]
     NoMajority(GroupId),
@@ -115,8 +127,8 @@ pub enum Refusal {
     HasMajority(GroupId),
     /// A lost replica could still return.
     #[error(
-        "node {:x} has a replica of partition {} and could return: start it, or remove it with `sinew node remove` \
-         and wait until it is gone", .node.0, .partition.0
+        "node {:x} has a replica of partition {} and could return: start it, or remove it with `sinew node remove \
+         --unsafe` and wait until it is gone", .node.0, .partition.0
     )]
     NotRemoved {
         /// The partition.
@@ -160,6 +172,7 @@ impl Refusal {
             | Self::BeingRemoved(_)
             | Self::LastNode(_)
             | Self::LosesMajority { .. }
+            | Self::Irreversible { .. }
             | Self::NoMajority(_)
             | Self::TooFewNodes { .. }
             | Self::QuotaExceeded { .. }

@@ -97,7 +97,7 @@ impl NodesService {
         context: Context,
         (verb, selector): (&str, &str),
         is_dry_run: bool,
-        decide: fn(&Cluster, NodeId) -> Result<Topology, Refusal>,
+        decide: impl Fn(&Cluster, NodeId) -> Result<Topology, Refusal>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         self.editor.catch_up().await?;
         let member = select(self.member_list.members(), selector)?;
@@ -142,8 +142,8 @@ impl pb::nodes_server::Nodes for NodesService {
         request: Request<pb::RemoveNodeRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         let context = self.authorizer.context(&request);
-        let pb::RemoveNodeRequest { node, dry_run } = request.into_inner();
-        self.change_node(context, ("remove", &node), dry_run, Cluster::remove).await
+        let pb::RemoveNodeRequest { node, dry_run, r#unsafe: is_unsafe } = request.into_inner();
+        self.change_node(context, ("remove", &node), dry_run, |cluster, id| cluster.remove(id, is_unsafe)).await
     }
 
     async fn configure(
