@@ -69,7 +69,7 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> BTreeMap<u32, String> {
     let refusal = check(1, &["partition", "recover", &lost[0].to_string(), "--unsafe", &endpoints]);
     assert!(refusal.contains("remove"), "{refusal}");
     for at in dead {
-        check(0, &["node", "remove", &cluster.nodes[*at].name, &endpoints]);
+        check(0, &["node", "remove", &cluster.nodes[*at].name, "--unsafe", &endpoints]);
     }
     let is_still_lost = |listed: &ListNodesResponse| {
         let leaderless = listed.partitions.iter().filter(|partition| partition.leader == 0);
