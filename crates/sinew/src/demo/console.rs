@@ -10,15 +10,13 @@ use std::time::Duration;
 
 use api::sinew::v1::{ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, RemoveNodeRequest};
 use connect::Failure;
-use connect::client::{Kind, UnaryRequest};
-use ctl::Listing;
 use parking_lot::Mutex;
 use rustix::{process, termios};
-use tokio::runtime::Builder;
 
 use super::members::Members;
 use super::moves::{self, Follower};
 use super::output::report;
+use super::requests::{change, list};
 
 const HELP: &str = "\
 add [ZONE]    add a node; replicas move to it
@@ -39,11 +37,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Executes commands on a background thread, until the input ends.
 pub(super) fn spawn(members: Arc<Mutex<Members>>) -> io::Result<()> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
     let mut console = Console { members, is_following: false };
     let work = move || {
         while let Some(line) = read_line() {
-            if let Err(failure) = runtime.block_on(console.execute(&line.split_whitespace().collect::<Vec<_>>())) {
+            if let Err(failure) = console.execute(&line.split_whitespace().collect::<Vec<_>>()) {
                 report(&format!("error: {}", failure.reason()));
             }
         }
@@ -72,27 +69,27 @@ struct Console {
 }
 
 impl Console {
-    async fn execute(&mut self, arguments: &[&str]) -> Result<(), Failure> {
+    fn execute(&mut self, arguments: &[&str]) -> Result<(), Failure> {
         match *arguments {
             [] => {}
             ["help"] => report(HELP),
             ["list"] => {
-                let listing = self.list().await?;
+                let listing = list(&self.members)?;
                 report(&format!("{}\n{}", listing.text(), moves::map(&listing)));
             }
-            ["add"] => self.add("").await?,
-            ["add", zone] => self.add(zone).await?,
+            ["add"] => self.add("")?,
+            ["add", zone] => self.add(zone)?,
             ["drain", node] => {
-                self.follow().await?;
-                self.call(DrainNodeRequest { node: node.to_owned(), ..Default::default() }).await?;
+                self.follow()?;
+                change(&self.members, DrainNodeRequest { node: node.to_owned(), ..Default::default() })?;
             }
             ["remove", node] => {
-                self.follow().await?;
-                let removed = self.call(RemoveNodeRequest { node: node.to_owned(), dry_run: false }).await?;
+                self.follow()?;
+                let removed = change(&self.members, RemoveNodeRequest { node: node.to_owned(), ..Default::default() })?;
                 self.members.lock().on_removal(&removed.node_name)?;
             }
             ["kill", node] => {
-                self.follow().await?;
+                self.follow()?;
                 self.members.lock().kill(node)?;
                 report(&format!("killed {node}"));
             }
@@ -105,36 +102,26 @@ impl Console {
         Ok(())
     }
 
-    async fn add(&mut self, zone: &str) -> Result<(), Failure> {
+    fn add(&mut self, zone: &str) -> Result<(), Failure> {
         placement::admin::check_zone(zone).map_err(|refusal| Failure::Usage(refusal.to_string()))?;
-        self.follow().await?;
-        if Duration::from_millis(self.list().await?.settings().grace_period_ms) == placement::GRACE_PERIOD {
+        self.follow()?;
+        if Duration::from_millis(list(&self.members)?.settings().grace_period_ms) == placement::GRACE_PERIOD {
             let grace_period_ms = Some(GRACE_PERIOD.as_millis() as u64);
-            self.call(ConfigureNodesRequest { grace_period_ms, ..Default::default() }).await?;
+            change(&self.members, ConfigureNodesRequest { grace_period_ms, ..Default::default() })?;
             report(&format!("set the grace period for lost nodes to {GRACE_PERIOD:?}"));
         }
-        let token = self.call(JoinTokenRequest { ttl_ms: TOKEN_TTL.as_millis() as u64 }).await?.token;
+        let token = change(&self.members, JoinTokenRequest { ttl_ms: TOKEN_TTL.as_millis() as u64 })?.token;
         let (name, url) = self.members.lock().add(zone.to_owned(), token)?;
         report(&format!("added {name}  {url}"));
         Ok(())
     }
 
     /// Starts reporting the changes of placement from now on.
-    async fn follow(&mut self) -> Result<(), Failure> {
+    fn follow(&mut self) -> Result<(), Failure> {
         if !self.is_following {
-            Follower::start(Arc::clone(&self.members)).await?;
+            Follower::start(Arc::clone(&self.members))?;
             self.is_following = true;
         }
         Ok(())
-    }
-
-    async fn list(&self) -> Result<Listing, Failure> {
-        let client = self.members.lock().client()?;
-        Listing::fetch(&client).await
-    }
-
-    async fn call<M: UnaryRequest>(&self, request: M) -> Result<M::Response, Failure> {
-        let client = self.members.lock().client()?;
-        client.administer(Kind::Write, request).await
     }
 }

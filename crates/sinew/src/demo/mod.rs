@@ -8,6 +8,7 @@ mod members;
 mod moves;
 mod output;
 mod ports;
+mod requests;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

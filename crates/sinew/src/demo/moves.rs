@@ -10,10 +10,10 @@ use std::time::Duration;
 use api::sinew::v1::{Node, PartitionPlacement};
 use ctl::Listing;
 use parking_lot::Mutex;
-use tokio::runtime::Builder;
 
 use super::members::Members;
 use super::output::report;
+use super::requests;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -28,24 +28,20 @@ pub(super) struct Follower {
 
 impl Follower {
     /// Records the current placement, and follows it on a background thread until the demo stops.
-    pub(super) async fn start(members: Arc<Mutex<Members>>) -> io::Result<()> {
+    pub(super) fn start(members: Arc<Mutex<Members>>) -> io::Result<()> {
         let mut follower = Self { members, last: None, has_moved: false, is_failing: false };
-        follower.poll().await;
-        let work = move || match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime.block_on(async {
-                while !follower.members.lock().is_stopping() {
-                    follower.poll().await;
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-            }),
-            Err(error) => report(&format!("cannot follow the moves: {error}")),
+        follower.poll();
+        let work = move || {
+            while !follower.members.lock().is_stopping() {
+                follower.poll();
+                thread::sleep(POLL_INTERVAL);
+            }
         };
         thread::Builder::new().name("moves".to_owned()).spawn(work).map(drop)
     }
 
-    async fn poll(&mut self) {
-        let client = self.members.lock().client();
-        let fetched = async { Listing::fetch(&client?).await }.await;
+    fn poll(&mut self) {
+        let fetched = requests::list(&self.members);
         if self.members.lock().is_stopping() {
             return;
         }
@@ -108,9 +104,8 @@ fn state_changes(before: &Listing, after: &Listing) -> Vec<String> {
     }
     let removed = before.response.nodes.iter().filter(|node| after.node(node.id).is_none());
     lines.extend(removed.map(|node| format!("{} is removed", before.name(node.id))));
-    if !after.response.waiting.is_empty() && after.response.waiting != before.response.waiting {
-        lines.push(format!("waiting: {}", after.response.waiting));
-    }
+    let obstacle = after.obstacle().filter(|_| after.response.waiting != before.response.waiting);
+    lines.extend(obstacle.map(|obstacle| format!("waiting: {obstacle}")));
     lines
 }
 
