@@ -1,4 +1,4 @@
-//! Adds nodes to a test cluster with `--join`, runs client commands against it, and waits for the placement of replicas.
+//! Adds nodes to a test cluster with `--join`, runs client commands, and waits for the placement of replicas.
 
 use std::process::{Command, Stdio};
 
