@@ -162,6 +162,11 @@ impl Applier {
         self.apply_on(&mut self.machines.lock(), round, outbox)
     }
 
+    #[cfg(test)]
+    pub(super) fn is_installing(&self) -> bool {
+        self.machines.lock().is_installing
+    }
+
     /// Takes out the state machine of a group, so that no command can run on rows that are being replaced.
     fn suspend(&self, group: GroupId) -> Option<Machine> {
         let mut machines = self.machines.lock();
@@ -191,8 +196,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Creates, deletes or recovers a replica, and returns the events for the node. All earlier work of the group must be
-    /// done. After a disk-full fault the group has no replica, and the call can be repeated.
+    /// Creates, deletes or recovers a replica, and returns the events for the node. All earlier work of the group must
+    /// be done. After a disk-full fault the group has no replica, and the call can be repeated.
     pub(super) fn change_replica(&self, change: &Change) -> Result<Vec<Event>, Fault> {
         let Dependencies { stores, files, publisher, key_waits, .. } = &self.dependencies;
         let group = change.group;

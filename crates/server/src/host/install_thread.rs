@@ -1,5 +1,5 @@
-//! The install thread: makes received snapshots the state of their groups, and creates and deletes replicas. It works on
-//! one group at a time, while other groups apply.
+//! The install thread: makes received snapshots the state of their groups, and creates and deletes replicas. It works
+//! on one group at a time, while other groups apply.
 //!
 //! ```text
 //! node thread ──► io thread ──► apply thread ──► install thread ──SnapshotInstalled, ReplicaChanged──► node thread
@@ -81,7 +81,7 @@ impl InstallThread {
             (Err(fault), _) => return if is_full(&fault) { Ok(Some(fault)) } else { Err(fault) },
             (Ok(()), ReplicaChange::Create(_)) => info!(partition, "created a replica"),
             (Ok(()), ReplicaChange::Delete) => info!(partition, "deleted a replica"),
-            (Ok(()), ReplicaChange::Recover { .. }) => warn!(partition, "recovered a partition without its majority"),
+            (Ok(()), ReplicaChange::Recover { .. }) => info!(partition, "started the recovered replica"),
         }
         Ok(None)
     }
@@ -239,6 +239,9 @@ mod tests {
         assert_eq!(host.reported(2).await, [10, 20]);
         assert_eq!(stored_index(&host.engine, INSTALLING), Some(10));
 
+        while !host.applier.is_installing() {
+            std::thread::yield_now();
+        }
         let (to_thread, mut dispatched) = unbounded_channel();
         let mut dispatcher = ApplyDispatcher::new(Arc::clone(&host.applier), to_thread);
         dispatcher.take(decided(OTHER, 21), true);

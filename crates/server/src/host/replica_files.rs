@@ -252,7 +252,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_deletion_happens_completely_or_not_at_all_wherever_a_crash_interrupts_it() {
-        let steps: [fn(&ReplicaFiles) -> Result<(), Fault>; 3] = [
+        type Step = fn(&ReplicaFiles) -> Result<(), Fault>;
+        let steps: [Step; 3] = [
             |files| files.list(PARTITION, None, &topology(3)),
             |files| files.engine.forget(Space::of(PARTITION)?),
             |files| files.log.reset(PARTITION, None),

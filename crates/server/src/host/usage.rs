@@ -37,7 +37,8 @@ pub(crate) type ReceivedBytes = Mutex<BTreeMap<GroupId, u64>>;
 struct Reclamation {
     /// The groups that had only deleted rows at the last call.
     deleted: Vec<Space>,
-    /// When a group was last added to them.
+    /// When a group was last added to them, until the next compaction. Its rows count as those of a new replica if the
+    /// partition returns meanwhile.
     deleted_at: Option<Instant>,
     /// When the last compaction ended, unless a replica has been deleted since it began.
     compacted_at: Option<Instant>,
@@ -48,7 +49,7 @@ impl Reclamation {
     /// `garbage` is the part of `total_bytes` that belongs to deleted replicas. Call this only between compactions.
     fn is_due(&mut self, now: Instant, garbage: &BTreeMap<Space, u64>, total_bytes: u64) -> bool {
         if std::mem::take(&mut self.is_awaited) {
-            self.compacted_at = Some(now);
+            (self.deleted_at, self.compacted_at) = (None, Some(now));
         }
         if garbage.keys().any(|space| !self.deleted.contains(space)) {
             (self.deleted_at, self.compacted_at) = (Some(now), None);
@@ -57,7 +58,7 @@ impl Reclamation {
         let has_passed = |since: Option<Instant>, period| since.is_none_or(|since| now - since >= period);
         let quiet_period = QUIET_PERIOD + Duration::from_secs(total_bytes / BYTES_PER_QUIET_SECOND);
         let is_much = garbage.values().sum::<u64>() >= total_bytes / GARBAGE_DIVISOR;
-        self.is_awaited = !garbage.is_empty()
+        self.is_awaited = (self.deleted_at.is_some() || !garbage.is_empty())
             && has_passed(self.compacted_at, REPEAT_PAUSE)
             && (is_much || has_passed(self.deleted_at, quiet_period));
         self.is_awaited
@@ -153,5 +154,6 @@ mod tests {
         assert!(is_due(80, 2));
         assert!(!is_due(81, 0));
         assert!(is_due(82, 4), "a quarter of the tables");
+        assert!(!is_due(83, 0) && !is_due(84, 1) && is_due(87, 0), "the partition has returned");
     }
 }

@@ -40,8 +40,8 @@ impl SharedLocator {
         self.stores.placement()
     }
 
-    /// Whether a partition can be remote on this member. It never becomes false again. Unlike [`Self::with`], this takes
-    /// no lock.
+    /// Whether a partition can be remote on this member. It never becomes false again. Unlike [`Self::with`], this
+    /// takes no lock.
     pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Acquire)
     }

@@ -4,25 +4,20 @@
 
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use placement::Topology;
-use tokio::sync::watch;
 
 /// The current topology. A change is published before its proposer gets the outcome.
 #[derive(Debug, Default)]
-pub(crate) struct SharedTopology(watch::Sender<Arc<Topology>>);
+pub(crate) struct SharedTopology(RwLock<Arc<Topology>>);
 
 impl SharedTopology {
     pub(crate) fn get(&self) -> Arc<Topology> {
-        Arc::clone(&self.0.borrow())
-    }
-
-    /// A receiver that is notified of each change.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Topology>> {
-        self.0.subscribe()
+        Arc::clone(&self.0.read())
     }
 
     /// Replaces the topology. The caller ensures that it is newer.
     pub(crate) fn publish(&self, topology: Arc<Topology>) {
-        self.0.send_replace(topology);
+        *self.0.write() = topology;
     }
 }

@@ -125,7 +125,7 @@ pub(super) fn open(
     Ok(Opened { stores, topology: Arc::new(topology), wal, logged: log.groups().to_vec(), groups, data })
 }
 
-/// The groups and the topology of a new data directory. An existing one lists its own, and is only sure to have group 0.
+/// The groups and the topology of a new data directory. For an existing one, which lists its own, just group 0.
 fn first_replicas(config: &Config, member: &MemberIdentity) -> Result<(Vec<GroupId>, Option<Topology>), Fault> {
     let (member_list, map) = (&member.member_list, &member.partitioning.map);
     if member.topology.is_some() || DataDir::identity_of(&config.data_dir)?.is_some() {

@@ -97,6 +97,7 @@ pub(crate) struct Stores {
 
 impl Stores {
     /// The stores of a member that holds every partition.
+    #[cfg(test)]
     pub(crate) fn new(engine: Arc<LsmEngine>, partitioning: Partitioning) -> Result<Self, Fault> {
         let all = groups(&partitioning.map);
         Self::holding(engine, partitioning, &all)

@@ -69,8 +69,8 @@ impl Wal {
         self.staging.put(&index, group, Change::Forget, None)
     }
 
-    /// Stages that a group's log is replaced by an empty one that starts after `base`, which is committed. The next sync
-    /// makes all of this durable, or nothing.
+    /// Stages that a group's log is replaced by an empty one that starts after `base`, which is committed. The next
+    /// sync makes all of this durable, or nothing.
     ///
     /// # Errors
     /// If the log is poisoned.
