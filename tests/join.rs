@@ -1,5 +1,7 @@
 //! Joining with `--join` and its refusals, and etcd's membership calls in a cluster that places its replicas itself.
 
+use std::os::unix::process::ExitStatusExt as _;
+
 use api::sinew::v1::node::{Role, State};
 use api::sinew::v1::nodes_client::NodesClient;
 use api::sinew::v1::partition_placement::Health;
@@ -7,6 +9,7 @@ use api::sinew::v1::{
     ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, ListNodesRequest, ListNodesResponse,
     RecoverPartitionRequest, RemoveNodeRequest,
 };
+use rustix::process::Signal;
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -70,10 +73,12 @@ fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
         let mut cluster = Cluster::start_with(3, &flags).await;
         cluster.client(0).put("a/1", "1").await.expect("a put");
         let (expired, valid) = (token(&cluster, 1).await, token(&cluster, 0).await);
-        // Nobody listens at the first address.
-        let addresses = format!("{},127.0.0.1:{}", unused_url(), cluster.nodes[1].peer_port);
+        // Neither of the first two addresses is a peer port.
+        let addresses =
+            format!("{},{},127.0.0.1:{}", unused_url(), cluster.nodes[0].endpoint(), cluster.nodes[1].peer_port);
         let new = prepare_with_defaults(&mut cluster, &["--join", &addresses, "--join-token", ""]);
         is_refused(&mut cluster, new, "a join token is required").await;
+        logs(&cluster, new, "like a client port").await;
         for (token, name, expected) in [
             ("wrong", "n3", "sinew node token"),
             (&expired, "n3", "sinew node token"),
@@ -143,6 +148,9 @@ fn a_verified_certificate_replaces_the_token() {
         cluster.nodes.iter_mut().for_each(|node| node.flags.push("--peer-auto-tls".to_owned()));
         cluster.restart(new);
         logs(&cluster, new, "cannot join the cluster yet").await;
+        cluster.terminate(new);
+        assert_eq!(cluster.wait_exit(new).await.signal(), Some(Signal::TERM.as_raw()), "a signal ends the wait");
+        cluster.restart(new);
         cluster.restart(0);
         assert_eq!(cluster.wait_exit(new).await.code(), Some(1));
         logs(&cluster, new, "a join token is required").await;
@@ -170,7 +178,7 @@ fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
         cluster.wait_placement("n1 is drained", |list| list.nodes[1].state() == State::Drained).await;
         cluster.kill(absent);
         let successor = cluster.join(&[]).await;
-        let remove = RemoveNodeRequest { node: format!("{:x}", cluster.client(0).id().await), dry_run: false };
+        let remove = RemoveNodeRequest { node: format!("{:x}", cluster.client(0).id().await), ..Default::default() };
         assert_eq!(nodes(&cluster, successor).remove(remove).await.expect("a removal").into_inner().node_name, "n0");
         cluster.wait_exit(0).await;
         cluster.client(successor).put("a", "1").await.expect("a put");

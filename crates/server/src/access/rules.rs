@@ -71,7 +71,8 @@ const RULES: &[(&str, Rule)] = &[
     ("sinew.v1.Partitions/Transactions", Rule::Root),
     ("sinew.v1.Partitions/Locate", Rule::User),
     ("sinew.v1.Partitions/Resolve", Rule::Root),
-    // Like the member list and the status, the response reveals addresses and sizes, but nothing about keys.
+    // `sinew status` needs it, and is open to every user. Like the member list and the status, the response reveals
+    // addresses and sizes in bytes, but no keys and no key counts.
     ("sinew.v1.Nodes/List", Rule::User),
     ("sinew.v1.Nodes/Token", Rule::Root),
     ("sinew.v1.Nodes/Drain", Rule::Root),

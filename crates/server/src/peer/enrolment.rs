@@ -1,8 +1,8 @@
 //! The joining node's side of `--join`: it requests admission from any member, and then fetches its identity from that
 //! member with an ordinary join request. See docs/formats/join.md; `request::enrolment` is the member's side.
 //!
-//! Invariant: every request carries the incarnation that the node has stored, and the cluster admits an incarnation only
-//! once. So each step can be repeated after a timeout or a crash, and a single member's response is enough.
+//! Invariant: every request carries the incarnation that the node has stored, and the cluster admits an incarnation
+//! only once. So each step can be repeated after a timeout or a crash, and a single member's response is enough.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

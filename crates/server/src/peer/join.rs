@@ -4,8 +4,8 @@
 //! Invariant: a node that lost its data is never allowed to vote under its old identity. Every voter has had the data,
 //! because new members start as learners. A member therefore refuses the request if it knows that the requesting member
 //! is a voter, or has seen it with another data directory (see `vetting::admit`). A majority of the other members must
-//! respond, so that at least one of them has stored the promotion to voter. In a managed cluster, only the voters of group
-//! 0 count. See docs/formats/join.md.
+//! respond, so that at least one of them has stored the promotion to voter. In a managed cluster, only the voters of
+//! group 0 count. See docs/formats/join.md.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -343,6 +343,9 @@ fn round_trip(mut stream: impl Read + Write, request: &[u8]) -> Result<Bytes, St
     stream.write_all(request).map_err(text)?;
     let mut input = BytesMut::new();
     loop {
+        if input.starts_with(b"HTTP/") {
+            return Err(String::from("it speaks HTTP, like a client port: use a peer port, by default 2380"));
+        }
         if let Some(body) = frame::take(&mut input).map_err(|error| format!("{NOT_A_PEER}: {error}"))? {
             return Ok(body);
         }

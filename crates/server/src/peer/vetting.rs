@@ -55,7 +55,8 @@ pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
         let advice = match shared.topology.get().is_managed {
             true => "start it with an empty data directory, --join and a token from `sinew node token`",
             false => {
-                "run `sinew member add`, then start it with an empty data directory and --initial-cluster-state existing"
+                "run `sinew member add`, then start it with an empty data directory and \
+                 --initial-cluster-state existing"
             }
         };
         let (id, name) = (hello.node.0, &hello.name);

@@ -1,7 +1,7 @@
 //! Admits the nodes that start with `--join`. Runs on any member; `peer::enrolment` is the joining node's side.
 //!
-//! Invariant: one log entry records a node's ID, address and incarnation together. A repeated request from the same data
-//! directory therefore gets the same ID, and a wiped directory never gets the ID of its predecessor.
+//! Invariant: one log entry records a node's ID, address and incarnation together. A repeated request from the same
+//! data directory therefore gets the same ID, and a wiped directory never gets the ID of its predecessor.
 
 use std::sync::Arc;
 

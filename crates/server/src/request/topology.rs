@@ -1,7 +1,7 @@
 //! Reads and replaces the topology on behalf of an operator, on any member. [`placement::admin`] makes the decisions.
 //!
-//! Invariant: a decision takes effect only if the topology that it was made on is still the current one. A proposal that
-//! lost against another change is decided again; one with an unknown outcome is never repeated.
+//! Invariant: a decision takes effect only if the topology that it was made on is still the current one. A proposal
+//! that lost against another change is decided again; one with an unknown outcome is never repeated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -93,9 +93,11 @@ impl Server {
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
         // Bound first, so that a node with a busy port is not admitted to a cluster.
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
-        let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
+        // Other joining nodes may try this port meanwhile. They must be refused at once, not wait for a response.
+        drop(listen(&config.listen_peer, peer_tls, "peers")?);
         let mut http_listeners = listen(&config.listen_http, client_tls, "health and metrics")?;
         let member = identify(&config, &certificates)?;
+        let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         let member_list = Arc::clone(&member.member_list);
         let client_addresses = local_addresses(&client_listeners);
         let client_urls = with_ports(&config.advertise_client_urls, &config.listen_client, &client_addresses);

@@ -139,8 +139,8 @@ fn founding_addresses(flags: &ServeFlags, data_dir: &Path) -> Result<(Addresses,
 fn joining_addresses(flags: &ServeFlags, join: &str, data_dir: &Path) -> Result<Addresses, String> {
     if flags.initial_cluster.is_some() && !server::knows_its_cluster(data_dir) {
         return Err(String::from(
-            "--join and --initial-cluster are mutually exclusive: use --initial-cluster to create a cluster, and --join \
-             to add a node to one",
+            "--join and --initial-cluster are mutually exclusive: use --initial-cluster to create a cluster, and \
+             --join to add a node to one",
         ));
     }
     let registered = server::first_peer_url(data_dir).map_err(|error| error.to_string())?;

@@ -72,16 +72,29 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
         let log = AuditLog::start(file.clone()).map_err(|error| Failure::Request(format!("--audit-log: {error}")))?;
         config.access.audit_log = Some(log);
     }
-    // Install the handlers first, so that a signal during startup also causes a graceful shutdown.
-    let signals = Signals::install(Some(move || {
-        outputs.reopen();
-        audit.iter().for_each(AuditFile::reopen);
-    }))?;
-    tracing::info!(name = config.name, data_dir = %config.data_dir.display(), "starting");
-    let member = Member::start(config).map_err(Failure::Request)?;
+    let install_handlers = || {
+        Signals::install(Some(move || {
+            outputs.reopen();
+            audit.iter().for_each(AuditFile::reopen);
+        }))
+    };
+    let is_joining = !config.join.is_empty() && !server::knows_its_cluster(&config.data_dir);
+    let name = config.name.clone();
+    let start = || {
+        tracing::info!(name, data_dir = %config.data_dir.display(), "starting");
+        Member::start(config).map_err(Failure::Request)
+    };
+    let (signals, member) = if is_joining {
+        // Joining may wait a minute for the cluster, and is safe to interrupt, so a signal ends it at once.
+        let member = start()?;
+        (install_handlers()?, member)
+    } else {
+        // Install the handlers first, so that a signal during startup also causes a graceful shutdown.
+        (install_handlers()?, start()?)
+    };
     let manager = Arc::new(ServiceManager::from_environment());
     ready::announce(member.readiness(), member.client_addresses().to_vec(), Arc::clone(&manager))?;
-    signals.monitor.watch(&flags.name, member.ended())?;
+    signals.monitor.watch(&name, member.ended())?;
     let reason = signals.wait();
     manager.stopping();
     if reason == StopReason::Signal {
