@@ -8,7 +8,7 @@
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -260,11 +260,13 @@ fn planted(options: &Options) -> usize {
             progress.print(|seconds| format!("{seconds:.0} s: {:?}, {} seeds", hunt.defect, tally.runs));
             !options.once || tally.failed.is_empty()
         });
-        let mut by: BTreeMap<FailureKind, u64> = BTreeMap::new();
-        for (_, failure) in &tally.failed {
-            *by.entry(failure.kind).or_default() += 1;
+        let mut by: BTreeMap<FailureKind, Vec<u64>> = BTreeMap::new();
+        for (config, failure) in &tally.failed {
+            by.entry(failure.kind).or_default().push(config.seed);
         }
-        let by: Vec<String> = by.iter().map(|(kind, count)| format!("{kind:?} {count}")).collect();
+        // The first seed of each check is repeated without the defect, which shows whether that was the cause.
+        let seeds: BTreeSet<u64> = by.values().map(|seeds| seeds[0]).chain([options.first]).collect();
+        let by: Vec<String> = by.iter().map(|(kind, seeds)| format!("{kind:?} {}", seeds.len())).collect();
         let (found, runs) = (tally.failed.len(), tally.runs);
         let Hunt { defect, protocol, aim, .. } = hunt;
         let aim = aim.name();
@@ -276,10 +278,11 @@ fn planted(options: &Options) -> usize {
         if options.trace {
             trace(&hunt.config(options.first), usize::MAX);
         }
-        let sound = Config { defect: None, ..hunt.config(options.first) };
-        if let Verdict::Failed(failure) = sim::run(&sound).verdict {
-            println!("NOT SOUND without {}: {failure}", defect.id());
-            missed += 1;
+        for seed in seeds {
+            if let Verdict::Failed(failure) = sim::run(&Config { defect: None, ..hunt.config(seed) }).verdict {
+                println!("NOT SOUND without {}, seed {seed}: {failure}", defect.id());
+                missed += 1;
+            }
         }
     }
     missed

@@ -57,6 +57,10 @@ impl AgreementChecker {
         key: &EntryKey,
         holds: impl Fn(ReplicaId) -> bool,
     ) -> Result<bool, String> {
+        if index <= self.base {
+            // A replica from before a recovery replays its log.
+            return Ok(false);
+        }
         if let Some((known, _)) = self.decided.get((index.0 - self.base.0 - 1) as usize) {
             return match known.same_value(key) {
                 true => Ok(false),

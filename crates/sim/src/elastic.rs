@@ -22,6 +22,10 @@ pub(crate) const GROWN_NODES: u64 = 2 * ZONES;
 pub enum Task {
     /// `sinew serve --join`.
     Join(NodeId),
+    /// `etcdctl member add --learner`.
+    AddLearner(NodeId),
+    /// `etcdctl member promote`.
+    Promote(NodeId),
     /// `sinew node drain`.
     Drain(NodeId),
     /// `sinew node drain --cancel`.
@@ -139,7 +143,13 @@ pub(crate) fn script(
     let at = |percent: u64| start + (end - start) * percent / 100;
     let grace_us = between(prng, 2_000_000, 4_000_000);
     let mut tasks = vec![(start, Task::SetGracePeriod(Duration::from_micros(grace_us)))];
-    tasks.extend((ZONES + 1..=GROWN_NODES).map(|node| (between(prng, start, at(8)), Task::Join(NodeId(node)))));
+    tasks.extend((ZONES + 1..GROWN_NODES).map(|node| (between(prng, start, at(8)), Task::Join(NodeId(node)))));
+    let last = NodeId(GROWN_NODES);
+    if percent(prng, 25) {
+        tasks.extend([(at(8), Task::AddLearner(last)), (at(15), Task::Promote(last))]);
+    } else {
+        tasks.push((between(prng, start, at(8)), Task::Join(last)));
+    }
     let (from, node) = (between(prng, start, at(20)), NodeId(between(prng, 1, ZONES)));
     let factors: &[Factor] = if victim.is_some() { &[Factor::Five, Factor::All] } else { &[Factor::One, Factor::All] };
     let detour = match prng.below(5) {

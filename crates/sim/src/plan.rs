@@ -150,9 +150,9 @@ impl Plan {
     /// The number of machines: these nodes, and those added later.
     pub(crate) fn machines(&self, nodes: u64) -> u64 {
         let joins = self.faults.iter().filter_map(|planned| match &planned.fault {
-            Fault::Join { node } | Fault::Replace { by: node, .. } | Fault::Administer(Task::Join(node)) => {
-                Some(node.0)
-            }
+            Fault::Join { node }
+            | Fault::Replace { by: node, .. }
+            | Fault::Administer(Task::Join(node) | Task::AddLearner(node)) => Some(node.0),
             _ => None,
         });
         joins.max().unwrap_or(0).max(nodes)

@@ -270,9 +270,9 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::FeedNewestWrite, By::Raft, On::Network, 40),
         hunt(D::AbsentPartitionEnded, By::Raft, On::Network, 40),
         hunt(D::UnlistedWhenOrdered, By::Raft, On::Calm, 20),
-        hunt(D::OldTopologyFollowed, By::Raft, On::Crash, 20),
-        hunt(D::ReplicaIdIsNodeId, By::Raft, On::Network, 40),
-        hunt(D::NewReplicaServes, By::Raft, On::Network, 40),
+        hunt(D::OldTopologyFollowed, By::Raft, On::Crash, 40),
+        hunt(D::ReplicaIdIsNodeId, By::Raft, On::Network, 20),
+        hunt(D::NewReplicaServes, By::Raft, On::Network, 60),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -34,7 +34,7 @@ fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
 }
 
 #[test]
-fn under_a_fixed_placement_the_other_holders_take_over_from_a_faulty_member() {
+fn with_three_replicas_on_six_nodes_the_other_holders_take_over_from_a_faulty_member() {
     let scenario = scenario(Config::new(1).with_partitions(4).with_placement());
     // A node without a replica notices a paused leader only when a call times out, after four election timeouts.
     for (outage, timeouts) in [(Outage::Killed, 3), (Outage::Paused, 5)] {

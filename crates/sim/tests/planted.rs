@@ -135,6 +135,18 @@ fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
 }
 
 #[test]
+fn replicas_that_are_deleted_too_early_or_created_twice_are_found_by_their_ledger() {
+    for defect in [Defect::UnlistedWhenOrdered, Defect::OldTopologyFollowed, Defect::ReplicaIdIsNodeId] {
+        hunted(defect, &[FailureKind::Placement]);
+    }
+}
+
+#[test]
+fn a_new_replica_that_serves_before_it_is_complete_is_found() {
+    hunted(Defect::NewReplicaServes, &[FailureKind::Agreement, FailureKind::History]);
+}
+
+#[test]
 fn a_feed_that_passes_an_open_transaction_is_found_by_the_histories() {
     hunted(Defect::FeedNewestWrite, &[FailureKind::History]);
 }

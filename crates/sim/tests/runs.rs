@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::NodeId;
-use sim::{Config, Counter, Counters, Fault, JobWork, Plan, PlannedFault, Profile, Report, Verdict};
+use sim::{Config, Counter, Counters, Fault, JobWork, MoveStep, Plan, PlannedFault, Profile, Report, Verdict};
 
 fn config(seed: u64, profile: Profile, seconds: u64) -> Config {
     Config { duration: Duration::from_secs(seconds), ..Config::new(seed).with_profile(profile) }
@@ -209,6 +209,37 @@ fn nodes_serve_partitions_that_they_do_not_hold() {
     }
     met(&counters, &[Counter::RequestsWithoutReplicas, Counter::AbsentTransactions, Counter::AbsentLeaseEnds]);
     met(&counters, &[Counter::AbsentWatchEvents, Counter::AbsentLocks, Counter::AbsentBackups]);
+}
+
+/// The runs also check that no client gets an error or an unknown outcome.
+#[test]
+fn clients_do_not_notice_that_a_cluster_grows_and_shrinks() {
+    for (seed, partitions) in [(0, 1), (1, 4)] {
+        let config =
+            config(seed, Profile::Calm, 0).with_partitions(partitions).elastic_in_turn(Duration::from_secs(40));
+        let counters = passes(&config).counters;
+        assert_eq!([Counter::MembersJoined, Counter::MembersRemoved].map(|counter| counters.get(counter)), [3, 3]);
+        assert_eq!(counters.get(Counter::ReplicasDeleted) > 0, partitions > 1);
+    }
+}
+
+#[test]
+fn a_cluster_that_grows_and_shrinks_survives_crashes_and_the_loss_of_a_zone() {
+    let mut counters = Counters::default();
+    for (seed, protocol) in (0..).zip(kernel::Protocol::ALL) {
+        let config = Config { protocol: *protocol, ..config(seed, Profile::Crash, 0) }.with_partitions(4);
+        counters.merge(&passes(&config.elastic_in_turn(Duration::from_secs(50))).counters);
+    }
+    met(&counters, &[Counter::ZonesLost, Counter::NodesDeclaredDead, Counter::ReplicasReturned, Counter::DoneByJoined]);
+    // The soak requires all steps.
+    let steps = MoveStep::ALL.iter().filter(|step| counters.get(step.counter()) > 0).count();
+    assert!(steps >= MoveStep::ALL.len() / 2, "nodes crashed at only {steps} steps of a move");
+}
+
+#[test]
+fn a_partition_without_a_majority_is_recovered_under_load() {
+    let config = config(0, Profile::Calm, 10).with_partitions(4).with_mostly_transactions().with_lost_partition();
+    met(&passes(&config).counters, &[Counter::PartitionsRecovered, Counter::ReplicasCreated]);
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl World<'_> {
                 self.start_member(self.topology.nodes.keys().copied().collect(), node);
             } else if record.map_or(self.topology.is_managed, |record| is_leaving(record.intent)) {
                 self.counters.add(Counter::MembersRemoved, u64::from(self.operator.members.remove(&node)));
-            } else if own.is_some_and(|own| own.has_started) {
+            } else if own.is_some_and(|own| own.has_started && own.intent != Intent::Learn) {
                 self.counters.add(Counter::MembersJoined, u64::from(self.operator.members.insert(node)));
             }
         }
@@ -127,6 +127,7 @@ impl World<'_> {
             return;
         }
         let next = match self.decide_task(task, &cluster) {
+            Some(Ok(next)) if self.abandons_intact_node(&next) => return self.maybe_skip_task(),
             Some(Ok(next)) => next,
             Some(Err(refusal)) => {
                 self.trace.note(now, 45, || format!("{task:?} is refused: {refusal}"));
@@ -134,7 +135,11 @@ impl World<'_> {
             }
             None => return self.maybe_skip_task(),
         };
-        let step = if let Task::Join(node) = task { Some(MemberStep::Add(record(node))) } else { None };
+        let step = if let Task::Join(node) | Task::AddLearner(node) = task {
+            Some(MemberStep::Add(record(node)))
+        } else {
+            None
+        };
         if let Task::Remove(node) | Task::RemoveAtOnce(node) = task {
             let index = self.index_of(node);
             self.machines[index].injected.removed = true;
@@ -147,6 +152,16 @@ impl World<'_> {
         self.administrator.proposal = Some((ticket, now));
         self.trace.note(now, 42, || format!("{task:?}: sends #{ticket} to n{}", machine + 1));
         self.notify(machine, Event::Request(Ticket(ticket), Request::Propose { group, payload }));
+    }
+
+    /// Whether a topology removes a node at once that is only down. That may cost a partition its majority, so the
+    /// administrator waits for the node instead.
+    fn abandons_intact_node(&self, next: &Topology) -> bool {
+        let is_intact = |node: &NodeId| !self.machines[self.index_of(*node)].is_destroyed();
+        next.nodes.iter().any(|(node, record)| {
+            let was_leaving = self.topology.nodes.get(node).is_some_and(|before| is_leaving(before.intent));
+            record.intent == Intent::Remove && !was_leaving && is_intact(node)
+        })
     }
 
     /// Skips a task that has been impossible for a while. A lost partition must be recovered in any case.
@@ -163,9 +178,11 @@ impl World<'_> {
     fn decide_task(&mut self, task: Task, cluster: &Cluster) -> Option<Result<Topology, Refusal>> {
         Some(match task {
             Task::Join(node) => cluster.admit(node, node.0, &self.config.zone(node), WEIGHT),
+            Task::AddLearner(node) => cluster.announce(node, true),
+            Task::Promote(node) => cluster.promote(node),
             Task::Drain(node) => cluster.drain(node),
             Task::CancelDrain(node) => cluster.cancel_drain(node),
-            Task::Remove(node) => cluster.remove(node),
+            Task::Remove(node) => cluster.remove(node, self.config.loses_partition),
             Task::RemoveAtOnce(node) => cluster.remove_at_once(node),
             Task::SetFactor(factor) => cluster.set(Some(factor), None),
             Task::SetGracePeriod(period) => cluster.set(None, Some(period)),
@@ -234,7 +251,8 @@ const fn is_leaving(intent: Intent) -> bool {
 fn is_done(task: Task, topology: &Topology) -> bool {
     let intent = |node| topology.nodes.get(&node).map(|record| record.intent);
     match task {
-        Task::Join(node) => intent(node).is_some(),
+        Task::Join(node) | Task::AddLearner(node) => intent(node).is_some(),
+        Task::Promote(node) => intent(node) != Some(Intent::Learn),
         Task::Drain(node) => topology.is_managed && intent(node) != Some(Intent::Serve),
         Task::CancelDrain(node) => intent(node) != Some(Intent::Drain),
         Task::Remove(node) | Task::RemoveAtOnce(node) => topology.is_managed && intent(node).is_none_or(is_leaving),

@@ -19,11 +19,13 @@ impl World<'_> {
         self.wrong_disk().or_else(|| if self.lacks_nodes() { None } else { self.wrong_placement() })
     }
 
-    /// Whether a destroyed node cannot be removed, so that the planner cannot meet its goals.
+    /// Whether the planner cannot meet its goals: too few nodes serve, or a destroyed node cannot be removed.
     fn lacks_nodes(&self) -> bool {
+        let serving: usize = self.serving_zones().values().map(Vec::len).sum();
         let stays = |intent| !matches!(intent, Intent::Leave | Intent::Remove);
         let mut nodes = self.topology.nodes.iter();
-        nodes.any(|(node, record)| stays(record.intent) && self.machines[self.index_of(*node)].is_destroyed())
+        self.topology.factor.and_then(Factor::count).is_some_and(|factor| serving < factor)
+            || nodes.any(|(node, record)| stays(record.intent) && self.machines[self.index_of(*node)].is_destroyed())
     }
 
     /// Each node must have exactly the replicas that the topology lists, and must serve those that vote.

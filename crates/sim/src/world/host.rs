@@ -602,7 +602,9 @@ impl World<'_> {
                 format!("{node} has applied {group}, {}: {answer}", describe_entry(&step.entry))
             });
             let result = self.transactions.step(group, step, now);
-            self.check(FailureKind::Agreement, result);
+            if !self.has_lost_writes() {
+                self.check(FailureKind::Agreement, result);
+            }
         }
         if !steps.is_empty() {
             self.notify_lazily(machine, Event::TransactionsChanged { group, steps });

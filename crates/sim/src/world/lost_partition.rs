@@ -1,10 +1,13 @@
 //! Destroys the majority of a partition, and restarts its ledgers when it is founded again.
 //!
-//! Such a recovery may lose acknowledged writes, so the history of the run is not checked. Every other check continues:
-//! no node may stop, no revision may be used twice, and all requests, transactions, leases and watches must finish.
+//! Such a recovery may lose acknowledged writes, so neither the history of the run nor the atomicity of transactions is
+//! checked. Every other check continues: no node may stop, no revision may be used twice, and all requests,
+//! transactions, leases and watches must finish.
+
+use std::sync::Arc;
 
 use base::{GroupId, NodeId};
-use kernel::Mark;
+use kernel::{Mark, Member, Membership};
 
 use super::World;
 use super::clients::{Call, Caller};
@@ -46,12 +49,25 @@ impl World<'_> {
         ticket
     }
 
+    /// Records the recoveries in the committed topology. From then on, the old replicas may be deleted.
+    pub(super) fn record_recoveries(&mut self) {
+        for (partition, row) in Arc::clone(&self.topology).rows.iter().filter(|(_, row)| row.recovery().is_some()) {
+            let members: Vec<_> = row.members().iter().map(|it| Member { replica: it.id, node: it.node }).collect();
+            let membership = Membership { index: row.index(), ..Membership::initial(&members) };
+            let result = self.replicas.on_commit(*partition, &Arc::new(membership));
+            self.check(FailureKind::Placement, result);
+        }
+    }
+
+    /// Whether a recovery may have lost acknowledged writes, or parts of transactions.
+    pub(super) const fn has_lost_writes(&self) -> bool {
+        self.counters.get(Counter::PartitionsRecovered) > 0
+    }
+
     /// A machine has written the first state of a partition that is founded again.
     pub(super) fn restart_ledgers(&mut self, partition: GroupId, mark: &Mark) {
         self.counters.count(Counter::PartitionsRecovered);
         self.checkers[partition] = AgreementChecker::starting_at(mark);
         self.settled[partition].restart_at(mark.position.index);
-        let result = self.replicas.on_commit(partition, &mark.membership);
-        self.check(FailureKind::Placement, result);
     }
 }

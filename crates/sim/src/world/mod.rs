@@ -442,7 +442,7 @@ impl<'a> World<'a> {
             &self.transactions,
             &self.leases,
         );
-        if self.counters.get(Counter::PartitionsRecovered) == 0 {
+        if !self.has_lost_writes() {
             self.check(FailureKind::History, result);
         }
         let verdict = match self.failure.take().or_else(|| self.vacuous()) {

@@ -37,6 +37,7 @@ impl World<'_> {
             self.counters.count(Counter::Topologies);
             self.trace.note(self.schedule.now(), 46, || super::describe::describe_topology(&topology));
             self.topology = Arc::clone(&topology);
+            self.record_recoveries();
         }
         let Some(process) = &mut self.machines[machine].process else { return Ok(()) };
         if moves::is_newer(&topology, &process.topology) {
