@@ -1,7 +1,7 @@
 //! The first topology of a cluster that is founded with a replication factor.
 //!
-//! Invariant: it depends only on the set of founders, the number of partitions and the factor, and never changes between
-//! releases, because each founder computes it alone. It therefore shares no heuristic with the planner.
+//! Invariant: it depends only on the set of founders, the number of partitions and the factor, and never changes
+//! between releases, because each founder computes it alone. It therefore shares no heuristic with the planner.
 
 use base::{GroupId, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

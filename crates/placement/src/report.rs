@@ -58,7 +58,7 @@ impl Report {
     pub(crate) fn update(&self, record: &mut NodeRecord) {
         record.zone.clone_from(&self.zone);
         record.weight = self.weight.max(1);
-        record.is_dead = false;
+        record.is_dead = record.is_given_up();
     }
 
     /// Appends the wire form.

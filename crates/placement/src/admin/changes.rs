@@ -32,8 +32,8 @@ pub fn node_of(topology: &Topology, incarnation: u64) -> Option<NodeId> {
 }
 
 impl Cluster {
-    /// Admits a node that asks to join; see [`node_of`] for a repeated request. If no replication factor has been chosen,
-    /// it becomes 3, or 5 with five or more voters.
+    /// Admits a node that asks to join; see [`node_of`] for a repeated request. If no replication factor has been
+    /// chosen, it becomes 3, or 5 with five or more voters.
     pub fn admit(&self, node: NodeId, incarnation: u64, zone: &str, weight: u32) -> Result<Topology, Refusal> {
         check_zone(zone)?;
         check_weight(weight)?;
@@ -153,12 +153,13 @@ impl Cluster {
 
     /// Gives a node [`Intent::Remove`]. A live node takes part in the changes that remove it, but a silent one cannot.
     fn expel(&self, node: NodeId, is_unsafe: bool) -> Result<Topology, Refusal> {
-        let was_removed = self.record(node)?.intent == Intent::Remove;
-        let next = self.with_intent(node, Intent::Remove);
-        if was_removed {
-            return Ok(next);
-        }
+        let record = self.record(node)?;
         let observed = self.observed();
+        if record.is_given_up() || (record.intent == Intent::Remove && observed.is_live(node)) {
+            return Ok(self.manage());
+        }
+        let mut next = self.with_intent(node, Intent::Remove);
+        next.nodes.entry(node).and_modify(|record| record.is_dead = !observed.is_live(node));
         let completed = self.completed(&next, &observed);
         if serving_nodes(&completed) == 0 {
             return Err(Refusal::LastNode(node));

@@ -1,7 +1,7 @@
 //! The operator's changes to the topology, and what an operator can ask about it.
 //!
-//! Any member may run these functions on the reports that it has gathered. A change returns the topology to propose, and
-//! the compare-and-swap on its version ensures that the checks were made against the topology that it replaces.
+//! Any member may run these functions on the reports that it has gathered. A change returns the topology to propose,
+//! and the compare-and-swap on its version ensures that the checks were made against the topology that it replaces.
 //!
 //! - `changes`: nodes that join, drain and leave, and the settings.
 //! - `tokens`: the tokens that admit nodes.

@@ -1,7 +1,7 @@
 //! Founds a partition again after it has lost its majority, which may lose acknowledged writes.
 //!
-//! Invariant: every replica of the old group is on a live node, which deletes it, or on a node that has left the cluster.
-//! So the old group can never form a majority again.
+//! Invariant: every replica of the old group is on a live node, which deletes it, or on a node that has left the
+//! cluster. So the old group can never form a majority again.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -70,10 +70,12 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
         let position = |id: NodeId| layout.nodes.binary_search_by_key(&id, |node| node.id).ok();
         let voters: Vec<usize> = row.voters().filter_map(position).collect();
         let listed: Vec<usize> = row.listed().filter_map(|replica| position(replica.node)).collect();
-        // An urgent copy does not wait for a destination that cannot start it.
+        // An urgent copy does not wait for a silent destination to start it.
         let is_urgent = voters.iter().filter(|node| layout.nodes[**node].keeps).count() < row.target.len();
+        // A live node that cannot gain replicas, for example because its disk is full, may never finish a copy.
         let stays = |node: &usize| {
-            layout.nodes[*node].keeps && (layout.nodes[*node].gains || listed.contains(node) || !is_urgent)
+            let Node { keeps, gains, is_live, .. } = layout.nodes[*node];
+            keeps && (gains || voters.contains(node) || (!is_live && (listed.contains(node) || !is_urgent)))
         };
         let target: Vec<usize> = row.target.iter().copied().filter_map(position).filter(stays).collect();
         layout.partitions.push(Partition {

@@ -21,11 +21,13 @@ pub(crate) fn choose_voters(
     let present: Vec<NodeId> = voters_of(members).collect();
     let intends_to_serve = |node: &NodeId| topology.nodes.get(node).is_some_and(|it| it.intent == Intent::Serve);
     let has_started = |node: &NodeId| topology.nodes[node].has_started || present.contains(node);
-    let serving = topology.nodes.keys().filter(|node| intends_to_serve(node) && has_started(node)).count();
+    let serving = || topology.nodes.keys().filter(|node| intends_to_serve(node) && has_started(node));
+    let available = serving().filter(|node| !topology.nodes[*node].is_dead || present.contains(node)).count();
+    // Dead nodes count here, so that a failure does not lower the number of voters.
     let wanted = match replica_count(topology) {
-        None => serving,
-        Some(count) if count >= 5 || serving >= FIVE_VOTERS_NODES_MIN => serving.min(5),
-        Some(_) => serving.min(3),
+        None => available,
+        Some(count) if count >= 5 || serving().count() >= FIVE_VOTERS_NODES_MIN => available.min(5),
+        Some(_) => available.min(3),
     };
 
     let is_eligible = |node: &NodeId| {

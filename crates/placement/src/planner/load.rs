@@ -125,7 +125,8 @@ impl Load {
         overloaded.into_iter().find_map(|node| self.relieve(now, topology, weights, node)).unwrap_or_default()
     }
 
-    /// Moves leaders away from `node` until it has its share. One transfer alone may gain too little to tell from noise.
+    /// Moves leaders away from `node` until it has its share. One transfer alone may gain too little to tell from
+    /// noise.
     fn relieve(
         &self,
         now: Instant,

@@ -51,14 +51,16 @@ fn is_being_removed(topology: &Topology, node: NodeId) -> bool {
     topology.nodes.get(&node).is_some_and(|record| record.intent == Intent::Remove)
 }
 
-/// Whether a partition has a majority only with the help of removed nodes such as `node`. One of two voters, for
-/// example, must take part in its own removal.
+/// Whether a partition has a majority only with the help of removed nodes such as `node`, now or once its silent voters
+/// return. One of two voters, for example, must take part in its own removal, even if it restarts meanwhile.
 fn is_needed(topology: &Topology, observed: &Observed, node: NodeId) -> bool {
-    let stays = |voter: NodeId| observed.is_live(voter) && !is_removed(topology, voter);
-    observed.is_live(node)
-        && topology.rows.values().flat_map(memberships).any(|members| {
-            voters_of(members).any(|voter| voter == node)
-                && observed.has_majority(voters_of(members))
-                && !is_majority(voters_of(members), stays)
-        })
+    let may_return = |voter| topology.nodes.get(&voter).is_some_and(|record| !record.is_given_up());
+    let is_live = |voter| observed.is_live(voter);
+    let depends_on_removed = |members: &[Replica], counts: &dyn Fn(NodeId) -> bool| {
+        counts(node)
+            && is_majority(voters_of(members), counts)
+            && !is_majority(voters_of(members), |voter| counts(voter) && !is_removed(topology, voter))
+    };
+    let mut held = topology.rows.values().flat_map(memberships).filter(|it| voters_of(it).any(|voter| voter == node));
+    may_return(node) && held.any(|it| depends_on_removed(it, &may_return) || depends_on_removed(it, &is_live))
 }

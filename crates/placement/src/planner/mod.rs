@@ -1,7 +1,8 @@
 //! The planner, which runs on the leader of group 0 and turns the nodes' reports into the next topology.
 //!
-//! Invariant: all that safety depends on is in the topology. The planner remembers only reports and the times at which it
-//! first saw something, so a new planner waits longer but decides nothing else. A proposal may be lost: it is made again.
+//! Invariant: all that safety depends on is in the topology. The planner remembers only reports and the times at which
+//! it first saw something, so a new planner waits longer but decides nothing else. A proposal may be lost: it is made
+//! again.
 //!
 //! - `nodes`: the life cycle of a node's record.
 //! - `orders`: the steps from a partition's members to its target, and their throttle.
@@ -27,6 +28,8 @@ use orders::Orders;
 
 /// A node is silent after this time without a report, or after two election timeouts if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// How often targets and leaders are chosen again while only sizes and loads change.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The durations that the planner takes from its node.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +49,16 @@ pub struct Planner {
     admitted: BTreeMap<NodeId, u64>,
     orders: Orders,
     load: Load,
+    /// When the targets and leaders were last found to need no change, and under which conditions.
+    reviewed: Option<(Instant, Conditions)>,
+}
+
+/// What the targets and the preferred leaders depend on, apart from sizes and loads.
+#[derive(PartialEq, Eq, Debug)]
+struct Conditions {
+    version: u64,
+    /// The live nodes, and whether each is healthy.
+    nodes: Vec<(NodeId, bool)>,
 }
 
 /// The last report of each node, with the time of its arrival.
@@ -67,6 +80,7 @@ impl Planner {
             admitted: BTreeMap::new(),
             orders: Orders::new(timing.request_timeout),
             load: Load::new(now),
+            reviewed: None,
         }
     }
 
@@ -92,9 +106,15 @@ impl Planner {
         self.load.observe(now, topology, &observed);
         if self.inbox.is_complete(now, topology) {
             nodes::mark_dead(&mut next, &observed, |node| self.inbox.is_overdue(now, node, topology.grace_period));
-            retarget(&mut next, &observed);
+            let conditions = Conditions::of(topology, &observed);
+            let is_current =
+                |(at, then): &(Instant, Conditions)| now.since(*at) < REVIEW_INTERVAL && *then == conditions;
+            if !self.reviewed.as_ref().is_some_and(is_current) || next != *topology {
+                retarget(&mut next, &observed);
+                leaders::choose(now, &mut next, &observed, self.leader, &self.load);
+                self.reviewed = (next == *topology).then_some((now, conditions));
+            }
             self.orders.give(now, &mut next, &observed);
-            leaders::choose(now, &mut next, &observed, self.leader, &self.load);
             nodes::complete_removals(&mut next, members, &observed);
         }
         (next != *topology).then(|| {
@@ -113,6 +133,13 @@ impl Planner {
             members::remove_learners(topology, members, &observed)
                 .or_else(|| members::change_voters(topology, members, &observed, self.leader))
         })
+    }
+}
+
+impl Conditions {
+    fn of(topology: &Topology, observed: &Observed) -> Self {
+        let health = |node: &NodeId| Some((*node, observed.report(*node)?.is_healthy));
+        Self { version: topology.version, nodes: topology.nodes.keys().filter_map(health).collect() }
     }
 }
 

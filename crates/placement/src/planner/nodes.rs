@@ -43,7 +43,8 @@ pub(super) fn mark_dead(topology: &mut Topology, observed: &Observed, is_overdue
                 && observed.leader(*partition).is_some_and(|leader| !leader.report.missing.contains(&node))
         })
     };
-    for (node, record) in &mut topology.nodes {
+    // Only the operator gives up a removed node that a partition still needs.
+    for (node, record) in topology.nodes.iter_mut().filter(|(_, record)| record.intent != Intent::Remove) {
         record.is_dead = record.is_dead || (record.has_started && is_overdue(*node) && !is_reached(*node));
     }
 }

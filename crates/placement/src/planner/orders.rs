@@ -184,7 +184,7 @@ impl Partition<'_> {
 }
 
 impl Throttle {
-    /// Counts the wanted learners that are not known to have caught up. A copy to a silent node uses no bandwidth.
+    /// Counts the wanted learners that are not known to have caught up. A copy to a silent or full node is stalled.
     fn of(topology: &Topology, observed: &Observed, permanent_learners: &[NodeId]) -> Self {
         let mut throttle = Self::default();
         for (partition, row) in &topology.rows {
@@ -193,7 +193,8 @@ impl Throttle {
             let added = added.filter(|node| row.members().iter().all(|member| member.node != *node));
             let learners = row.members().iter().filter(|member| !member.is_voter).map(|member| member.node);
             for node in added.chain(learners.filter(|node| leader.report.missing.contains(node))) {
-                if observed.is_live(node) && (row.target.contains(&node) || permanent_learners.contains(&node)) {
+                let is_healthy = observed.report(node).is_some_and(|report| report.is_healthy);
+                if is_healthy && (row.target.contains(&node) || permanent_learners.contains(&node)) {
                     throttle.count(leader.node, node, observed.bytes(*partition));
                 }
             }

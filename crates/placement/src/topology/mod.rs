@@ -59,9 +59,11 @@ pub struct NodeRecord {
     pub weight: u32,
     /// What the operator wants of it.
     pub intent: Intent,
-    /// Whether it has ever caught up with group 0. Until then it gets no replica and no vote, and clients see a learner.
+    /// Whether it has ever caught up with group 0. Until then it gets no replica and no vote, and clients see a
+    /// learner.
     pub has_started: bool,
-    /// Whether it has been silent for the grace period. This is cleared if it returns.
+    /// Whether it has been silent for the grace period. This is cleared if it returns. With [`Intent::Remove`], it
+    /// means that the node was silent when it was removed, and is never cleared.
     pub is_dead: bool,
     /// The data directory with which it joined, so that a repeated request finds the same node.
     pub incarnation: Option<u64>,
@@ -116,6 +118,11 @@ impl Default for NodeRecord {
 }
 
 impl NodeRecord {
+    /// Whether it was silent when it was removed, so that no partition waits for it. This is final.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.intent == Intent::Remove && self.is_dead
+    }
+
     /// The record of a member that was added to group 0 while the cluster was unmanaged.
     pub(crate) fn of_member(member: &Replica) -> Self {
         let intent = if member.is_voter { Intent::Serve } else { Intent::Learn };

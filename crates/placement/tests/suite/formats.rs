@@ -1,0 +1,100 @@
+//! The stored form of the topology and the wire form of a report.
+
+use base::{GroupId, Index, NodeId, Reader, ReplicaId, Revision};
+use bytes::Bytes;
+use fuzz::Fuzz;
+use placement::{
+    Factor, Intent, JoinToken, LeaderReport, NodeRecord, PartitionCount, Recovery, Replica, ReplicaReport, Report, Row,
+    Topology,
+};
+
+const fn replica(id: u64, node: u64, is_voter: bool) -> Replica {
+    Replica { id: ReplicaId(id), node: NodeId(node), is_voter }
+}
+
+fn topology() -> Topology {
+    let mut row = Row::recovered(
+        Index(9),
+        ReplicaId(7),
+        NodeId(1),
+        Recovery { survivor: Some(ReplicaId(1)), revision: Revision(5) },
+    );
+    row.give_order(vec![replica(7, 1, true), replica(8, 2, false)]);
+    row.cancel_order();
+    row.is_leader_by_load = true;
+    let record = NodeRecord { zone: "a".into(), intent: Intent::Drain, incarnation: Some(6), ..NodeRecord::default() };
+    let mut topology = Topology::default().next();
+    (topology.is_managed, topology.factor) = (true, Some(Factor::Three));
+    topology.nodes.insert(NodeId(1), record);
+    topology.rows.insert(GroupId(3), row);
+    topology.tokens.push(JoinToken { hash: [0xAA; 32], expires_unix_ms: 300 });
+    topology
+}
+
+fn encoded_report() -> (Report, Vec<u8>) {
+    let membership = Some((Index(9), vec![replica(7, 1, true)]));
+    let leadership = Some(LeaderReport { membership, missing: vec![NodeId(2)], requests: 11 });
+    let replicas =
+        vec![ReplicaReport { partition: GroupId(3), id: ReplicaId(7), bytes: 20, last: (2, Index(10)), leadership }];
+    let report = Report {
+        zone: "a".into(),
+        weight: 100,
+        is_healthy: true,
+        topology_version: 4,
+        quota_bytes: 300,
+        used_bytes: 30,
+        replicas,
+    };
+    let mut bytes = Vec::new();
+    report.encode(&mut bytes);
+    (report, bytes)
+}
+
+#[test]
+fn a_topology_has_golden_bytes() {
+    let golden = [
+        &[1, 1, 1, 0, 1, 1, 0xC0, 0xCF, 0x24, 0x80, 0x80, 0x40][..],
+        &[1, 1, 1, b'a', 100, 2, 1, 0, 1, 6],
+        &[1, 3, 9, 1, 7, 1, 1, 1, 1, 7, 1, 1, 1, 8, 2, 0, 1, 1, 1, 10, 1, 1, 1, 1],
+        &[1],
+        &[0xAA; 32],
+        &[0xAC, 2],
+    ]
+    .concat();
+    assert_eq!(topology().encode(), golden);
+    assert_eq!(Topology::decode(golden.into()), Ok(topology()));
+}
+
+#[test]
+fn a_report_has_golden_bytes() {
+    let (report, bytes) = encoded_report();
+    assert_eq!(bytes, [1, b'a', 1, 100, 4, 0xAC, 2, 30, 1, 3, 7, 20, 2, 10, 1, 1, 9, 1, 7, 1, 1, 1, 2, 11]);
+    assert_eq!(Report::decode(&mut Reader::new(bytes.into())), Ok(report));
+}
+
+#[test]
+fn the_founding_table_never_changes() {
+    let topology = Topology::founding((1..=6).map(NodeId), PartitionCount::new(8).unwrap(), Factor::Three);
+    let digits = |row: &Row| row.holders().iter().fold(0, |digits, node| digits * 10 + node.0);
+    assert_eq!(topology.rows.values().map(digits).collect::<Vec<u64>>(), [213, 645, 123, 546, 312, 456, 246, 315]);
+}
+
+#[test]
+fn no_bytes_crash_the_decoder_of_topologies() {
+    Fuzz::new("topology", env!("CARGO_MANIFEST_DIR")).seed(topology().encode()).run(|bytes| {
+        if let Ok(topology) = Topology::decode(Bytes::copy_from_slice(bytes)) {
+            assert_eq!(Topology::decode(topology.encode()), Ok(topology));
+        }
+    });
+}
+
+#[test]
+fn no_bytes_crash_the_decoder_of_reports() {
+    Fuzz::new("report", env!("CARGO_MANIFEST_DIR")).seed(encoded_report().1).run(|bytes| {
+        if let Ok(report) = Report::decode(&mut Reader::new(Bytes::copy_from_slice(bytes))) {
+            let mut again = Vec::new();
+            report.encode(&mut again);
+            assert_eq!(Report::decode(&mut Reader::new(again.into())), Ok(report));
+        }
+    });
+}
