@@ -20,7 +20,7 @@ use crate::fingerprint::{Fingerprint, Interner, fingerprint};
 use crate::promises;
 
 /// The constant time.
-const NOW: Instant = Instant(60_000_000);
+pub(crate) const NOW: Instant = Instant(60_000_000);
 const HEARTBEAT: Duration = Duration::from_millis(100);
 const ELECTION: Duration = Duration::from_millis(1000);
 /// One byte more than an append carries beside another entry.
@@ -111,7 +111,9 @@ pub(crate) enum Event {
 /// A host.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Host {
+    /// The ID of its replica.
     pub(crate) number: u64,
+    node: NodeId,
     pub(crate) replica: Replica,
     pub(crate) disk: Disk,
     incarnation: u64,
@@ -149,12 +151,25 @@ impl Host {
             membership.voters.retain(|voter| !membership.learners.contains(voter));
             disk.flushed.membership = membership.into();
         }
-        let mut replica = start(config, number, 0, &disk).expect("an empty disk is valid");
+        Self::with_disk(config, number, NodeId(number), disk)
+    }
+
+    /// A new replica that knows no membership yet.
+    pub(crate) fn empty(config: &Config, replica: ReplicaId, node: NodeId) -> Self {
+        Self::with_disk(config, replica.0, node, Disk::default())
+    }
+
+    fn with_disk(config: &Config, number: u64, node: NodeId, disk: Disk) -> Self {
+        let mut replica = start(config, number, node, 0, &disk).expect("an empty disk is valid");
         while replica.has_ready() {
             drop(replica.ready(Lsn(1)));
         }
         replica.assume(NOW, Lapse::Nothing);
-        Self { number, replica, disk, incarnation: 0 }
+        Self { number, node, replica, disk, incarnation: 0 }
+    }
+
+    pub(crate) const fn id(&self) -> ReplicaId {
+        ReplicaId(self.number)
     }
 
     /// The ballot led, if any.
@@ -164,6 +179,15 @@ impl Host {
 
     /// What `input` does.
     pub(crate) fn step(&self, config: &Config, packets: &Interner<Packet>, input: Input) -> Transition {
+        self.turn(config, |turn| turn.perform(packets, input))
+    }
+
+    /// What a direct call of the replica does.
+    pub(crate) fn call(&self, config: &Config, call: impl FnOnce(&mut Replica)) -> Transition {
+        self.turn(config, |turn| call(&mut turn.transition.host.replica))
+    }
+
+    fn turn(&self, config: &Config, begin: impl FnOnce(&mut Turn)) -> Transition {
         let transition = Transition {
             host: self.clone(),
             sent: Vec::new(),
@@ -172,8 +196,8 @@ impl Host {
             round: 0,
             violation: None,
         };
-        let mut turn = Turn { config, packets, lsn: Lsn(self.disk.batches()), led: self.leads(), transition };
-        let result = catch_unwind(AssertUnwindSafe(|| turn.run(input)));
+        let mut turn = Turn { config, lsn: Lsn(self.disk.batches()), led: self.leads(), transition };
+        let result = catch_unwind(AssertUnwindSafe(|| turn.run(begin)));
         let mut transition = turn.transition;
         if let Err(panic) = result {
             let message = panic.downcast_ref::<String>().cloned();
@@ -184,12 +208,12 @@ impl Host {
     }
 }
 
-fn start(config: &Config, number: u64, incarnation: u64, disk: &Disk) -> Result<Replica, base::Fault> {
+fn start(config: &Config, number: u64, node: NodeId, incarnation: u64, disk: &Disk) -> Result<Replica, base::Fault> {
     // The seed names reads a follower forwards; elsewhere it would only tell equal states apart.
     let seed = if config.bounds.reads > 0 { number * 100 + incarnation } else { 0 };
     let config = kernel::Config {
         group: GroupId(1),
-        node: NodeId(number),
+        node,
         replica: ReplicaId(number),
         protocol: config.protocol,
         heartbeat_interval: HEARTBEAT,
@@ -220,7 +244,6 @@ fn payload(config: &Config, value: u8) -> Bytes {
 /// A transition being computed.
 struct Turn<'a> {
     config: &'a Config,
-    packets: &'a Interner<Packet>,
     /// Number of the last batch written.
     lsn: Lsn,
     /// The ballot that was led last.
@@ -229,8 +252,8 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    fn run(&mut self, input: Input) {
-        self.perform(input);
+    fn run(&mut self, begin: impl FnOnce(&mut Self)) {
+        begin(self);
         self.settle();
         let replica = &mut self.transition.host.replica;
         replica.assume(NOW, Lapse::Nothing);
@@ -275,10 +298,10 @@ impl Turn<'_> {
         }
     }
 
-    fn perform(&mut self, input: Input) {
+    fn perform(&mut self, packets: &Interner<Packet>, input: Input) {
         let Host { number, replica, disk, .. } = &mut self.transition.host;
         match input {
-            Input::Deliver(packet, lapse) => self.deliver(&self.packets.get(packet).clone(), lapse),
+            Input::Deliver(packet, lapse) => self.deliver(packets.get(packet), lapse),
             Input::Campaign => {
                 self.tick(Lapse::Election);
                 if !self.config.pre_votes {
@@ -378,7 +401,7 @@ impl Turn<'_> {
         self.lsn = Lsn(0);
         self.led = None;
         self.transition.events.push(Event::Restarted);
-        match start(self.config, host.number, host.incarnation, &host.disk) {
+        match start(self.config, host.number, host.node, host.incarnation, &host.disk) {
             Ok(replica) => host.replica = replica,
             Err(fault) => self.violation(format!("does not start: {fault}")),
         }

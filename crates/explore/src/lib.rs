@@ -1,6 +1,6 @@
 //! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
-//! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]), and
-//! cross-partition transactions ([`txn`]).
+//! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]),
+//! cross-partition transactions ([`txn`]), and the moves of a partition between nodes ([`moves`]).
 //!
 //! Invariant: the checked code is the production code. Only the disk and the network are models, and their
 //! simplifications are listed here.
@@ -45,6 +45,7 @@ mod fingerprint;
 mod groups;
 mod history;
 mod host;
+pub mod moves;
 mod promises;
 pub mod revision_oracle;
 mod search;
