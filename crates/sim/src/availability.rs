@@ -206,8 +206,11 @@ impl Scenario {
         Ok(Duration::from_micros(last - elected))
     }
 
-    const fn follower(&self) -> NodeId {
-        NodeId(self.leader.0 % self.config.nodes + 1)
+    /// A member that does not lead group 0. If the partitions have preferred leaders, it is one of them.
+    fn follower(&self) -> NodeId {
+        let preferred =
+            self.config.founding().rows.into_values().map(|row| row.leader).find(|node| *node != self.leader);
+        preferred.unwrap_or(NodeId(self.leader.0 % self.config.nodes + 1))
     }
 
     fn play(&self, node: NodeId, outage: Outage) -> Result<Report, Failure> {

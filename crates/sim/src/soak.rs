@@ -72,7 +72,7 @@ impl Config {
         if placement.below(4) > 0 {
             return config;
         }
-        // With two partitions, some nodes hold none.
+        // With two partitions, each of six nodes holds only one.
         let is_sparse = partitions == 4 && !config.mostly_transactions && placement.below(2) == 0;
         let config = if is_sparse { config.with_partitions(2) } else { config };
         let is_placed = match profile {

@@ -143,7 +143,7 @@ fn replicas_that_are_deleted_too_early_or_created_twice_are_found_by_their_ledge
 
 #[test]
 fn a_new_replica_that_serves_before_it_is_complete_is_found() {
-    hunted(Defect::NewReplicaServes, &[FailureKind::Agreement, FailureKind::History]);
+    hunted(Defect::NewReplicaServes, &[FailureKind::Agreement, FailureKind::Backup, FailureKind::History]);
 }
 
 #[test]
