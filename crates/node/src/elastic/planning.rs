@@ -67,10 +67,11 @@ fn settled_membership(group: &Group) -> Option<&Membership> {
 }
 
 /// The topology with a row for each partition, once all of them have the `members` of group 0. Those no longer change,
-/// so the partitions have then stopped following them, and a node that a row does not list has no replica.
+/// so no partition gains a replica any more, and a node that a row does not list has none. The roles may differ: a
+/// member that failed while it was added never becomes a voter in some partitions.
 fn with_first_rows(turn: &Turn, members: &Membership) -> Option<Topology> {
     let row = |group: &Group| {
-        let own = settled_membership(group).filter(|own| own.voters == members.voters && own.nodes == members.nodes)?;
+        let own = settled_membership(group).filter(|own| own.nodes == members.nodes)?;
         let mut row = Row::new(own.index, moves::replicas(own));
         row.leader = group.replica.leader().filter(|leader| row.target.contains(leader)).unwrap_or(row.leader);
         Some((group.id, row))
