@@ -53,6 +53,7 @@ pub(crate) fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAcces
         | Command::Member(_)
         | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
+        | Command::Topology(_)
         | Command::Rule(_)
         | Command::Auth(_) => {}
     }

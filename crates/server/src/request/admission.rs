@@ -60,6 +60,7 @@ fn weigh(request: &Request) -> (usize, usize) {
         }
         Request::Read { .. } | Request::ReadPartitions { .. } | Request::Transactions(_) => (1, ORDINARY),
         Request::EndTransaction(_)
+        | Request::SkipRevisions
         | Request::Lease { .. }
         | Request::TransferLeadership { .. }
         | Request::Reconfigure { .. } => (1, REQUESTS_IN_FLIGHT_MAX),

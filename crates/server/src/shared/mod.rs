@@ -19,3 +19,4 @@ pub(crate) mod port;
 pub(crate) mod quota;
 pub(crate) mod readiness;
 mod sliding;
+pub(crate) mod topology;
