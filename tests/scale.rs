@@ -2,7 +2,7 @@
 //! expire at once. Other clients must not be affected.
 //!
 //! Small versions run with the other scenarios. The full versions print measurements:
-//! `cargo test -p sinew --test black_box scale -- --ignored --nocapture --test-threads 1`
+//! `cargo test -p sinew --test black_box scale:: -- --ignored --nocapture --test-threads 1`
 
 use std::time::{Duration, Instant};
 
@@ -65,7 +65,7 @@ impl Figures {
 }
 
 #[expect(clippy::print_stderr, reason = "figures are there to be read")]
-fn say(figures: &str) {
+pub(crate) fn say(figures: &str) {
     eprintln!("{figures}");
 }
 
