@@ -37,7 +37,11 @@ impl NodeConfig {
     /// The policy in effect. Under a placement table no node needs to hold all partitions, so they cannot be colocated.
     pub(crate) fn leader_policy(&self) -> Option<LeaderPolicy> {
         let policy = self.partitions?.leaders;
-        Some(if policy == LeaderPolicy::Colocated && !self.topology.rows.is_empty() { LeaderPolicy::Spread } else { policy })
+        Some(if policy == LeaderPolicy::Colocated && !self.topology.rows.is_empty() {
+            LeaderPolicy::Spread
+        } else {
+            policy
+        })
     }
 
     /// Clears the leader priority of partitions if their leaders are spread, because it would undo the spreading.

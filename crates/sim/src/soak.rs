@@ -38,8 +38,8 @@ const TURNS: &[Profile] = &[
 
 impl Config {
     /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
-    /// have several partitions, and some are managed: placed on six nodes, or elastic. Runs with more groups are shorter, so that all
-    /// take about the same work.
+    /// have several partitions, and some are managed: placed on six nodes, or elastic. Runs with more groups are
+    /// shorter, so that all take about the same work.
     #[must_use]
     pub fn in_turn(seed: u64, duration: Duration) -> Self {
         let protocols = Protocol::ALL.len() as u64;
