@@ -12,7 +12,8 @@
 //!    with its mark; if the transfer fails, call `replica.snapshot_failed`.
 //! 7. On the receiving side, call `replica.wants_snapshot` before a snapshot starts and again directly before it is
 //!    installed; call `replica.snapshot_installing(true)` then, and `replica.snapshot_installed` once it is durable.
-//!    Batches handed out before and not yet applied are then void.
+//!    Batches handed out before and not yet applied are then void. Also call `replica.snapshot_offered` at the start,
+//!    and install only once `replica.may_install`.
 //!
 //! `has_ready` returns whether there is anything to hand out; `tick` is due at `next_deadline` and must never wait for
 //! the disk.

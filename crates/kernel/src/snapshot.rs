@@ -21,6 +21,20 @@ impl Replica {
         self.removed.is_none() && is_news && mark.membership.is_sound()
     }
 
+    /// The host starts to receive a snapshot. A replica without any log record writes one, because a state machine
+    /// without a log looks like a lost log after a crash. The installation must wait for [`Self::may_install`].
+    pub fn snapshot_offered(&mut self) {
+        if self.promised == Ballot::ZERO {
+            self.record_hard();
+        }
+    }
+
+    /// Whether the log has a durable record, in a later turn than that of [`Self::snapshot_offered`].
+    #[must_use]
+    pub fn may_install(&self) -> bool {
+        self.durable.promised() != Ballot::ZERO || !self.is_writing()
+    }
+
     /// The host starts or aborts the installation of a snapshot. Until [`Self::snapshot_installed`], no entries are
     /// handed out, since neither may run ahead of the other. Votes, acknowledgements and everything else continue.
     pub fn snapshot_installing(&mut self, installing: bool) {
@@ -88,5 +102,36 @@ impl Replica {
             self.record(Record::Compact { base: self.log.base(), keep_suffix: true });
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use base::{Ballot, GroupId, Instant, Lsn, NodeId, ReplicaId, Synced};
+    use bytes::Bytes;
+
+    use crate::{Config, Protocol, Record, Recovered, Replica, Weigh};
+
+    #[test]
+    fn an_empty_replica_installs_a_snapshot_only_after_its_first_record_is_durable() {
+        let config = Config {
+            group: GroupId(1),
+            node: NodeId(1),
+            replica: ReplicaId(7),
+            protocol: Protocol::Raft,
+            heartbeat_interval: Duration::from_millis(100),
+            election_timeout: Duration::from_secs(1),
+            seed: 1,
+            leader_priority: 0,
+            weigh: Weigh(Bytes::len),
+        };
+        let mut replica = Replica::new(config, Recovered::default(), Instant(0)).unwrap();
+        replica.snapshot_offered();
+        assert!(matches!(replica.ready(Lsn(1)).records[..], [Record::HardState { promised: Ballot::ZERO, .. }]));
+        assert!(!replica.may_install());
+        replica.persisted(Instant(0), Synced::attest(Lsn(1)));
+        assert!(replica.may_install());
     }
 }

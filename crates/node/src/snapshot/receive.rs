@@ -1,6 +1,7 @@
 //! The receiving side of snapshot transfers: has the host store the peer's chunks, and then install them.
 //!
-//! Invariant: a snapshot replaces the state only if all its chunks are stored and the replica still needs it.
+//! Invariant: a snapshot replaces the state only if all its chunks are stored, the replica still needs it, and its log
+//! has a durable record.
 //!
 //! A transfer occupies a slot from its first chunk until it is installed, because its rows take disk space for that
 //! long. An offer that finds no slot is refused, and the leader repeats it. The rate limit delays acknowledgements,
@@ -49,7 +50,10 @@ impl Receiver {
             turn.send(offered.from, PeerMessage::SnapshotRefused { id: offered.id });
             return false;
         }
-        let replaced = turn.groups.get_mut(id).and_then(|group| group.incoming.replace(offered));
+        let replaced = turn.groups.touch(id).and_then(|group| {
+            group.replica.snapshot_offered();
+            group.incoming.replace(offered)
+        });
         turn.effects.extend(replaced.map(|replaced| Effect::SnapshotDiscard(replaced.id)));
         true
     }
@@ -91,7 +95,9 @@ pub(super) fn advance(turn: &mut Turn, may_continue: bool) {
         if let Some(incoming) = group.incoming.take_if(|incoming| incoming.is_abandoned(turn.now)) {
             turn.effects.push(Effect::SnapshotDiscard(incoming.id));
         }
-        let Some(incoming) = group.incoming.as_mut().filter(|_| may_continue) else { return };
+        let Some(incoming) = group.incoming.as_mut().filter(|_| may_continue && group.replica.may_install()) else {
+            return;
+        };
         if !incoming.acknowledge_stored() {
             return;
         }
