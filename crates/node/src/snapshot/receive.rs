@@ -1,6 +1,7 @@
 //! The receiving side of snapshot transfers: has the host store the peer's chunks, and then install them.
 //!
-//! Invariant: a snapshot replaces the state only if all its chunks are stored and the replica still needs it.
+//! Invariant: a snapshot replaces the state only if all its chunks are stored, the replica still needs it, and its log
+//! has a durable record.
 //!
 //! A transfer occupies a slot from its first chunk until it is installed, because its rows take disk space for that
 //! long. An offer that finds no slot is refused, and the leader repeats it. The rate limit delays acknowledgements,
@@ -31,7 +32,14 @@ pub(super) struct Receiver {
 impl Receiver {
     /// Whether a chunk belongs to the group's incoming transfer, or starts one. Refuses any other chunk.
     pub(super) fn admit(&mut self, turn: &mut Turn, id: GroupId, offered: Incoming, sequence: u64) -> bool {
-        let Some(group) = turn.groups.touch(id) else { return false };
+        // A snapshot for an earlier replica on this node would give the new one the ballot of a leader that still
+        // counts the earlier one as a voter.
+        let is_meant =
+            |group: &&mut Group| group.replica.replica_id() == offered.to || planted(Defect::SnapshotForNode);
+        let Some(group) = turn.groups.touch(id).filter(is_meant) else {
+            turn.send(offered.from, PeerMessage::SnapshotRefused { id: offered.id });
+            return false;
+        };
         let current = group.incoming.as_ref();
         if current.is_some_and(|current| current.id == offered.id) {
             return true;
@@ -42,7 +50,10 @@ impl Receiver {
             turn.send(offered.from, PeerMessage::SnapshotRefused { id: offered.id });
             return false;
         }
-        let replaced = turn.groups.get_mut(id).and_then(|group| group.incoming.replace(offered));
+        let replaced = turn.groups.touch(id).and_then(|group| {
+            group.replica.snapshot_offered();
+            group.incoming.replace(offered)
+        });
         turn.effects.extend(replaced.map(|replaced| Effect::SnapshotDiscard(replaced.id)));
         true
     }
@@ -84,7 +95,9 @@ pub(super) fn advance(turn: &mut Turn, may_continue: bool) {
         if let Some(incoming) = group.incoming.take_if(|incoming| incoming.is_abandoned(turn.now)) {
             turn.effects.push(Effect::SnapshotDiscard(incoming.id));
         }
-        let Some(incoming) = group.incoming.as_mut().filter(|_| may_continue) else { return };
+        let Some(incoming) = group.incoming.as_mut().filter(|_| may_continue && group.replica.may_install()) else {
+            return;
+        };
         if !incoming.acknowledge_stored() {
             return;
         }
@@ -123,6 +136,13 @@ pub(super) fn on_failed(turn: &mut Turn, id: SnapshotId) {
     turn.send(incoming.from, PeerMessage::SnapshotRefused { id });
     // The failure may be that of an earlier attempt with the same id, and then the host still has this one.
     turn.effects.push(Effect::SnapshotDiscard(id));
+}
+
+/// Ends the transfer to a replica that is deleted. The host completes an installation before the deletion.
+pub(super) fn end(group: &Group, effects: &mut Vec<Effect>) {
+    let Some(incoming) = &group.incoming else { return };
+    effects.push(Effect::Send(incoming.from, PeerMessage::SnapshotRefused { id: incoming.id }));
+    effects.extend((!incoming.installing).then_some(Effect::SnapshotDiscard(incoming.id)));
 }
 
 /// The number of occupied slots.
