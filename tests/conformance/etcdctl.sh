@@ -166,11 +166,13 @@ watch() {
 from=$(($(revision) + 1))
 ctl put ctl/w/a 1 >/dev/null
 ctl put ctl/w/a 2 >/dev/null
+# With several partitions, revisions may have gaps.
+after_puts=$(($(revision) + 1))
 ctl del ctl/w/a >/dev/null
 same "watch of the past" "$(lines PUT ctl/w/a 1 PUT ctl/w/a 2 DELETE ctl/w/a '')" "$(watch ctl/w/ --prefix --rev="$from")"
 same "watch with the pair before" "$(lines DELETE ctl/w/a 2 ctl/w/a '')" \
-    "$(watch ctl/w/a --rev="$((from + 2))" --prev-kv)"
-has "watch as JSON" '"Events":[{"type":1,"kv":{"key":"Y3RsL3cvYQ==",' "$(watch ctl/w/a --rev="$((from + 2))" -w json)"
+    "$(watch ctl/w/a --rev="$after_puts" --prev-kv)"
+has "watch as JSON" '"Events":[{"type":1,"kv":{"key":"Y3RsL3cvYQ==",' "$(watch ctl/w/a --rev="$after_puts" -w json)"
 same "watch with a command" '"PUT" "ctl/w/a" "1"' \
     "$(watch ctl/w/a --rev="$from" -- sh -c 'echo $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE' | grep '"1"')"
 
@@ -291,6 +293,7 @@ same "health of each" "3" "$(raw endpoint health 2>&1 | grep -c 'is healthy')"
 same "fingerprints agree" "1" "$(raw endpoint hashkv --rev="$(revision)" | cut -d, -f2 | sort -u | wc -l | tr -d ' ')"
 same "no alarms" "" "$(ctl alarm list)"
 has "defragmentation" "Finished defragmenting etcd member" "$(raw defrag)"
+before_snapshot=$(revision)
 # Our own tool keeps only what it can restore, and that is not etcd's format.
 if [ -z "${WORDS_DIFFER:-}" ]; then
     same "snapshot" "Snapshot saved at $work/snapshot" \
@@ -298,7 +301,9 @@ if [ -z "${WORDS_DIFFER:-}" ]; then
 fi
 # A file that our own tool reads; what is in it is in etcd's format or in ours.
 if [ -n "${SINEW:-}" ]; then
-    has "snapshot of etcdctl read" ", $(revision), " "$("$SINEW" snapshot status "$work/snapshot")"
+    # A lease may expire while the snapshot is saved, and so raise the revision.
+    saved=$("$SINEW" snapshot status "$work/snapshot" | cut -d, -f2)
+    has "snapshot of etcdctl read" " ${saved# } " " $(seq -s ' ' "$before_snapshot" "$(revision)") "
     # Something may be applied in between, such as the end of the lease that `lock` has left behind. If both of etcdctl's
     # snapshots are the same, nothing was.
     for _ in 1 2 3 4 5; do
