@@ -49,6 +49,7 @@ Examples:
   sinew bench --workload put,get,stale-get,range,txn,cas,mixed --prefill
   sinew bench --workload get --prefill --rate 2000 --clients 200
   sinew bench --workload watch --watchers 500 --rate 100
+  sinew bench --gateway --workload put,get --prefill
   sinew bench --endpoints 127.0.0.1:2379 --compare-with 127.0.0.1:12379 --workload put,get --prefill";
 
 /// Benchmark any server that implements the etcd v3 API
@@ -76,6 +77,11 @@ pub struct BenchArgs {
     /// --compare-with servers
     #[arg(long, value_parser = parse_metadata, value_name = "KEY=VALUE")]
     metadata: Vec<(HeaderName, HeaderValue)>,
+
+    /// Send JSON to the gateway over HTTP/1.1 instead of using gRPC, with one connection per client. Supports all
+    /// workloads except txn, cas and watch
+    #[arg(long, conflicts_with = "connections")]
+    gateway: bool,
 
     /// Workloads to run, one after another
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put")]
@@ -203,6 +209,8 @@ pub(crate) struct Plan {
     pub(crate) watchers: usize,
     /// TCP connections per side.
     pub(crate) connections: usize,
+    /// Whether both sides are called through their JSON gateway.
+    pub(crate) is_gateway: bool,
     /// The shape of the requests.
     pub(crate) shape: Shape,
     /// The measured phase.
@@ -241,6 +249,11 @@ impl Plan {
                 "--workload watch identifies events by their values: --value-size must be at least {MARKER_BYTES_MIN}"
             ));
         }
+        if args.gateway
+            && let Some(workload) = [Workload::Txn, Workload::Cas, Workload::Watch].into_iter().find(|each| has(*each))
+        {
+            return Err(format!("--workload {} needs gRPC: omit --gateway", workload.name()));
+        }
         let duration = args.duration.unwrap_or(if args.total.is_some() { DURATION_WITH_TOTAL } else { DURATION });
         let drive = Drive {
             clients: to_usize(args.clients),
@@ -262,6 +275,7 @@ impl Plan {
         let secured = |endpoints: Vec<Endpoint>, metadata: &[_]| -> Result<Vec<_>, String> {
             let secure = |mut endpoint: Endpoint| {
                 endpoint.metadata = metadata.to_vec();
+                endpoint.is_gateway = args.gateway;
                 endpoint.with(&security).map(Arc::new)
             };
             endpoints.into_iter().map(secure).collect()
@@ -278,7 +292,8 @@ impl Plan {
             server_pids: args.server_pids,
             workloads: args.workload,
             watchers: to_usize(args.watchers),
-            connections: to_usize(args.connections.min(args.clients)),
+            connections: to_usize(if args.gateway { args.clients } else { args.connections.min(args.clients) }),
+            is_gateway: args.gateway,
             shape,
             drive,
             warmup: args.warmup,
@@ -373,7 +388,7 @@ mod tests {
         let plan = plan("").unwrap();
         assert_eq!((plan.drive.clients, plan.connections, plan.rounds), (64, 8, 1));
         assert_eq!(plan.drive.duration, Duration::from_secs(10));
-        assert_eq!(plan.endpoints[0].address(), "127.0.0.1:2379");
+        assert_eq!(plan.endpoints[0].address().to_string(), "127.0.0.1:2379");
     }
 
     #[test]
@@ -385,6 +400,15 @@ mod tests {
     #[test]
     fn connections_never_exceed_clients() {
         assert_eq!(plan("--clients 1").unwrap().connections, 1);
+    }
+
+    #[test]
+    fn each_client_of_a_gateway_has_its_own_connection() {
+        let plan = plan("--gateway --compare-with localhost:12379").unwrap();
+        assert_eq!(plan.connections, 64);
+        assert!(plan.endpoints[0].is_gateway && plan.compare_with[0].is_gateway);
+        refused("--gateway --connections 2", "cannot be used with");
+        refused("--gateway --workload put,cas", "--workload cas needs gRPC");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
+use connect::transport::Address;
 use procfs::net::{TcpNetEntry, TcpState};
 use procfs::process::{FDTarget, Process};
 use procfs::{ProcError, ProcResult};
@@ -35,13 +36,16 @@ impl Servers {
         Ok(Self { pids })
     }
 
-    /// The processes that listen on `addresses` (`host:port`), or the reason why they cannot be measured.
-    pub(crate) fn listening(addresses: &[&str]) -> Result<Self, String> {
+    /// The processes that listen on `addresses`, or the reason why they cannot be measured.
+    pub(crate) fn listening(addresses: &[&Address]) -> Result<Self, String> {
         let unreadable = |error: ProcError| format!("cannot read /proc: {error}");
         let sockets = sockets_by_inode().map_err(unreadable)?;
         let table = tcp_sockets().map_err(unreadable)?;
         let mut pids = BTreeSet::new();
         for address in addresses {
+            let Address::Tcp(address) = address else {
+                return Err(format!("{address} is a Unix socket"));
+            };
             let resolved = address.to_socket_addrs().map_err(|error| format!("{address}: {error}"))?;
             // Binding is the simplest way to check whether an address is local.
             let local = resolved.filter(|resolved| UdpSocket::bind((resolved.ip(), 0)).is_ok());
@@ -146,7 +150,7 @@ mod tests {
     use procfs::FromBufReadSI;
     use procfs::net::TcpNetEntries;
 
-    use super::{Pid, Servers, listening_inodes, own_cpu_time};
+    use super::{Address, Pid, Servers, listening_inodes, own_cpu_time};
 
     const TCP: &str = "\
   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
@@ -181,7 +185,7 @@ mod tests {
     #[test]
     fn this_process_is_found_behind_its_listener() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let address = Address::Tcp(listener.local_addr().unwrap().to_string());
         let servers = Servers::listening(&[&address]).unwrap();
         assert_eq!(servers.pids.iter().copied().collect::<Vec<_>>(), [Pid(std::process::id())]);
         let resident = servers.resident_bytes().unwrap();
@@ -196,7 +200,7 @@ mod tests {
     #[test]
     fn an_endpoint_without_listener_is_not_measured() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let address = Address::Tcp(listener.local_addr().unwrap().to_string());
         drop(listener);
         assert!(Servers::listening(&[&address]).unwrap_err().contains("not on this machine"));
         assert!(Servers::given(&[u32::MAX]).unwrap_err().contains("--server-pids"));

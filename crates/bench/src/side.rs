@@ -140,7 +140,7 @@ impl Side {
     }
 
     fn addresses(&self) -> Vec<String> {
-        self.endpoints.iter().map(|endpoint| endpoint.address().to_owned()).collect()
+        self.endpoints.iter().map(|endpoint| endpoint.address().to_string()).collect()
     }
 
     async fn phase(

@@ -3,8 +3,9 @@
 //!
 //! Invariant: a response is returned only if it arrived completely and its trailers have status 0. A [`Channel`] is one
 //! TCP connection shared by several [`Caller`]s. The first caller to find it broken replaces it, using the next
-//! endpoint that accepts a connection.
+//! endpoint that accepts a connection. With `--gateway`, each caller has a connection of its own: see [`gateway`].
 
+mod gateway;
 pub(crate) mod token;
 
 use std::fmt;
@@ -14,14 +15,14 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use connect::security::Security;
-use connect::transport::dial;
+use connect::transport::{Address, dial};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Request, StatusCode, Uri};
 use prost::Message;
-use tls::Tls;
+use tls::{Socket, Tls, UnixUrl};
 use tokio::sync::Mutex;
 
 use self::token::Token;
@@ -82,6 +83,8 @@ pub(crate) enum CallError {
     Status(u32, String),
     /// The response is not valid gRPC.
     Protocol(String),
+    /// The response is not one that the JSON gateway sends.
+    Gateway(String),
     /// The connection has reached the server's limit of concurrent streams, which is given.
     Full(usize),
     /// The call timed out; whether the server applied it is unknown.
@@ -112,6 +115,7 @@ impl fmt::Display for CallError {
             Self::Lost(reason) => write!(out, "connection lost: {reason}"),
             Self::Status(code, message) => write!(out, "{}: {message}", code_name(*code)),
             Self::Protocol(reason) => write!(out, "not a gRPC answer: {reason}"),
+            Self::Gateway(reason) => write!(out, "not a response of the JSON gateway: {reason}"),
             Self::Full(max) => write!(
                 out,
                 "the server takes {max} calls at a time on one connection: give more --connections, and as many \
@@ -122,11 +126,12 @@ impl fmt::Display for CallError {
     }
 }
 
-/// Where a server listens: `host:port`, and the address of each method there.
+/// Where a server listens, and the address of each method there.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     /// As the user wrote it.
     text: String,
+    address: Address,
     authority: Authority,
     uris: [Uri; PATHS.len()],
     tls: Option<Arc<Tls>>,
@@ -134,12 +139,19 @@ pub(crate) struct Endpoint {
     pub(crate) token: Token,
     /// Also sent with every request.
     pub(crate) metadata: Vec<(HeaderName, HeaderValue)>,
+    /// Whether calls go to the JSON gateway instead of gRPC.
+    pub(crate) is_gateway: bool,
 }
 
 impl Endpoint {
-    /// `host:port`, as the operating system's resolver takes it.
-    pub(crate) fn address(&self) -> &str {
-        self.authority.as_str()
+    /// Where to connect.
+    pub(crate) fn address(&self) -> &Address {
+        &self.address
+    }
+
+    /// Opens a connection. With TLS, it offers `protocol` in the handshake.
+    async fn dial(&self, protocol: &[u8]) -> Result<Socket, String> {
+        dial(&self.address, self.tls.as_deref(), protocol).await.map_err(|error| error.to_string())
     }
 
     /// Enables TLS if the scheme or the flags require it.
@@ -169,19 +181,31 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let address = ["http://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme));
-        let address = address.unwrap_or(text).trim_end_matches('/');
-        let authority = Authority::from_str(address).map_err(|error| format!("'{text}' is not host:port: {error}"))?;
-        if authority.port_u16().is_none_or(|port| port == 0) || authority.host().is_empty() || address.contains('@') {
+        let address = match UnixUrl::parse(text).map_err(|problem| format!("'{text}' {problem}"))? {
+            Some(url) => Address::Unix(url),
+            None => {
+                let address = ["http://", "https://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+                Address::Tcp(address.unwrap_or(text).trim_end_matches('/').to_owned())
+            }
+        };
+        let authority = Authority::from_str(address.authority());
+        let authority = authority.map_err(|error| format!("'{text}' is not host:port: {error}"))?;
+        if let Address::Tcp(address) = &address
+            && (authority.port_u16().is_none_or(|port| port == 0)
+                || authority.host().is_empty()
+                || address.contains('@'))
+        {
             return Err(format!("'{text}' is not host:port, for example 127.0.0.1:2379"));
         }
         Ok(Self {
             text: text.to_owned(),
             uris: uris(Scheme::HTTP, &authority)?,
+            address,
             authority,
             tls: None,
             token: Token::default(),
             metadata: Vec::new(),
+            is_gateway: false,
         })
     }
 }
@@ -197,6 +221,7 @@ struct Connection {
 /// One TCP connection to the service, which is re-established when it breaks.
 pub(crate) struct Channel {
     endpoints: Vec<Arc<Endpoint>>,
+    home: usize,
     state: Mutex<ChannelState>,
 }
 
@@ -208,15 +233,17 @@ struct ChannelState {
 }
 
 impl Channel {
-    /// Connects to the endpoint at `home`.
+    /// Connects to the endpoint at `home`, unless it is a gateway, to which each caller connects by itself.
     ///
     /// # Errors
     /// [`CallError::Connect`] if nothing speaks HTTP/2 there.
     pub(crate) async fn connect(endpoints: &[Arc<Endpoint>], home: usize) -> Result<Arc<Self>, CallError> {
         assert!(home < endpoints.len(), "endpoint {home} of {}", endpoints.len());
         let state = ChannelState { connection: None, generation: 0, next: home };
-        let channel = Arc::new(Self { endpoints: endpoints.to_vec(), state: Mutex::new(state) });
-        channel.connection_after(0).await?;
+        let channel = Arc::new(Self { endpoints: endpoints.to_vec(), home, state: Mutex::new(state) });
+        if !endpoints[home].is_gateway {
+            channel.connection_after(0).await?;
+        }
         Ok(channel)
     }
 
@@ -249,12 +276,15 @@ pub(crate) struct Caller {
     channel: Arc<Channel>,
     connection: Option<Connection>,
     generation: u64,
+    gateway: Option<gateway::Session>,
 }
 
 impl Caller {
     /// A caller on `channel`.
     pub(crate) fn new(channel: &Arc<Channel>) -> Self {
-        Self { channel: Arc::clone(channel), connection: None, generation: 0 }
+        let (endpoints, home) = (&channel.endpoints, channel.home);
+        let gateway = endpoints[home].is_gateway.then(|| gateway::Session::new(endpoints, home));
+        Self { channel: Arc::clone(channel), connection: None, generation: 0, gateway }
     }
 
     /// Sends one framed message and returns the message of the response.
@@ -262,6 +292,9 @@ impl Caller {
     /// # Errors
     /// See [`CallError`]; after a connection error the next call uses a new connection.
     pub(crate) async fn call(&mut self, call: Call, framed: Bytes) -> Result<Bytes, CallError> {
+        if let Some(gateway) = &mut self.gateway {
+            return gateway.call(call, &framed).await;
+        }
         let result = self.try_call(call, framed).await;
         if matches!(&result, Err(error) if error.is_connection()) {
             self.connection = None;
@@ -359,7 +392,7 @@ fn first_message(received: &mut BytesMut) -> Result<Option<Bytes>, CallError> {
 }
 
 async fn open(endpoint: &Endpoint) -> Result<SendRequest<Bytes>, String> {
-    let socket = dial(endpoint.address(), endpoint.tls.as_deref()).await.map_err(|error| error.to_string())?;
+    let socket = endpoint.dial(b"h2").await?;
     let (sender, connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

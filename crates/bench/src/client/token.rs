@@ -73,6 +73,11 @@ async fn request_token(endpoints: &[Arc<Endpoint>], request: &AuthenticateReques
                     .map(|response| Some(response.token))
                     .map_err(|error| format!("{}: {error}", endpoint.address()))
             }
+            // A gateway is not connected until the first call.
+            Err(error @ CallError::Connect(_)) => {
+                unreachable.push(error.to_string());
+                continue;
+            }
             // Credentials are harmless if authentication is disabled.
             Err(CallError::Status(_, message)) if message == AUTH_NOT_ENABLED => Ok(None),
             Err(error) => Err(format!("{}: {error}", endpoint.address())),

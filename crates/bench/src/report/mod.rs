@@ -170,6 +170,7 @@ impl Report {
             "settings": {
                 "clients": plan.drive.clients,
                 "connections": plan.connections,
+                "gateway": plan.is_gateway,
                 "key_size": plan.shape.keys.key_bytes(),
                 "value_size": plan.shape.value_bytes,
                 "keys": plan.shape.keys.count(),
@@ -280,7 +281,8 @@ fn headline(plan: &Plan) -> String {
     };
     let warmup = if plan.warmup.is_zero() { String::new() } else { format!(" after {:?} of warm-up", plan.warmup) };
     let (clients, connections) = (drive.clients, plan.connections);
-    line(&mut text, format_args!("{clients} clients on {connections} connections, {mode}, {until}{warmup}"));
+    let transport = if plan.is_gateway { " to the JSON gateway" } else { "" };
+    line(&mut text, format_args!("{clients} clients on {connections} connections{transport}, {mode}, {until}{warmup}"));
     line(
         &mut text,
         format_args!(
