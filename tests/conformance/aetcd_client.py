@@ -12,7 +12,8 @@ import aetcd
 import aetcd.rpc
 import grpc
 
-from answers import AsyncRecorder, paused, security, show
+from answers import AsyncRecorder
+from transcript import paused, security, show
 
 CHECKS = 0
 
@@ -120,10 +121,11 @@ async def watches(client, peer):
     first = (await peer.put(b"aio/w/a", b"1")).header.revision
     await peer.put(b"aio/w/a", b"2")
     await client.delete(b"aio/w/a")
-    seen = []
+    seen, last = [], None
     async for event in watch:
         show(f"event {event.kind}", event)
         seen.append((str(event.kind), event.kv.key, event.kv.value, event.prev_kv and event.prev_kv.value))
+        last = event.kv.mod_revision
         if len(seen) == 3:
             break
     await watch.cancel()
@@ -131,7 +133,7 @@ async def watches(client, peer):
     same("a watch of the present", expected, seen)
     kind = aetcd.EventKind.DELETE
     event = await peer.watch_prefix_once(b"aio/w/", timeout=10, start_revision=first, kind=kind)
-    same("only deletes, from the past", ("DELETE", first + 2), (str(event.kind), event.kv.mod_revision))
+    same("only deletes, from the past", ("DELETE", last), (str(event.kind), event.kv.mod_revision))
 
 
 async def connected(endpoint):

@@ -8,7 +8,8 @@ import sys
 import etcd3
 import grpc
 
-from answers import Recorder, paused, security, show
+from answers import Recorder
+from transcript import paused, security, show
 
 CHECKS = 0
 
@@ -46,7 +47,9 @@ def key_value(client):
     same("previous pair", b"1", answer.prev_kv.value)
     value, meta = client.get("py/a")
     same("binary value", b"\x00\xff binary", value)
-    same("one write, one revision", (first + 1, 2, first), (meta.mod_revision, meta.version, meta.create_revision))
+    # With several partitions, revisions may have gaps. With one, the comparison with etcd checks their exact values.
+    same("a later revision", True, answer.header.revision > first)
+    same("updated", (answer.header.revision, 2, first), (meta.mod_revision, meta.version, meta.create_revision))
     same("missing", (None, None), client.get("py/missing"))
     same("serializable", b"\x00\xff binary", client.get("py/a", serializable=True)[0])
     client.put("py/empty", "")
@@ -88,7 +91,10 @@ def transactions(client):
     done, answers = client.transaction(
         compare=[compare.mod("py/t") < 1],
         success=[operations.put("py/t", "6")],
-        failure=[operations.get("py/t"), operations.txn([compare.version("py/t") > 0], [operations.put("py/u", "n")], [])],
+        failure=[
+            operations.get("py/t"),
+            operations.txn([compare.version("py/t") > 0], [operations.put("py/u", "n")], []),
+        ],
     )
     same("failure branch", (False, b"5"), (done, answers[0][0][0]))
     same("nested branch", b"n", client.get("py/u")[0])
@@ -173,7 +179,7 @@ def watches(client, peer):
     seen = [next(events) for _ in range(3)]
     expected = [("PutEvent", b"py/w/a", b"1"), ("PutEvent", b"py/w/b", b"2"), ("DeleteEvent", b"py/w/a", b"")]
     same("a watch of the present", expected, [shown(event) for event in seen])
-    same("revisions follow each other", [0, 1, 2], [event.mod_revision - seen[0].mod_revision for event in seen])
+    same("revisions increase", True, seen[0].mod_revision < seen[1].mod_revision < seen[2].mod_revision)
     cancel()
     first = seen[0].mod_revision
     events, cancel = peer.watch_prefix("py/w/", start_revision=first + 1, prev_kv=True)

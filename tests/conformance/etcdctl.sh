@@ -134,8 +134,10 @@ shown txn < <(printf 'mod("ctl/a") = "one"\n\n\n\n')
 shown txn < <(printf '\nfly ctl/a\n\n\n')
 same "serializable" "$(lines ctl/a 2)" "$(raw --endpoints="$first" get ctl/a --consistency=s)"
 before=$(revision)
-ctl put ctl/a 9 >/dev/null
-same "one write, one revision" "$((before + 1))" "$(revision)"
+# With several partitions, revisions may have gaps. With one, the comparison with etcd checks their exact values.
+written=$(ctl put ctl/a 9 -w json | sed -n 's/.*"revision":\([0-9]*\).*/\1/p')
+same "a write has a later revision" 1 "$((written > before))"
+has "its key has that revision" "\"mod_revision\":$written," "$(ctl get ctl/a -w json)"
 same "get at a revision" "$(lines ctl/a 2)" "$(ctl get ctl/a --rev="$before")"
 same "ignore value keeps it" "OK" "$(ctl put ctl/a --ignore-value)"
 same "ignored value" "9" "$(ctl get ctl/a --print-value-only)"
@@ -173,6 +175,7 @@ same "watch of the past" "$(lines PUT ctl/w/a 1 PUT ctl/w/a 2 DELETE ctl/w/a '')
 same "watch with the pair before" "$(lines DELETE ctl/w/a 2 ctl/w/a '')" \
     "$(watch ctl/w/a --rev="$after_puts" --prev-kv)"
 has "watch as JSON" '"Events":[{"type":1,"kv":{"key":"Y3RsL3cvYQ==",' "$(watch ctl/w/a --rev="$after_puts" -w json)"
+# shellcheck disable=SC2016 # The inner shell expands the variables.
 same "watch with a command" '"PUT" "ctl/w/a" "1"' \
     "$(watch ctl/w/a --rev="$from" -- sh -c 'echo $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE' | grep '"1"')"
 

@@ -2,6 +2,7 @@
 
 Each line of FILE is a task. If the connection breaks, the same call goes on where it stopped.
 """
+
 import sys
 
 import grpc

@@ -3,6 +3,7 @@
 Its stubs are made from `proto/` by grpcio-tools. Other members are tried when one is gone; runs whose report
 was not answered are named and reported again, so they do not run twice.
 """
+
 import queue
 import sys
 import time
@@ -20,7 +21,10 @@ def work(payload):
 def serve(endpoint, job, unanswered):
     """Works until there is nothing more to do, and says why."""
     out = queue.Queue()
-    say = lambda **message: out.put(jobs.WorkRequest(**message))
+
+    def say(**message):
+        out.put(jobs.WorkRequest(**message))
+
     say(hello=jobs.Hello(job=job, held=[jobs.Run(task=task, token=token) for task, token in unanswered]))
     for report in unanswered.values():
         say(**report)

@@ -11,6 +11,8 @@ mod cluster;
 mod compare;
 mod faults;
 mod jobs;
+mod lint;
+mod scenarios;
 mod security;
 
 use std::fs;
@@ -26,6 +28,8 @@ use security::Security;
 struct Client {
     /// Name on the command line.
     name: &'static str,
+    /// Where it is installed, below `target/conformance`. Clients may share an installation.
+    folder: &'static str,
     /// Puts the client into the given folder.
     install: fn(&Path) -> Result<(), String>,
     /// The command that runs the script, without the endpoints.
@@ -33,15 +37,32 @@ struct Client {
 }
 
 const CLIENTS: &[Client] = &[
-    Client { name: "etcdctl", install: install_etcdctl, drive: drive_etcdctl },
-    Client { name: "etcdctl-3.5", install: install_etcd, drive: drive_new_etcdctl },
-    Client { name: "etcd3", install: install_etcd3, drive: drive_etcd3 },
-    Client { name: "aetcd", install: install_aetcd, drive: drive_aetcd },
-    Client { name: "node", install: install_node, drive: drive_node },
-    Client { name: "clientv3", install: install_clientv3, drive: drive_clientv3 },
-    Client { name: "etcd-client", install: install_etcd_client, drive: drive_etcd_client },
+    Client { name: "etcdctl", folder: "etcdctl", install: install_etcdctl, drive: drive_etcdctl },
+    Client { name: "etcdctl-3.5", folder: REFERENCE, install: install_etcd, drive: drive_new_etcdctl },
+    Client { name: "etcd3", folder: "etcd3", install: install_etcd3, drive: drive_etcd3 },
+    Client { name: "aetcd", folder: "aetcd", install: install_aetcd, drive: drive_aetcd },
+    Client { name: "node", folder: "node", install: install_node, drive: drive_node },
+    Client { name: "clientv3", folder: "clientv3", install: install_clientv3, drive: drive_clientv3 },
+    Client { name: "etcd-client", folder: "etcd-client", install: install_etcd_client, drive: drive_etcd_client },
+    Client { name: "curl", folder: PYTHON, install: install_requirements, drive: drive_curl },
+    Client { name: "etcd3gw", folder: PYTHON, install: install_requirements, drive: drive_etcd3gw },
 ];
 
+/// A check that has no transcript to compare. It takes the repository, `target/conformance` and the binary under test.
+type Check = fn(&Path, &Path, &Path) -> Result<(), String>;
+
+/// Each with its name on the command line.
+const CHECKS: &[(&str, Check)] = &[
+    (lint::NAME, |root, work, _| lint::run(root, work)),
+    (jobs::NAME, jobs::run),
+    (faults::NAME, faults::run),
+    (scenarios::PATRONI, scenarios::patroni),
+    (scenarios::ROUND_TRIP, scenarios::round_trip),
+    (scenarios::SWITCH, scenarios::switch),
+];
+
+/// The folder of the packages in `tests/conformance/requirements.txt`.
+const PYTHON: &str = "python";
 /// The reference implementation.
 const REFERENCE: &str = "etcd";
 /// The client that Sinew's command-line tool is compared with, and the name of that comparison.
@@ -55,34 +76,31 @@ const SECURED: &str = "multi-paxos";
 /// The protocol that is tested with partitions.
 const PARTITIONED: &str = "zab";
 /// The clients whose partitions are served through other members.
-const SPREAD: [&str; 4] = ["etcdctl-3.5", "node", "clientv3", "etcd-client"];
+const SPREAD: [&str; 5] = ["etcdctl-3.5", "node", "clientv3", "etcd-client", "curl"];
 /// Where Debian's package has the Go toolchain.
 const GO_ROOT: &str = "usr/lib/go-1.19";
 
-/// Runs every client, or the one called `only`.
+/// Runs every check and client, or the one called `only`.
 ///
 /// # Errors
 /// The name is unknown, a client cannot be installed, a cluster does not start, or a script fails.
 pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
     let chosen: Vec<&Client> = CLIENTS.iter().filter(|client| only.is_none_or(|name| name == client.name)).collect();
-    let known: Vec<&str> = CLIENTS.iter().map(|client| client.name).chain([jobs::NAME, faults::NAME]).collect();
+    let known: Vec<&str> = CLIENTS.iter().map(|client| client.name).chain(CHECKS.iter().map(|check| check.0)).collect();
     if let Some(name) = only.filter(|name| !known.contains(name)) {
         return Err(format!("unknown client {name}: choose one of {}", known.join(", ")));
     }
     let work = target(root).join("conformance");
     let binary = build(root)?;
-    if only.is_none_or(|name| name == jobs::NAME) {
-        jobs::run(root, &work, &binary)?;
-    }
-    if only.is_none_or(|name| name == faults::NAME) {
-        faults::run(root, &work, &binary)?;
+    for (_, check) in CHECKS.iter().filter(|check| only.is_none_or(|name| name == check.0)) {
+        check(root, &work, &binary)?;
     }
     if chosen.is_empty() {
         return Ok(());
     }
     install(REFERENCE, &work, install_etcd)?;
     for client in &chosen {
-        install(client.name, &work, client.install)?;
+        install(client.folder, &work, client.install)?;
     }
     let scripts = root.join("tests/conformance");
     let listed = scripts.join("differences.txt");
@@ -121,7 +139,7 @@ pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
 }
 
 /// Installs what is called `name` below `work`, once.
-fn install(name: &str, work: &Path, put: fn(&Path) -> Result<(), String>) -> Result<(), String> {
+fn install(name: &str, work: &Path, put: impl Fn(&Path) -> Result<(), String>) -> Result<(), String> {
     let folder = work.join(name);
     let ready = folder.join(".installed");
     if ready.exists() {
@@ -156,7 +174,7 @@ fn run_script(
         _ => None,
     };
     let cluster = Cluster::start(binary, &work.join("cluster"), protocol, flags, security.as_ref())?;
-    let mut command = (client.drive)(&work.join(client.name), scripts);
+    let mut command = (client.drive)(&work.join(client.folder), scripts);
     command.envs(security.iter().flat_map(Security::environment));
     command.arg(cluster.endpoints()).env("ANSWERS", &transcript).env("UNUSED_PORTS", cluster.unused_ports());
     if protocol.is_some() {
@@ -180,7 +198,7 @@ fn compare_tools(
     binary: &Path,
     known: &mut KnownDifferences,
 ) -> Result<String, String> {
-    let theirs = etcd_program(&work.join(TOOL), "etcdctl")?;
+    let theirs = etcd_program(&work.join(REFERENCE), "etcdctl")?;
     // Under this name, the binary acts only as etcdctl.
     let ours = work.join("etcdctl-of-sinew/etcdctl");
     let folder = ours.parent().ok_or("the path has no parent directory")?;
@@ -240,6 +258,14 @@ fn unpack(folder: &Path, packages: impl Fn() -> Result<Vec<String>, String>) -> 
     Ok(())
 }
 
+/// The Debian packages that an installation of `wanted` would add to this machine.
+fn missing_packages(wanted: &[&str]) -> Result<Vec<String>, String> {
+    let simulated = Command::new("apt-get").args(["-s", "install", "--no-install-recommends"]).args(wanted).output();
+    let simulated = simulated.map_err(|cause| format!("apt-get: {cause}"))?;
+    let listed = String::from_utf8_lossy(&simulated.stdout);
+    Ok(listed.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).map(str::to_owned).collect())
+}
+
 fn drive_etcdctl(folder: &Path, scripts: &Path) -> Command {
     let mut command = Command::new("bash");
     command.arg(scripts.join("etcdctl.sh")).env("ETCDCTL", folder.join("usr/bin/etcdctl"));
@@ -287,14 +313,29 @@ fn drive_aetcd(folder: &Path, scripts: &Path) -> Command {
     drive_python(folder, &scripts.join("aetcd_client.py"))
 }
 
+/// The JSON clients and the linters. The file pins their dependencies too.
+fn install_requirements(folder: &Path) -> Result<(), String> {
+    let requirements = crate::root().join("tests/conformance/requirements.txt");
+    install_python(folder, &["--no-deps", "-r", &requirements.to_string_lossy()])
+}
+
+fn drive_curl(folder: &Path, scripts: &Path) -> Command {
+    drive_python(folder, &scripts.join("curl_client.py"))
+}
+
+fn drive_etcd3gw(folder: &Path, scripts: &Path) -> Command {
+    drive_python(folder, &scripts.join("etcd3gw_client.py"))
+}
+
 fn install_python(folder: &Path, packages: &[&str]) -> Result<(), String> {
     run_command(Command::new("python3").args(["-m", "venv"]).arg(folder))?;
-    run_command(Command::new(folder.join("bin/pip")).args(["--quiet", "install"]).args(packages))
+    run_command(Command::new(folder.join("bin/pip")).args(["--quiet", "install", "--no-compile"]).args(packages))
 }
 
 fn drive_python(folder: &Path, script: &Path) -> Command {
     let mut command = Command::new(folder.join("bin/python"));
-    command.arg(script);
+    // Only the modules that are used get compiled, and nothing is written next to the scripts.
+    command.arg(script).env("PYTHONPYCACHEPREFIX", folder.join("cache"));
     command
 }
 
@@ -312,12 +353,9 @@ fn drive_node(folder: &Path, scripts: &Path) -> Command {
 /// Debian's Go and the sources of etcd's own client with all they need, unpacked without installing them.
 fn install_clientv3(folder: &Path) -> Result<(), String> {
     unpack(folder, || {
-        // What an installation would bring; only Go's own packages matter for building.
-        let wanted = ["-s", "install", "--no-install-recommends", "golang-1.19-go", "golang-etcd-server-dev"];
-        let simulated = Command::new("apt-get").args(wanted).output().map_err(|cause| format!("apt-get: {cause}"))?;
-        let listed = String::from_utf8_lossy(&simulated.stdout);
-        let names = listed.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
-        let names: Vec<String> = names.filter(|name| name.starts_with("golang-")).map(str::to_owned).collect();
+        // Only Go's own packages matter for building.
+        let mut names = missing_packages(&["golang-1.19-go", "golang-etcd-server-dev"])?;
+        names.retain(|name| name.starts_with("golang-"));
         if names.is_empty() { Err("apt-get lists no Go packages".to_owned()) } else { Ok(names) }
     })
 }

@@ -9,9 +9,11 @@ const USAGE: &str = "usage: cargo xtask TASK
   fix                 regenerate code, apply automatic lint fixes, and format
   tidy                check the repository rules
   codegen [--check]   generate code from proto/, or only check that it is up to date
-  conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|jobs|faults]
+  conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|curl|etcd3gw]
                       run third-party clients against three real nodes, and compare the responses with
                       etcd's (installs the clients and etcd in target/)
+  conformance --only lint|jobs|faults|patroni|round-trip|switch
+                      run one of its other checks
   release COMMIT      build the binary of an earlier commit, for upgrade tests
   dist [--debug | --binary FILE]
                       build a Debian package, a tarball and debug symbols in target/dist, from a release build,

@@ -164,7 +164,7 @@ func keys(ctx context.Context, client *clientv3.Client) {
 	must("put", err)
 	again, err := client.Put(ctx, "go/a", "2", clientv3.WithPrevKV())
 	must("put again", err)
-	same("revision moves by one", put.Header.Revision+1, again.Header.Revision)
+	same("revision increases", true, again.Header.Revision > put.Header.Revision)
 	same("previous value", "1", string(again.PrevKv.Value))
 	for _, name := range []string{"b", "c", "d"} {
 		_, err = client.Put(ctx, "go/"+name, name)

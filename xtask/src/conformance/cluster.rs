@@ -4,8 +4,10 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::security::Security;
@@ -14,6 +16,9 @@ use super::security::Security;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The ports for servers. They are below those of the black-box suite, and below those of outgoing connections, which
+/// could otherwise take a port between its selection and its use.
+const PORTS: Range<u16> = 10_000..12_000;
 
 /// A running cluster; dropping it kills the nodes.
 pub(super) struct Cluster {
@@ -37,10 +42,7 @@ impl Cluster {
         flags: &[&str],
         security: Option<&Security>,
     ) -> Result<Self, String> {
-        if folder.exists() {
-            fs::remove_dir_all(folder).map_err(|cause| format!("clearing {}: {cause}", folder.display()))?;
-        }
-        fs::create_dir_all(folder).map_err(|cause| format!("creating {}: {cause}", folder.display()))?;
+        clear(folder)?;
         let ports = free_ports(11)?;
         let (clients, rest) = ports.split_at(3);
         let (peers, rest) = rest.split_at(3);
@@ -91,8 +93,7 @@ impl Cluster {
 
     /// Two free ports for members that never start, comma separated.
     pub(super) fn unused_ports(&self) -> String {
-        let each: Vec<String> = self.unused.iter().map(u16::to_string).collect();
-        each.join(",")
+        joined(&self.unused)
     }
 
     /// The process id of each node, comma separated.
@@ -148,10 +149,30 @@ fn is_healthy(port: u16) -> bool {
     ask().is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
 }
 
-/// Unused ports. All are bound at once, so that they differ.
-fn free_ports(count: usize) -> Result<Vec<u16>, String> {
-    let bind = |_| TcpListener::bind(("127.0.0.1", 0)).map_err(|cause| format!("no free port: {cause}"));
-    let listeners = (0..count).map(bind).collect::<Result<Vec<_>, _>>()?;
-    let port = |listener: &TcpListener| listener.local_addr().map(|at| at.port()).map_err(|cause| cause.to_string());
-    listeners.iter().map(port).collect()
+/// Makes `folder` an empty directory.
+pub(super) fn clear(folder: &Path) -> Result<(), String> {
+    if folder.exists() {
+        fs::remove_dir_all(folder).map_err(|cause| format!("clearing {}: {cause}", folder.display()))?;
+    }
+    fs::create_dir_all(folder).map_err(|cause| format!("creating {}: {cause}", folder.display()))
+}
+
+/// Unused ports, which differ from those of earlier calls.
+pub(super) fn free_ports(count: usize) -> Result<Vec<u16>, String> {
+    static TRIED: AtomicUsize = AtomicUsize::new(0);
+    // Concurrent runs start at different ports.
+    let start = std::process::id() as usize * 97;
+    let candidates = PORTS.cycle().skip((start + TRIED.load(Ordering::Relaxed)) % PORTS.len());
+    let is_free = |port: &u16| {
+        TRIED.fetch_add(1, Ordering::Relaxed);
+        TcpListener::bind(("127.0.0.1", *port)).is_ok()
+    };
+    let ports: Vec<u16> = candidates.take(PORTS.len()).filter(is_free).take(count).collect();
+    if ports.len() == count { Ok(ports) } else { Err(format!("fewer than {count} of the ports {PORTS:?} are free")) }
+}
+
+/// Ports as scripts take them: comma separated.
+pub(super) fn joined(ports: &[u16]) -> String {
+    let each: Vec<String> = ports.iter().map(u16::to_string).collect();
+    each.join(",")
 }
