@@ -15,6 +15,7 @@ mod kv;
 mod lease;
 mod lock;
 mod member;
+mod migrate;
 mod nodes;
 mod partition;
 mod partition_flags;
@@ -24,10 +25,12 @@ mod role;
 mod session;
 mod snapshot;
 mod status;
+mod store;
 mod streams;
 mod top;
 mod txn;
 mod users;
+mod verify;
 mod watch;
 
 use std::io;
@@ -35,12 +38,14 @@ use std::io;
 use connect::{Failure, Globals};
 
 pub use command::Command;
+pub use migrate::MigrateArgs;
 pub use nodes::Listing;
 pub use partition_flags::PartitionFlags;
 pub use print::SnapshotSummary;
-pub use snapshot::{Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
+pub use snapshot::{InputArgs, Operation, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
 pub use streams::Streams;
 pub use top::TopArgs;
+pub use verify::VerifyArgs;
 
 /// Runs a client subcommand on the standard streams.
 ///
@@ -71,6 +76,28 @@ pub fn status(globals: Globals) -> Result<(), Failure> {
 pub fn top(arguments: &TopArgs, globals: Globals) -> Result<(), Failure> {
     let settings = globals.settings()?;
     runtime()?.block_on(top::run(arguments, &settings, &mut io::stdout().lock()))
+}
+
+/// Runs `sinew migrate`.
+///
+/// # Errors
+/// The flags are invalid, or the migration cannot continue.
+pub fn migrate(
+    arguments: &MigrateArgs,
+    globals: Globals,
+    snapshots: &'static (dyn SnapshotFiles + Sync),
+) -> Result<(), Failure> {
+    let settings = globals.settings()?;
+    runtime()?.block_on(migrate::run(arguments, settings, snapshots, &mut io::stdout().lock(), &mut io::stderr()))
+}
+
+/// Runs `sinew verify`.
+///
+/// # Errors
+/// The flags are invalid, the stores cannot be compared, or they differ.
+pub fn verify(arguments: &VerifyArgs, globals: Globals) -> Result<(), Failure> {
+    let settings = globals.settings()?;
+    runtime()?.block_on(verify::run(arguments, settings, &mut io::stdout().lock()))
 }
 
 /// A single thread is enough, because clients mostly wait for responses.

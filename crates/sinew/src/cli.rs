@@ -14,7 +14,7 @@ use connect::Globals;
 use connect::flags::{go_style, with_environment};
 use connect::identity::IdentityArgs;
 use connect::security::TlsArgs;
-use ctl::TopArgs;
+use ctl::{MigrateArgs, TopArgs, VerifyArgs};
 
 use crate::cert::CertArgs;
 use crate::demo::DemoArgs;
@@ -44,7 +44,11 @@ Exit codes:
        failed
   2    Invalid usage
   3    The outcome of the transaction is unknown (txn begin, txn outcome)
+  4    The stores differ (verify)
   130  Terminated by a second interrupt";
+
+/// The subcommands that take the client flags but are not etcdctl's, and so not subcommands of `ctl`.
+const NON_ETCDCTL_SUBCOMMANDS: [&str; 4] = ["status", "top", "migrate", "verify"];
 
 #[derive(Debug, Parser)]
 #[command(
@@ -77,6 +81,10 @@ Examples:
     Status,
     /// Show a live view of hot spots, data sizes and connected clients
     Top(TopArgs),
+    /// Copy the changes of a running etcd or Sinew into a standby cluster
+    Migrate(Box<MigrateArgs>),
+    /// Compare the keys, leases, users and roles of two stores
+    Verify(Box<VerifyArgs>),
     /// Create a new cluster from the data of one surviving member
     Recover(RecoverArgs),
     /// Measure the throughput and latency of a cluster
@@ -122,6 +130,10 @@ pub(crate) enum Invocation {
     Status(Box<Globals>),
     /// Show what the cluster is busy with.
     Top(TopArgs, Box<Globals>),
+    /// Follow another store, or finish the import.
+    Migrate(Box<MigrateArgs>, Box<Globals>),
+    /// Compare two stores.
+    Verify(Box<VerifyArgs>, Box<Globals>),
     /// Recover a cluster from one member.
     Recover(RecoverArgs),
     /// Run a benchmark.
@@ -159,6 +171,8 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
         Action::Cert(arguments) => Invocation::Cert(arguments),
         Action::Status => Invocation::Status(globals()?),
         Action::Top(arguments) => Invocation::Top(arguments, globals()?),
+        Action::Migrate(arguments) => Invocation::Migrate(arguments, globals()?),
+        Action::Verify(arguments) => Invocation::Verify(arguments, globals()?),
         Action::Recover(arguments) => Invocation::Recover(arguments),
         Action::Bench(arguments) => Invocation::Bench(arguments),
         Action::Sim(arguments) => Invocation::Sim(Box::new(arguments)),
@@ -182,7 +196,7 @@ fn command() -> Command {
 /// The command definition without the flags that exist only for compatibility with etcd.
 pub(crate) fn documented() -> Command {
     let mut command = Cli::command();
-    for name in client_subcommands().into_iter().chain(["ctl", "status", "top", "check"].map(str::to_owned)) {
+    for name in subcommands_with_globals() {
         command = command.mut_subcommand(name, with_globals);
     }
     command.mut_subcommand("serve", go_style).mut_subcommand("bench", go_style)
@@ -194,6 +208,11 @@ fn with_globals(subcommand: Command) -> Command {
     // `member li` abbreviates `member list`. `check` is excluded because its argument may be a file name.
     let abbreviates = subcommand.get_name() != "check";
     go_style(Globals::augment_args(subcommand)).about(about).long_about(None).infer_subcommands(abbreviates)
+}
+
+fn subcommands_with_globals() -> Vec<String> {
+    let others = ["ctl", "check"].into_iter().chain(NON_ETCDCTL_SUBCOMMANDS);
+    client_subcommands().into_iter().chain(others.map(str::to_owned)).collect()
 }
 
 fn client_subcommands() -> Vec<String> {
@@ -238,23 +257,36 @@ fn expand(
         let (args, used) = with_environment(args, 2, &shared, &["SINEW_", "ETCDCTL_"], lookup);
         return Ok((args, Sources::from_variables(used)));
     }
-    if ["ctl", "status", "top", "check"].contains(&first.as_str()) || client_subcommands().contains(&first) {
+    if subcommands_with_globals().contains(&first) {
         let globals = Globals::augment_args(Command::new("globals"));
         // After a flag, `perf` would be parsed as a file name rather than as a subcommand of `check`.
         let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
         let at = if first == "check" { end } else { 2 };
-        let (args, used) = with_environment(args, at, &globals, &["SINEW_", "ETCDCTL_"], lookup);
+        let (args, mut used) = with_environment(args, at, &globals, &["SINEW_", "ETCDCTL_"], lookup);
+        let (args, more) = with_environment(args, at, &second_cluster_flags(&first), &["SINEW_"], lookup);
+        used.extend(more);
         return Ok((args, Sources::from_variables(used)));
     }
     Ok((args, Sources::default()))
 }
 
-/// Removes and returns `status` or `top` if it follows the global flags. etcdctl has neither, so they are not
-/// subcommands of `ctl`.
+/// The flags such as `--from-user`, which can be set in the environment to keep passwords off the command line.
+fn second_cluster_flags(subcommand: &str) -> Command {
+    let flags = Command::new("flags");
+    let (all, prefix) = match subcommand {
+        "migrate" => (MigrateArgs::augment_args(flags.clone()), "from-"),
+        "verify" => (VerifyArgs::augment_args(flags.clone()), "against-"),
+        _ => return flags,
+    };
+    flags.args(all.get_arguments().filter(|flag| flag.get_long().is_some_and(|long| long.starts_with(prefix))))
+}
+
+/// Removes and returns one of [`NON_ETCDCTL_SUBCOMMANDS`] if it follows the global flags.
 fn take_non_etcdctl_subcommand(args: &mut Vec<OsString>) -> Option<String> {
     let grammar = go_style(Globals::augment_args(Command::new("sinew"))).allow_external_subcommands(true);
     let matches = grammar.try_get_matches_from(&*args).ok()?;
-    let (subcommand, rest) = matches.subcommand().filter(|(subcommand, _)| ["status", "top"].contains(subcommand))?;
+    let (subcommand, rest) =
+        matches.subcommand().filter(|(subcommand, _)| NON_ETCDCTL_SUBCOMMANDS.contains(subcommand))?;
     args.remove(args.len() - 1 - rest.get_many::<OsString>("").map_or(0, Iterator::count));
     Some(subcommand.to_owned())
 }
@@ -263,7 +295,9 @@ fn take_non_etcdctl_subcommand(args: &mut Vec<OsString>) -> Option<String> {
 fn complete_subcommand(prefix: &str) -> Option<String> {
     let command = Cli::command();
     let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
-    let mut candidates = names.iter().filter(|name| name.starts_with(prefix));
+    // `ver` means `version`, as in etcdctl.
+    let is_candidate = |name: &str| name.starts_with(prefix) && (name != "verify" || !"version".starts_with(prefix));
+    let mut candidates = names.iter().filter(|name| is_candidate(name));
     match (candidates.next(), candidates.next()) {
         (Some(subcommand), None) if !prefix.is_empty() => Some((*subcommand).to_owned()),
         _ => None,
@@ -319,6 +353,8 @@ mod tests {
             Invocation::Client(_, globals)
             | Invocation::Status(globals)
             | Invocation::Top(_, globals)
+            | Invocation::Migrate(_, globals)
+            | Invocation::Verify(_, globals)
             | Invocation::Check(_, globals) => globals.settings().expect("fine").endpoints,
             other => panic!("not a client subcommand: {other:?}"),
         }
@@ -387,6 +423,8 @@ mod tests {
             &["sinew", "member", "list", "--endpoints=a:1,b:2"],
             &["sinew", "status", "--endpoints=a:1,b:2"],
             &["sinew", "top", "--once", "--endpoints=a:1,b:2"],
+            &["sinew", "--endpoints=a:1,b:2", "migrate", "--from=c:3"],
+            &["sinew", "verify", "--against=c:3", "--endpoints=a:1,b:2"],
             &["sinew", "check", "cluster", "--endpoints=a:1,b:2"],
         ] {
             let invocation = read(args).unwrap_or_else(|error| panic!("{args:?}: {error}"));
@@ -424,6 +462,7 @@ mod tests {
             &["etcdctl", "comp", "2"],
             &["etcdctl", "--hex", "mem", "li"],
             &["sinew", "endp", "stat"],
+            &["sinew", "ver"],
             &["etcdutl", "snap", "stat", "file"],
             &["etcdctl", "check", "perf"],
             &["etcdctl", "--hex", "check", "perf", "--load=s"],

@@ -47,6 +47,8 @@ fn main() -> ExitCode {
         Ok(Invocation::Manual(arguments)) => exit(shell_docs::manual(&arguments, cli::documented())),
         Ok(Invocation::Status(globals)) => exit(ctl::status(*globals)),
         Ok(Invocation::Top(arguments, globals)) => exit(ctl::top(&arguments, *globals)),
+        Ok(Invocation::Migrate(arguments, globals)) => exit(ctl::migrate(&arguments, *globals, &LocalSnapshots)),
+        Ok(Invocation::Verify(arguments, globals)) => exit(ctl::verify(&arguments, *globals)),
         Ok(Invocation::Client(command, globals)) => exit(ctl::run(*command, *globals, &LocalSnapshots)),
         Err(error) => {
             // clap chooses the stream. If it is closed, the error cannot be reported anywhere.

@@ -1,7 +1,7 @@
 //! `sinew status`: a summary of the cluster's health for operators.
 //!
 //! It reports availability, the number of further failures tolerated, the leader, lagging members and problems. The
-//! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`, `Nodes.List`) and from one
+//! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`, `Nodes.Availability`) and from one
 //! linearizable read, so availability is observed and not inferred.
 //!
 //! Scripts match the labels and the lines of the report, in text and in JSON, so their wording must not change.
@@ -13,9 +13,10 @@ use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
+use api::sinew::v1::ImportStatusRequest;
 use api::sinew::v1::partition_placement::Health;
 use bytes::Bytes;
-use connect::client::AttemptError;
+use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 use tokio::time::Instant;
@@ -52,6 +53,8 @@ struct Report {
     members: Vec<MemberStatus>,
     /// The replicas and votes of the members; `None` if the server does not report them.
     placement: Result<Option<Listing>, String>,
+    /// The revision up to which a standby has imported; `None` for other clusters.
+    import_cursor: Result<Option<i64>, String>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -97,7 +100,8 @@ impl Report {
                 Err(failure) => Err(failure.reason()),
             }
         };
-        let (statuses, read, placement) = tokio::join!(statuses, read, Listing::fetch_if_supported(&client));
+        let (statuses, read, placement, import_cursor) =
+            tokio::join!(statuses, read, Listing::fetch_availability(&client), import_cursor(&client));
         let placement = placement.map_err(Failure::reason);
         let members = members
             .into_iter()
@@ -105,10 +109,16 @@ impl Report {
             .zip(statuses)
             .map(|((member, url), status)| MemberStatus { member, url, status })
             .collect();
-        Ok(Self { cluster: known.header.map_or(0, |header| header.cluster_id), members, placement, read })
+        Ok(Self {
+            cluster: known.header.map_or(0, |header| header.cluster_id),
+            members,
+            placement,
+            import_cursor,
+            read,
+        })
     }
 
-    /// Whether requests succeed, writes included.
+    /// Whether requests succeed, writes included. For a standby, these are the writes of its import.
     fn is_available(&self) -> bool {
         self.read.is_ok() && !self.refuses_writes() && self.leaderless_partitions().is_none()
     }
@@ -257,6 +267,9 @@ impl Report {
         if let (Ok(_), Err(reason)) = (&self.read, &self.placement) {
             lines.push(format!("the holders of the partitions are unknown, so fewer members may be spare: {reason}"));
         }
+        if let (Ok(_), Err(reason)) = (&self.read, &self.import_cursor) {
+            lines.push(format!("cannot determine whether the cluster is a standby: {reason}"));
+        }
         lines.extend(self.alarms().into_iter().map(|alarm| {
             let entry = self.members.iter().find(|entry| entry.member.id == alarm.member());
             alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
@@ -307,6 +320,11 @@ impl Report {
             self.cluster,
             self.revision()
         );
+        if let Ok(Some(cursor)) = self.import_cursor {
+            text.push_str(&format!(
+                "Standby         imported up to revision {cursor}; writes are refused until `sinew migrate --finish`\n"
+            ));
+        }
         if let Some(listing) = self.shown_placement() {
             let (count, settings) = (listing.response.partitions.len(), listing.settings());
             let paused = if settings.paused { ", moves are paused" } else { "" };
@@ -389,6 +407,10 @@ impl Report {
         object.raw("failures_left", Some(left.to_string()));
         object.raw("leader", Some(self.leader().map_or("null".to_owned(), |leader| format!("\"{leader:x}\""))));
         object.raw("revision", Some(self.revision().to_string()));
+        if let Ok(cursor) = self.import_cursor {
+            object.raw("standby", Some(cursor.is_some().to_string()));
+            object.raw("import_cursor", cursor.map(|cursor| cursor.to_string()));
+        }
         if let Some(listing) = self.listing() {
             object.raw("partitions", Some(listing.response.partitions.len().to_string()));
             object.always_text("replication_factor", &listing.settings().replication_factor);
@@ -420,6 +442,15 @@ impl Report {
             object.raw("lag_entries", Some(self.lag(status).to_string()));
         }
         object.finish()
+    }
+}
+
+/// The cursor, if the cluster is a standby. The read is serializable, so that it also works without a quorum.
+async fn import_cursor(client: &Client) -> Result<Option<i64>, String> {
+    match client.call(Kind::Read, ImportStatusRequest { serializable: true }).await {
+        Ok(status) => Ok(status.importing.then_some(status.cursor)),
+        Err(failure) if failure.server_error() == Some(ServerError::Unimplemented) => Ok(None),
+        Err(failure) => Err(failure.reason()),
     }
 }
 
@@ -460,7 +491,7 @@ mod tests {
 
     fn report(members: Vec<MemberStatus>, available: bool) -> Report {
         let read = if available { Ok(Duration::from_millis(2)) } else { Err("etcdserver: no leader".to_owned()) };
-        Report { cluster: 0xc, members, placement: Ok(None), read }
+        Report { cluster: 0xc, members, placement: Ok(None), import_cursor: Ok(None), read }
     }
 
     #[test]

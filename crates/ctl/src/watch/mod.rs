@@ -2,7 +2,7 @@
 //!
 //! Invariant: each event is printed once, whatever happens to the connection; see [`resume`].
 
-mod resume;
+pub(crate) mod resume;
 
 use std::ffi::OsString;
 use std::process::Command;

@@ -208,7 +208,7 @@ impl Watcher {
 }
 
 /// The error with which the creation of a watch was rejected. Servers send it as text, formatted by `grpc-go`.
-fn rejection(response: &WatchResponse) -> Option<Status> {
+pub(crate) fn rejection(response: &WatchResponse) -> Option<Status> {
     let reason = response.cancel_reason.as_str();
     let message = reason.split_once(" desc = ").map_or(reason, |(_, message)| message);
     (response.created && response.canceled).then(|| Status::unknown(message))

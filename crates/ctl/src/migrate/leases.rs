@@ -1,0 +1,30 @@
+//! Copies leases, which a watch does not carry.
+//!
+//! Invariant: a lease is removed from the target only if the source lacked it after the target had it. A slow process
+//! therefore cannot remove a new lease that a faster one has copied.
+
+use api::sinew::v1::{ImportLeasesRequest, ImportedLease};
+use base::limits::IMPORT_LEASES_MAX;
+
+use super::context::Context;
+use crate::store::Error;
+
+/// Adds and removes leases until the target has those of the source.
+///
+/// The TTL of a lease changes only if a client revokes it and grants the same ID again, and reading it takes a request.
+/// So the TTLs of leases that the target has are copied again only if there are at most `refresh_max`.
+pub(super) async fn copy(context: &Context<'_>, refresh_max: usize) -> Result<(), Error> {
+    let copied = context.target.lease_ids().await?;
+    let current = context.source.lease_ids().await?;
+    let wanted = current.iter().copied().filter(|id| copied.len() <= refresh_max || !copied.contains(id));
+    let ttls = context.source.granted_ttls(wanted).await?;
+    let leases: Vec<_> = ttls.into_iter().map(|(id, ttl)| ImportedLease { id, ttl }).collect();
+    for leases in leases.chunks(IMPORT_LEASES_MAX) {
+        context.target.call(ImportLeasesRequest { leases: leases.to_vec(), removed: Vec::new() }).await?;
+    }
+    let removed: Vec<i64> = copied.difference(&current).copied().collect();
+    for removed in removed.chunks(IMPORT_LEASES_MAX) {
+        context.target.call(ImportLeasesRequest { leases: Vec::new(), removed: removed.to_vec() }).await?;
+    }
+    Ok(())
+}

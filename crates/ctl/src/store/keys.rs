@@ -1,0 +1,69 @@
+//! Reads all keys of a [`Store`] at one revision, in pages of bounded size.
+
+use std::collections::VecDeque;
+
+use api::etcdserverpb::RangeRequest;
+use api::mvccpb::KeyValue;
+use bytes::Bytes;
+use connect::server_error::ServerError;
+use prost::Message as _;
+use tonic::Code;
+
+use super::{Error, Store};
+
+/// As both the key and the end of a range, this selects every key.
+pub(crate) const ALL_KEYS: Bytes = Bytes::from_static(&[0]);
+
+/// The size that pages are adjusted to.
+const PAGE_BYTES: usize = 8 * 1024 * 1024;
+/// The keys of the first page. So many of the largest values fit in a response.
+const PAGE_KEYS_FIRST: usize = 32;
+/// The most keys in a page. etcd counts the remaining keys for each page, so small pages are slow.
+const PAGE_KEYS_MAX: usize = 10_000;
+
+/// The keys of a store in ascending order.
+pub(crate) struct Pages<'a> {
+    store: &'a Store,
+    revision: i64,
+    /// The first key of the next page; `None` after the last page.
+    next: Option<Bytes>,
+    limit: usize,
+    /// The keys that were read and not yet taken.
+    pub(crate) keys: VecDeque<KeyValue>,
+    /// The number of keys at the revision; known after the first page.
+    pub(crate) total: Option<i64>,
+}
+
+impl<'a> Pages<'a> {
+    /// Starts before the first key.
+    pub(crate) fn new(store: &'a Store, revision: i64) -> Self {
+        Self { store, revision, next: Some(ALL_KEYS), limit: PAGE_KEYS_FIRST, keys: VecDeque::new(), total: None }
+    }
+
+    /// Reads the next page if all keys were taken. Afterwards `keys` is empty only at the end.
+    pub(crate) async fn fill(&mut self) -> Result<(), Error> {
+        while let Some(key) = self.next.clone().filter(|_| self.keys.is_empty()) {
+            let (limit, revision) = (self.limit as i64, self.revision);
+            let request = RangeRequest { key, range_end: ALL_KEYS, limit, revision, ..RangeRequest::default() };
+            let page = match self.store.call(request).await {
+                Err(error) if self.limit > 1 && may_be_too_large(&error) => {
+                    self.limit = self.limit.div_ceil(16);
+                    continue;
+                }
+                page => page?,
+            };
+            let key_bytes = page.encoded_len().div_ceil(page.kvs.len().max(1)).max(1);
+            self.limit = (PAGE_BYTES / key_bytes).clamp(1, PAGE_KEYS_MAX.min(self.limit * 4));
+            self.next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat().into());
+            self.total.get_or_insert(page.count);
+            self.keys = page.kvs.into();
+        }
+        Ok(())
+    }
+}
+
+/// The client reports an oversized response as `OutOfRange`. A server refuses to build one, or times out.
+fn may_be_too_large(error: &Error) -> bool {
+    matches!(error, Error::Unavailable(_))
+        || error.code() == Some(Code::OutOfRange) && !error.is(ServerError::Compacted)
+}

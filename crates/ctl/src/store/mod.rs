@@ -1,0 +1,305 @@
+//! A cluster that `migrate` and `verify` work with for a long time: Sinew, or etcd 3.4 or later.
+//!
+//! Unlike [`Client`], which connects for each request, a [`Store`] keeps one connection and replaces it when it fails.
+//! Invariants: it sends only requests that are safe to repeat, and every member that it uses belongs to the cluster
+//! that it reached first.
+
+mod flags;
+mod keys;
+mod leases;
+mod users;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use api::etcdserverpb::{RangeRequest, StatusRequest};
+use api::sinew::v1::{ImportStatusRequest, ImportStatusResponse};
+use bytes::Bytes;
+use connect::client::{UnaryRequest, unary};
+use connect::identity::Identity;
+use connect::server_error::ServerError;
+use connect::{Client, Failure, Settings};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+
+pub(crate) use flags::{AgainstFlags, FromFlags};
+pub(crate) use keys::{ALL_KEYS, Pages};
+pub(crate) use users::{AuthVersion, Users};
+
+/// The delay after all endpoints have failed.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// The largest response to a unary call. A page of keys that exceeds it is requested again with fewer keys.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Why a step failed.
+#[derive(Debug)]
+pub(crate) enum Error {
+    /// No member served a request. Repeating the step may succeed.
+    Unavailable(String),
+    /// A member rejected a request, and so would every other.
+    Rejected {
+        /// The member's response.
+        status: Status,
+        /// The text for the user.
+        message: String,
+    },
+    /// The command cannot continue.
+    Fatal(Failure),
+}
+
+impl Error {
+    /// An error that ends the command with exit code 1.
+    pub(crate) fn fatal(message: String) -> Self {
+        Self::Fatal(Failure::Request(message))
+    }
+
+    /// The status code of a rejection.
+    pub(crate) fn code(&self) -> Option<Code> {
+        self.status().map(Status::code)
+    }
+
+    /// Whether this is a rejection with `error`.
+    pub(crate) fn is(&self, error: ServerError) -> bool {
+        self.status().and_then(ServerError::of) == Some(error)
+    }
+
+    fn status(&self) -> Option<&Status> {
+        match self {
+            Self::Rejected { status, .. } => Some(status),
+            Self::Unavailable(_) | Self::Fatal(_) => None,
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Unavailable(message) | Error::Rejected { message, .. } => Self::Request(message),
+            Error::Fatal(failure) => failure,
+        }
+    }
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Self::Fatal(error.into())
+    }
+}
+
+/// A cluster.
+pub(crate) struct Store {
+    /// What messages call it.
+    name: &'static str,
+    /// The flag that gives its credentials.
+    user_flag: &'static str,
+    settings: Settings,
+    /// The index of the next endpoint to try.
+    next: Cell<usize>,
+    cluster: Cell<Option<u64>>,
+    link: RefCell<Option<Rc<Link>>>,
+    /// Held while connecting, so that concurrent requests share one connection.
+    connecting: Mutex<()>,
+}
+
+/// An authenticated connection to one member.
+pub(crate) struct Link {
+    name: &'static str,
+    user_flag: &'static str,
+    endpoint: String,
+    client: Client,
+    channel: Channel,
+    token: Option<String>,
+    has_password: bool,
+    timeout: Duration,
+}
+
+impl Store {
+    /// Connects lazily.
+    pub(crate) fn new(name: &'static str, user_flag: &'static str, settings: Settings) -> Self {
+        let (next, cluster, link) = Default::default();
+        Self { name, user_flag, settings, next, cluster, link, connecting: Mutex::new(()) }
+    }
+
+    /// What messages call this cluster.
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Connects to both clusters, and fails if they are the same one.
+    pub(crate) async fn connect_with(&self, other: &Self) -> Result<(), Error> {
+        tokio::try_join!(self.revision(), other.revision())?;
+        if self.cluster.get() != other.cluster.get() {
+            return Ok(());
+        }
+        Err(Error::Fatal(Failure::Usage(format!(
+            "{} ({}) and {} ({}) are the same cluster; check the endpoints",
+            self.name,
+            self.settings.endpoints.join(","),
+            other.name,
+            other.settings.endpoints.join(",")
+        ))))
+    }
+
+    /// The current revision, from a linearizable read.
+    pub(crate) async fn revision(&self) -> Result<i64, Error> {
+        self.with_link(async |link| self.revision_at(link).await).await
+    }
+
+    /// The state of the import; `None` if the server is etcd or an older release.
+    pub(crate) async fn import_status(&self) -> Result<Option<ImportStatusResponse>, Error> {
+        match self.call(ImportStatusRequest::default()).await {
+            Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
+            response => response.map(Some),
+        }
+    }
+
+    /// Sends a request that is safe to repeat.
+    pub(crate) async fn call<M: UnaryRequest + Clone>(&self, message: M) -> Result<M::Response, Error> {
+        self.with_link(async |link| link.call(message.clone()).await).await
+    }
+
+    /// Runs `step` at one member, and repeats it at others while they are unavailable. The retries outlast an election,
+    /// but a cluster that was never reached is reported after the dial timeout.
+    pub(crate) async fn with_link<T>(&self, step: impl AsyncFn(&Rc<Link>) -> Result<T, Error>) -> Result<T, Error> {
+        let started = Instant::now();
+        loop {
+            let mut reasons = Vec::new();
+            for _ in &self.settings.endpoints {
+                let result = match self.link().await {
+                    Ok(link) => self.release_if_failed(&link, step(&link).await),
+                    Err(error) => Err(error),
+                };
+                match result {
+                    Err(Error::Unavailable(reason)) => reasons.push(reason),
+                    result => return result,
+                }
+            }
+            let more = if self.cluster.get().is_some() { self.settings.command_timeout } else { Duration::ZERO };
+            if started.elapsed() >= self.settings.dial_timeout + more {
+                return Err(Error::Unavailable(reasons.join("; ")));
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+    }
+
+    /// Makes the next request use another endpoint if `result` shows that `link` has failed.
+    pub(crate) fn release_if_failed<T>(&self, link: &Rc<Link>, result: Result<T, Error>) -> Result<T, Error> {
+        if matches!(result, Err(Error::Unavailable(_))) {
+            // A concurrent request may have replaced the link already.
+            self.link.borrow_mut().take_if(|current| Rc::ptr_eq(current, link));
+        }
+        result
+    }
+
+    async fn link(&self) -> Result<Rc<Link>, Error> {
+        let _connecting = self.connecting.lock().await;
+        if let Some(link) = self.link.borrow().clone() {
+            return Ok(link);
+        }
+        let endpoints = &self.settings.endpoints;
+        let at = self.next.replace((self.next.get() + 1) % endpoints.len());
+        let link = Rc::new(self.connect(&endpoints[at]).await?);
+        self.revision_at(&link).await?;
+        self.link.replace(Some(Rc::clone(&link)));
+        Ok(link)
+    }
+
+    async fn connect(&self, endpoint: &str) -> Result<Link, Error> {
+        let client = Client::new(&self.settings);
+        let channel = client.connect(endpoint).await;
+        let unreachable =
+            |reason| Error::Unavailable(format!("cannot connect to {} at {endpoint}: {reason}", self.name));
+        let mut link = Link {
+            name: self.name,
+            user_flag: self.user_flag,
+            endpoint: endpoint.to_owned(),
+            channel: channel.map_err(unreachable)?,
+            client,
+            token: None,
+            has_password: matches!(self.settings.identity, Identity::Password { .. }),
+            timeout: self.settings.command_timeout,
+        };
+        link.token = link.in_time(link.client.token(link.channel.clone())).await?;
+        Ok(link)
+    }
+
+    /// Reads the revision at one member. Afterwards that member has applied everything that was committed before, including leases and users.
+    pub(crate) async fn revision_at(&self, link: &Link) -> Result<i64, Error> {
+        // This range is almost certainly empty, but reading it involves every partition.
+        let (key, range_end) = (Bytes::from_static(b"health"), Bytes::from_static(b"health!"));
+        let read = link.call(RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() }).await?;
+        let header = read.header.unwrap_or_default();
+        match self.cluster.get() {
+            Some(first) if first != header.cluster_id => Err(Error::fatal(format!(
+                "{} belongs to cluster {:x}, but {} is cluster {first:x}; specify members of only one cluster",
+                link.endpoint, header.cluster_id, self.name
+            ))),
+            Some(_) | None => {
+                self.cluster.set(Some(header.cluster_id));
+                Ok(header.revision)
+            }
+        }
+    }
+}
+
+impl Link {
+    /// Sends a request once.
+    pub(crate) async fn call<M: UnaryRequest>(&self, message: M) -> Result<M::Response, Error> {
+        let (channel, mut request) = self.prepare(message)?;
+        request.set_timeout(self.timeout);
+        Ok(self.in_time(unary(channel, request, RESPONSE_BYTES_MAX)).await?.into_inner())
+    }
+
+    /// The connection, and a request with the token. For streams.
+    pub(crate) fn prepare<M>(&self, message: M) -> Result<(Channel, Request<M>), Error> {
+        let request = self.client.with_metadata(self.token.clone(), message).map_err(|status| self.error(status))?;
+        Ok((self.channel.clone(), request))
+    }
+
+    /// The major and minor version of the etcd API that the member reports.
+    pub(crate) async fn version(&self) -> Result<(u32, u32), Error> {
+        let version = self.call(StatusRequest {}).await?.version;
+        let mut numbers = version.split('.').map_while(|number| number.parse().ok());
+        let unknown = || Error::fatal(format!("{} reports the unknown version {version:?}", self.name));
+        numbers.next().zip(numbers.next()).ok_or_else(unknown)
+    }
+
+    /// Applies the command timeout.
+    pub(crate) async fn in_time<T>(&self, response: impl Future<Output = Result<T, Status>>) -> Result<T, Error> {
+        let timed_out = |_| Err(Status::deadline_exceeded("the request timed out"));
+        timeout(self.timeout, response).await.unwrap_or_else(timed_out).map_err(|status| self.error(status))
+    }
+
+    /// Classifies and describes a status from this member.
+    pub(crate) fn error(&self, status: Status) -> Error {
+        let error = ServerError::of(&status);
+        let is_temporary = match error {
+            // The next connection obtains a new token.
+            Some(ServerError::StaleToken) => self.has_password,
+            Some(ServerError::UserNameEmpty) => self.has_password && self.token.is_none(),
+            Some(ServerError::NotSupportedForLearner) => true,
+            // The rejection of a watch has no code.
+            Some(ServerError::PermissionDenied) => false,
+            _ => matches!(
+                status.code(),
+                Code::Unavailable
+                    | Code::DeadlineExceeded
+                    | Code::Cancelled
+                    | Code::Unknown
+                    | Code::Internal
+                    | Code::Aborted
+                    | Code::ResourceExhausted
+            ),
+        };
+        let advice = match error {
+            Some(ServerError::UserNameEmpty) => format!("; authentication is enabled: add {} root", self.user_flag),
+            Some(ServerError::PermissionDenied) => format!("; give {} a user with the root role", self.user_flag),
+            _ => String::new(),
+        };
+        let message = format!("{} at {}: {}{advice}", self.name, self.endpoint, self.client.explain(status.clone()));
+        if is_temporary { Error::Unavailable(message) } else { Error::Rejected { status, message } }
+    }
+}

@@ -1,0 +1,182 @@
+//! `sinew verify --against`: compares the keys, leases, users and roles of two stores through the API.
+//!
+//! Invariant: it only reads, and its memory does not grow with the number of keys. Keys are compared at fixed
+//! revisions. Leases and users have no history, so while one store follows the other, only lasting differences count.
+
+mod compare;
+mod report;
+
+use std::cmp::Ordering;
+use std::io::Write;
+use std::time::Duration;
+
+use clap::Args;
+use connect::server_error::ServerError;
+use connect::{Failure, Format, Settings, progress_bar};
+use tokio::time::sleep;
+
+use self::compare::Difference;
+use self::report::Report;
+use crate::store::{AgainstFlags, Error, Pages, Store};
+
+/// The exit code if the stores differ. It is not 1, which means that they could not be compared.
+const EXIT_DIFFERENT: u8 = 4;
+/// How often the leases and users of a standby are compared again before a difference counts.
+const RECHECKS_MAX: usize = 5;
+/// The delay before each of these comparisons, in which `migrate` polls the source at least once.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Arguments of `verify`.
+#[derive(Debug, Args)]
+#[command(after_help = "Compares the cluster at --endpoints with another store, which may be etcd or Sinew: keys with
+their values, revisions, versions and leases; the TTLs of leases; users, roles and permissions.
+Passwords, the remaining time of leases and older revisions are not compared.
+
+A standby is compared at its cursor, so `sinew migrate` and the clients of the source may keep
+running. Otherwise the latest revision of each store is compared.
+
+Exits with code 0 if the stores match, 4 if they differ, and 1 if they could not be compared.
+
+Examples:
+  sinew verify --against 10.0.0.1:2379 --endpoints 10.0.1.1:2379
+  sinew verify --against 10.0.0.1:2379 --endpoints 10.0.1.1:2379 --rev 4711 -w json")]
+pub struct VerifyArgs {
+    /// Endpoints of the other store
+    #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
+    against: Vec<String>,
+    /// Compare only the keys, as they were at this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    rev: Option<i64>,
+    /// Maximum number of differences to list; all are counted
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    limit: usize,
+    #[command(flatten)]
+    flags: AgainstFlags,
+}
+
+/// Compares the stores and prints the result.
+pub(crate) async fn run(arguments: &VerifyArgs, settings: Settings, out: &mut dyn Write) -> Result<(), Failure> {
+    let render = match settings.style.format {
+        Format::Simple => Report::text,
+        Format::Json => Report::json,
+        Format::Table | Format::Fields | Format::Protobuf => {
+            return Err(Failure::Usage("verify supports only -w simple or json".to_owned()));
+        }
+    };
+    let other =
+        Store::new("the other store", "--against-user", arguments.flags.settings(&arguments.against, &settings)?);
+    let this = Store::new("this store", "--user", settings);
+    this.connect_with(&other).await?;
+    let report = verify(arguments, &this, &other).await?;
+    out.write_all(render(&report).as_bytes())?;
+    out.flush()?;
+    if report.is_match() { Ok(()) } else { Err(Failure::Exit(EXIT_DIFFERENT)) }
+}
+
+async fn verify(arguments: &VerifyArgs, this: &Store, other: &Store) -> Result<Report, Error> {
+    // The cursors are read first, so that the source has reached them.
+    let cursors = tokio::try_join!(cursor(this), cursor(other))?;
+    let latest = tokio::try_join!(this.revision(), other.revision())?;
+    let common = match cursors {
+        (Some(cursor), _) if cursor <= latest.1 => Some(cursor),
+        (_, Some(cursor)) if cursor <= latest.0 => Some(cursor),
+        _ => None,
+    };
+    let revisions = arguments.rev.or(common).map_or(latest, |revision| (revision, revision));
+    let mut report = Report::new(revisions, latest, arguments.limit);
+    // A higher revision is harmless, for example after a restore with a bump. A lower one breaks clients that move here.
+    if revisions.0 < revisions.1 {
+        report.add(Difference::revision(revisions.0, revisions.1));
+    }
+    compare_keys(this, other, &mut report).await?;
+    if arguments.rev.is_some() {
+        report.not_compared.push("leases, users and roles (they have no history)");
+        return Ok(report);
+    }
+    let rechecks = if common.is_some() { RECHECKS_MAX } else { 0 };
+    let mut lasting = compare_metadata(this, other).await?;
+    for _ in 0..rechecks {
+        if lasting.differences.is_empty() {
+            break;
+        }
+        sleep(RECHECK_INTERVAL).await;
+        let mut again = compare_metadata(this, other).await?;
+        again.differences.retain(|difference| lasting.differences.binary_search(difference).is_ok());
+        lasting = again;
+    }
+    lasting.differences.into_iter().for_each(|difference| report.add(difference));
+    (report.leases, report.users_and_roles) = (Some(lasting.leases), lasting.users_and_roles);
+    report.not_compared.push("the remaining time of leases");
+    report.not_compared.push(match lasting.users_and_roles {
+        Some(_) => "passwords",
+        None => "users and roles (they require the root role)",
+    });
+    Ok(report)
+}
+
+/// The cursor, if the store is a standby.
+async fn cursor(store: &Store) -> Result<Option<i64>, Error> {
+    Ok(store.import_status().await?.filter(|status| status.importing).map(|status| status.cursor))
+}
+
+/// Merges the two sorted sequences of keys.
+async fn compare_keys(this: &Store, other: &Store, report: &mut Report) -> Result<(), Error> {
+    let (mut here, mut there) = (Pages::new(this, report.revisions.0), Pages::new(other, report.revisions.1));
+    let bar = progress_bar(0, "Comparing keys [{bar:30}] {human_pos} of {human_len}, {eta} left");
+    loop {
+        if here.keys.is_empty() || there.keys.is_empty() {
+            tokio::try_join!(here.fill(), there.fill()).map_err(with_advice)?;
+            bar.set_length(here.total.max(there.total).unwrap_or(0).unsigned_abs());
+            bar.set_position(report.keys);
+        }
+        let order = match (here.keys.front(), there.keys.front()) {
+            (None, None) => return Ok(()),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(one), Some(other)) => one.key.cmp(&other.key),
+        };
+        let one = if order.is_le() { here.keys.pop_front() } else { None };
+        let other = if order.is_ge() { there.keys.pop_front() } else { None };
+        report.keys += 1;
+        if let Some(difference) = compare::key(one.as_ref(), other.as_ref()) {
+            report.add(difference);
+        }
+    }
+}
+
+fn with_advice(error: Error) -> Error {
+    if !error.is(ServerError::Compacted) {
+        return error;
+    }
+    Error::fatal(format!(
+        "{}; the stores can be compared only at a revision that both retain: let a standby catch up, or compact less \
+         often, and repeat the command",
+        Failure::from(error).reason()
+    ))
+}
+
+/// The result of one comparison of leases, users and roles.
+struct Metadata {
+    /// Sorted.
+    differences: Vec<Difference>,
+    leases: usize,
+    users_and_roles: Option<(usize, usize)>,
+}
+
+async fn compare_metadata(this: &Store, other: &Store) -> Result<Metadata, Error> {
+    let leases = async |store: &Store| store.granted_ttls(store.lease_ids().await?.into_iter()).await;
+    let (here, there) = tokio::try_join!(leases(this), leases(other))?;
+    let mut result =
+        Metadata { differences: compare::leases(&here, &there), leases: here.len(), users_and_roles: None };
+    match tokio::try_join!(this.users(), other.users(), this.is_auth_enabled(), other.is_auth_enabled()) {
+        Ok((here, there, is_enabled_here, is_enabled_there)) => {
+            result.differences.extend(compare::users(&here, &there));
+            result.differences.extend(compare::authentication(is_enabled_here, is_enabled_there));
+            result.users_and_roles = Some((here.users.len(), here.roles.len()));
+        }
+        Err(error) if error.is(ServerError::PermissionDenied) => {}
+        Err(error) => return Err(error),
+    }
+    result.differences.sort();
+    Ok(result)
+}

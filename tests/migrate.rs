@@ -1,0 +1,281 @@
+//! `sinew migrate` with Sinew as the source: following, failures, the finish, and sources that it must refuse.
+
+use std::fs::{self, File};
+use std::process::{Child, Command};
+
+use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, TxnRequest};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::auth::{Admin, sign_in, sign_in_with};
+use crate::client::{Client, put_op};
+use crate::cluster::{Cluster, binary, is_reference};
+use crate::snapshot::{restore_words, sinew};
+use crate::watch::{Stream, compact, from, prefix, put};
+use crate::{eventually, run};
+
+/// Runs a command without blocking the test's other tasks, checks its exit code, and returns its output.
+pub(crate) async fn exits(code: i32, line: &str) -> String {
+    let owned = line.to_owned();
+    let ended = tokio::task::spawn_blocking(move || sinew(&owned.split(' ').collect::<Vec<_>>())).await;
+    let ended = ended.expect("the command ends");
+    assert_eq!(ended.status.code(), Some(code), "{line}: {}", ended.output);
+    ended.output
+}
+
+/// Like [`exits`], and checks that the output contains `expected`.
+pub(crate) async fn check(code: i32, line: &str, expected: &str) {
+    let output = exits(code, line).await;
+    assert!(output.contains(expected), "{line}: no {expected:?} in: {output}");
+}
+
+/// Starts a standby from a new snapshot of `source`.
+pub(crate) async fn standby_of(source: &Cluster, size: usize, flags: &[&str]) -> Cluster {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let file = folder.path().join("source.snap").display().to_string();
+    exits(0, &format!("snapshot save {file} --endpoints {}", source.endpoints().join(","))).await;
+    let mut target = Cluster::prepare(size, flags);
+    for at in 0..size {
+        exits(0, &format!("{} --standby", restore_words(&file, &target.nodes[at]).join(" "))).await;
+        target.restart(at);
+    }
+    target.wait_ready().await;
+    target
+}
+
+fn migrate(source: &Cluster, target: &Cluster) -> String {
+    between("migrate --from", source, target)
+}
+
+pub(crate) fn verify(source: &Cluster, target: &Cluster) -> String {
+    between("verify --against", source, target)
+}
+
+/// The timeouts are long, because a busy machine is no failure.
+fn between(command: &str, source: &Cluster, target: &Cluster) -> String {
+    let (source, target) = (source.endpoints().join(","), target.endpoints().join(","));
+    format!("{command} {source} --endpoints {target} --dial-timeout 30s --command-timeout 30s")
+}
+
+/// A running `sinew migrate`, with its own temporary directory.
+struct Follower {
+    process: Child,
+    folder: TempDir,
+}
+
+impl Follower {
+    fn start(line: &str, variables: &[(&str, &str)]) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let log = File::create(folder.path().join("log")).expect("a log file");
+        let mut command = Command::new(binary());
+        command.args(line.split(' ')).envs(variables.iter().copied()).env("TMPDIR", folder.path());
+        let process = command.stdout(log.try_clone().expect("a handle")).stderr(log).spawn();
+        Self { process: process.expect("the program starts"), folder }
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.folder.path().join("log")).expect("a log file")
+    }
+
+    async fn prints(&self, expected: &str) {
+        eventually(expected, || async { Some(()).filter(|()| self.output().contains(expected)).ok_or(self.output()) })
+            .await;
+    }
+
+    async fn succeeds(mut self, expected: &str) {
+        self.prints(expected).await;
+        assert!(self.process.wait().expect("a child process").success(), "{}", self.output());
+        assert_eq!(fs::read_dir(self.folder.path()).expect("a directory").count(), 1, "a snapshot was left behind");
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Writes a key, also during an election, and waits until the target has it.
+async fn write_and_await(source: &Client, target: &Client, key: &str) {
+    eventually("a write", || async { source.put(key, "v").await.map_err(|status| status.to_string()) }).await;
+    eventually(key, || async {
+        let found = target.get(key).await.map_err(|status| status.to_string())?;
+        if found.count == 1 { Ok(()) } else { Err("not imported".to_owned()) }
+    })
+    .await;
+}
+
+#[test]
+fn a_standby_follows_through_failures_and_continues_the_revisions() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut source = Cluster::start(3).await;
+        let writer = source.client(2);
+        let first = put(&writer, "a/before", "1").await + 1;
+        let mut target = standby_of(&source, 3, &["--partitions", "4"]).await;
+        let status = format!("status --endpoints {}", target.nodes[2].endpoint());
+        check(0, &status, "\nStandby         imported up to revision").await;
+
+        // One revision that needs several watch fragments and several batches.
+        for batch in 0..3 {
+            let success = (0..100).map(|number| put_op(&format!("a/big/{batch}/{number:09000}"), "v")).collect();
+            writer.txn(TxnRequest { success, ..Default::default() }).await.expect("a transaction");
+        }
+        let delete = DeleteRangeRequest { key: "a/big/".into(), range_end: "a/big0".into(), prev_kv: false };
+        assert_eq!(writer.kv().delete_range(delete).await.expect("a delete").into_inner().deleted, 300);
+        put(&writer, "a/largest", vec![7; 1_572_000]).await;
+        let follower = Follower::start(&migrate(&source, &target), &[]);
+        follower.prints("Caught up at revision").await;
+        kill_process(Pid::from_child(&follower.process), Signal::INT).expect("a signal");
+        follower.succeeds("Interrupted").await;
+
+        let lease = writer.grant(600).await.expect("a lease");
+        writer.put_leased("a/leased", lease).await;
+        let follower = Follower::start(&migrate(&source, &target), &[]);
+        write_and_await(&writer, &target.client(2), "a/resumed").await;
+        source.kill(0);
+        target.kill(0);
+        write_and_await(&writer, &target.client(2), "a/last").await;
+        check(0, &verify(&source, &target), "The stores match").await;
+
+        check(0, &format!("{} --finish", migrate(&source, &target)), "The import is finished").await;
+        follower.succeeds("The import is finished").await;
+        let mut histories = Vec::new();
+        for cluster in [&source, &target] {
+            let mut stream = Stream::open(&cluster.client(2)).await;
+            stream.created(from(first, prefix("a/"))).await;
+            let mut events = stream.events(604).await;
+            events.sort_by_key(|event| event.kv.as_ref().map(|pair| (pair.mod_revision, pair.key.clone())));
+            histories.push(events);
+        }
+        assert!(histories[0][..604] == histories[1][..604], "the histories differ");
+        let last = histories[0][603].kv.as_ref().expect("a pair").mod_revision;
+        assert!(put(&target.client(2), "a/after", "v").await > last);
+        assert_eq!(target.client(2).keep_alive(lease).await.expect("a renewal"), 600);
+        check(0, &format!("{status} -w json"), r#""standby":false"#).await;
+    });
+}
+
+#[test]
+fn users_are_copied_from_a_source_with_gaps_only_when_they_change() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let source = Cluster::start_with(1, &["--partitions", "4", "--bcrypt-cost", "4"]).await;
+        put(&source.client(0), "k", "v").await;
+        let target = standby_of(&source, 1, &[]).await;
+        // A failed transaction may consume a revision without an event.
+        source.client(0).txn(crate::client::create_request("k", "w")).await.expect("a transaction");
+        let line = migrate(&source, &target);
+        let follower = Follower::start(&line, &[("SINEW_USER", "root:root"), ("SINEW_FROM_USER", "root:root")]);
+        follower.prints("Caught up at revision").await;
+        assert!(!follower.output().contains("snapshot"), "{}", follower.output());
+
+        let mut admin = Admin::new(source.client(0).channel());
+        admin.add_user("alice", None).await;
+        admin.enable().await;
+        let copy = target.client(0);
+        let authenticates = || async { sign_in(copy.channel(), "alice").await.map_err(|status| status.to_string()) };
+        eventually("alice is copied", authenticates).await;
+        check(1, &format!("{line} --finish --user root:root"), "add --from-user root").await;
+        check(1, &format!("{line} --finish --user root:root --from-user alice:alice"), "the root role").await;
+        drop(follower);
+
+        // Only the hash changes.
+        let at_source = format!("--user root:root --endpoints {}", source.nodes[0].endpoint());
+        let mut change = Command::new("sh");
+        change.arg("-c").arg(format!("echo secret | \"$0\" user passwd alice --interactive=false {at_source}"));
+        assert!(change.arg(binary()).output().expect("a shell").status.success());
+        let line = format!("{line} --user root:root --from-user root:root");
+        let follower = Follower::start(&line, &[]);
+        follower.prints("Copied the users and roles").await;
+        let output = exits(0, &format!("{line} --finish")).await;
+        assert!(!output.contains("snapshot"), "{output}");
+        follower.succeeds("The import is finished").await;
+        sign_in_with(copy.channel(), "alice", "secret".to_owned()).await.expect("the new password");
+        assert!(sign_in(copy.channel(), "alice").await.is_err());
+    });
+}
+
+#[test]
+fn the_finish_refuses_client_writes_but_not_expiring_leases() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let source = Cluster::start(1).await;
+        let client = source.client(0);
+        let mut leases = Vec::new();
+        for number in 0..40 {
+            leases.push(client.grant(600).await.expect("a lease"));
+            client.put_leased(&format!("leased/{number}"), leases[number]).await;
+        }
+        let target = standby_of(&source, 1, &[]).await;
+        let finish = format!("{} --finish", migrate(&source, &target));
+        let write = async {
+            loop {
+                put(&client, "busy", "v").await;
+            }
+        };
+        tokio::select! {
+            () = check(1, &finish, "the source is still being written to: the key \"busy\"") => {}
+            () = write => {}
+        }
+        assert!(target.client(0).put("k", "v").await.is_err(), "the target is no standby");
+
+        // In the history of the source, a revocation is the same as an expiry.
+        let expire = async {
+            for &id in &leases[1..] {
+                client.leases().lease_revoke(LeaseRevokeRequest { id }).await.expect("a revocation");
+                tokio::time::sleep(std::time::Duration::from_millis(40)).await;
+            }
+        };
+        tokio::join!(check(0, &finish, "The import is finished"), expire);
+        let copy = target.client(0);
+        assert_eq!(copy.keep_alive(leases[0]).await.expect("a renewal"), 600);
+        assert_eq!(copy.keep_alive(leases[1]).await.expect("a renewal"), 0);
+        check(0, &finish, "The import is finished").await;
+        client.delete("leased/0").await.expect("a delete");
+        check(1, &finish, "THE SOURCE CHANGED AFTER THE SWITCH: the key \"leased/0\" was deleted").await;
+    });
+}
+
+#[test]
+fn wrong_sources_and_targets_are_refused_and_a_lost_source_needs_force() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (mut source, other) = tokio::join!(Cluster::start(1), Cluster::start(1));
+        let client = source.client(0);
+        let cursor = put(&client, "k", "original").await;
+        let target = standby_of(&source, 1, &[]).await;
+        check(2, &migrate(&target, &target), "are the same cluster").await;
+        check(1, &migrate(&source, &other), "the target is not a standby").await;
+        check(1, &migrate(&other, &target), "the target is not a copy of this source").await;
+        // The revisions and versions of this one would fit.
+        for value in ["another", "and another"] {
+            put(&other.client(0), "k", value).await;
+        }
+        check(1, &migrate(&other, &target), "the target is not a copy of this source").await;
+
+        compact(&client, put(&client, "k", "lost").await).await;
+        check(1, &migrate(&source, &target), "Restore the target from a newer snapshot").await;
+        check(1, &verify(&source, &target), "a revision that both retain").await;
+
+        source.kill(0);
+        let at_target = format!("--endpoints {}", target.nodes[0].endpoint());
+        check(1, &format!("{} --finish --dial-timeout 100ms", migrate(&source, &target)), "to the source").await;
+        check(2, &format!("migrate --finish {at_target}"), "--force").await;
+        for _ in 0..2 {
+            check(0, &format!("migrate --finish --force {at_target}"), &format!("at revision {cursor};")).await;
+        }
+        assert_eq!(target.client(0).get("k").await.expect("a read").kvs[0].value, "original");
+        assert!(put(&target.client(0), "k", "new").await > cursor);
+    });
+}
