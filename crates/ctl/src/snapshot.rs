@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::mvccpb::Event;
+use api::sinew::v1::ImportUsersRequest;
 use bytes::Bytes;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use connect::flags::go_duration;
 use connect::{Failure, Settings};
-use node::backup::BUMP_REVISION;
 use placement::Factor;
 use tonic::Status;
 
@@ -30,6 +30,30 @@ Examples:
   sinew snapshot save backup.snap --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
   sinew snapshot save /var/backups/sinew --every 1h --keep 24";
 
+const RESTORE_HELP: &str =
+    "FILE is a snapshot of Sinew, a snapshot of etcd, or the data directory of a stopped etcd. It is
+only read. Restore the same FILE for every member.
+
+A cluster restored from Sinew starts at a higher revision, without history. A cluster restored
+from etcd keeps its revisions and history. Both keep their leases, users and roles.
+
+With --standby, the cluster keeps the revisions and history of either, and refuses writes until
+`sinew migrate --finish` has imported the later changes.
+
+Examples:
+  sinew snapshot restore backup.snap --data-dir /var/lib/sinew
+  sinew snapshot restore /var/lib/etcd --data-dir /var/lib/sinew --partitions 16
+  sinew snapshot restore etcd.db --data-dir /var/lib/sinew --standby";
+
+const EXPORT_HELP: &str =
+    "etcd starts at the snapshot's revision, with its keys, history, leases, users and roles. While it
+runs, the export needs up to three times the size of the snapshot in the directory of OUT.
+
+Example:
+  sinew snapshot save backup.snap
+  sinew snapshot export backup.snap etcd.db --format etcd
+  etcdutl snapshot restore etcd.db --data-dir /var/lib/etcd";
+
 /// Arguments of `snapshot`.
 #[derive(Debug, Args)]
 #[command(after_help = "A snapshot file contains the state of a member, with checksums.
@@ -48,7 +72,11 @@ To recover everything, restore each member of a new cluster from the same file w
 The restored cluster is a new cluster that starts at a higher revision. Requests for older
 revisions fail with a 'compacted' error. The partitions and rules of the old cluster are kept
 unless --partitions or --partition-rule is given. With --replication-factor, each member keeps
-only its own partitions, so the snapshot may be larger than any one member.")]
+only its own partitions, so the snapshot may be larger than any one member.
+
+To move between etcd and Sinew with the same revisions:
+  sinew snapshot restore etcd.db --data-dir /var/lib/sinew
+  sinew snapshot export backup.snap etcd.db --format etcd")]
 pub struct SnapshotArgs {
     #[command(subcommand)]
     subcommand: SnapshotCommand,
@@ -64,19 +92,47 @@ enum SnapshotCommand {
         #[command(flatten)]
         periodic: PeriodicArgs,
     },
-    /// Verify a snapshot file and show its hash, revision, key count and size
-    Status {
-        /// Snapshot file
-        file: PathBuf,
+    /// Verify a snapshot of Sinew or etcd and show its hash, revision, key count and size
+    Status(InputArgs),
+    /// Restore a snapshot of Sinew or etcd into a data directory for one member of a new cluster
+    #[command(after_help = RESTORE_HELP)]
+    Restore(Box<RestoreArgs>),
+    /// Convert a snapshot into one that etcd restores
+    #[command(after_help = EXPORT_HELP)]
+    Export {
+        /// Snapshot of Sinew
+        snapshot: PathBuf,
+        /// File to create
+        out: PathBuf,
+        /// Format of the new file
+        #[arg(long)]
+        format: ExportFormat,
     },
-    /// Restore a snapshot into a data directory for one member of a new cluster
-    Restore(RestoreArgs),
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ExportFormat {
+    /// A snapshot of etcd 3.4 or later
+    Etcd,
+}
+
+/// The input of `snapshot status` and `snapshot restore`.
+#[derive(Debug, Clone, Args)]
+pub struct InputArgs {
+    /// Snapshot file, or the data directory of a stopped etcd
+    pub file: PathBuf,
+    /// Accept a database of etcd whose checksum is missing or wrong, such as a copy of member/snap/db
+    #[arg(long)]
+    pub skip_hash_check: bool,
+    /// The --wal-dir of etcd, if FILE is its data directory and the log is elsewhere
+    #[arg(long, value_name = "DIR")]
+    pub etcd_wal_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 struct RestoreArgs {
-    /// Snapshot file
-    file: PathBuf,
+    #[command(flatten)]
+    input: InputArgs,
     /// Name of the member
     #[arg(long, default_value = "default")]
     name: String,
@@ -102,15 +158,16 @@ struct RestoreArgs {
     #[arg(long, value_name = "FACTOR")]
     replication_factor: Option<Factor>,
     /// Increase the revision by this amount. Choose a value greater than the number of revisions written since the
-    /// snapshot was taken. 0 is treated as 1
-    #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
-    bump_revision: i64,
-    /// Mark the revisions of the old cluster as compacted (always done, even without this flag)
+    /// snapshot was taken. For a snapshot of Sinew, 0 is treated as 1 [default: 1000000000 for Sinew, 0 for etcd]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(i64).range(0..))]
+    bump_revision: Option<i64>,
+    /// Mark the revisions of the old cluster as compacted (always done for a snapshot of Sinew, except with --standby)
     #[arg(long)]
     mark_compacted: bool,
+    /// Keep the revisions, and refuse writes until `sinew migrate --finish` has imported the later changes
+    #[arg(long, conflicts_with = "bump_revision")]
+    standby: bool,
     // Accepted for compatibility with etcdctl, and ignored.
-    #[arg(long, hide = true)]
-    skip_hash_check: bool,
     #[arg(long, hide = true)]
     initial_memory_map_size: Option<u64>,
 }
@@ -126,6 +183,9 @@ struct PeriodicArgs {
     keep: Option<u32>,
 }
 
+/// An operation of [`SnapshotFiles`] in progress.
+pub type Operation<'a, T = ()> = Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
+
 /// Operations on snapshot files. The binary implements them, because they need the crate `server`.
 pub trait SnapshotFiles {
     /// Downloads a snapshot to the file `path` and verifies it; with a schedule, repeatedly into the directory `path`.
@@ -135,16 +195,22 @@ pub trait SnapshotFiles {
         schedule: Option<SaveSchedule>,
         settings: &'a Settings,
         streams: &'a mut Streams<'_>,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Failure>> + 'a>>;
+    ) -> Operation<'a>;
 
     /// Verifies a file and describes its contents.
-    fn summary(&self, file: &Path) -> Result<SnapshotSummary, Failure>;
+    fn summary(&self, input: InputArgs) -> Operation<'static, SnapshotSummary>;
+
+    /// Verifies a file and returns its users and roles, with their password hashes.
+    fn users(&self, file: &Path) -> Result<ImportUsersRequest, Failure>;
 
     /// Verifies a file and loads the keys that `key` and `range_end` select.
     fn keys(&self, file: &Path, key: &Bytes, range_end: &Bytes) -> Result<Box<dyn SnapshotKeys>, Failure>;
 
     /// Creates the data directory of a member of a new cluster.
-    fn restore(&self, restore: &Restore<'_>, streams: &mut Streams<'_>) -> Result<(), Failure>;
+    fn restore<'a>(&self, restore: Restore<'a>, streams: &'a mut Streams<'_>) -> Operation<'a>;
+
+    /// Converts the snapshot `file` into the new file `output`, in etcd's format.
+    fn export_to_etcd<'a>(&self, file: &'a Path, output: &'a Path, streams: &'a mut Streams<'_>) -> Operation<'a>;
 }
 
 /// Keys loaded from a snapshot file, with their history. Errors are those that a member would return.
@@ -171,14 +237,18 @@ pub struct SaveSchedule {
 /// The parameters of `snapshot restore`.
 #[derive(Debug)]
 pub struct Restore<'a> {
-    /// The snapshot file.
-    pub file: &'a Path,
+    /// What to restore.
+    pub input: &'a InputArgs,
     /// The flags of `sinew serve` that describe the new member.
     pub serve_flags: Vec<String>,
     /// Overrides for the partitions recorded in the file.
     pub partitions: &'a PartitionFlags,
-    /// The amount added to the revision.
-    pub bump_revision: i64,
+    /// The amount added to the revision, unless it is the default for the file's format.
+    pub bump_revision: Option<i64>,
+    /// Whether the history is discarded.
+    pub mark_compacted: bool,
+    /// Whether the new cluster is a standby.
+    pub standby: bool,
 }
 
 /// Runs `snapshot`.
@@ -193,15 +263,17 @@ pub(crate) async fn run(
             let schedule = periodic.every.zip(periodic.keep).map(|(every, keep)| SaveSchedule { every, keep });
             snapshots.save(file, schedule, settings, streams).await
         }
-        SnapshotCommand::Status { file } => streams.show(&Output::SnapshotStatus(snapshots.summary(file)?), settings),
+        SnapshotCommand::Status(input) => {
+            streams.show(&Output::SnapshotStatus(snapshots.summary(input.clone()).await?), settings)
+        }
         SnapshotCommand::Restore(arguments) => {
-            if arguments.skip_hash_check {
-                writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
-            }
-            let RestoreArgs { file, partitions, bump_revision, .. } = arguments;
-            let restore =
-                Restore { file, serve_flags: serve_flags(arguments), partitions, bump_revision: *bump_revision };
-            snapshots.restore(&restore, streams)
+            let &RestoreArgs { ref input, ref partitions, bump_revision, mark_compacted, standby, .. } = &**arguments;
+            let serve_flags = serve_flags(arguments);
+            let restore = Restore { input, serve_flags, partitions, bump_revision, mark_compacted, standby };
+            snapshots.restore(restore, streams).await
+        }
+        SnapshotCommand::Export { snapshot, out, format: ExportFormat::Etcd } => {
+            snapshots.export_to_etcd(snapshot, out, streams).await
         }
     }
 }
@@ -212,6 +284,7 @@ fn serve_flags(arguments: &RestoreArgs) -> Vec<String> {
     // Nothing listens on these URLs; they only have to be consistent with the advertised ones. An https URL would
     // require a certificate.
     let listened = arguments.initial_advertise_peer_urls.as_ref().map(|urls| urls.replace("https://", "http://"));
+    let listened = listened.map(|urls| urls.replace("unixs:", "unix:"));
     let given = [
         ("data-dir", &arguments.data_dir),
         ("wal-dir", &arguments.wal_dir),

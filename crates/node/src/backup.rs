@@ -169,6 +169,7 @@ impl Backup {
         founded: &Partitioning,
         window: u64,
     ) -> Result<Self, Fault> {
+        let cluster = mvcc::without_import(cluster)?;
         let (origin, store): (_, Box<dyn View>) = match partitions {
             None => (Origin::single(mvcc::state(&*cluster)?.revision), cluster),
             Some(partitions) => {
@@ -189,6 +190,7 @@ pub(crate) fn metadata(
     founded: &Partitioning,
     window: u64,
 ) -> Result<Box<dyn View>, Fault> {
+    let cluster = mvcc::without_import(cluster)?;
     let origin = Origin::of(&*cluster, founded, window, revision)?;
     Ok(mvcc::with_origin(keys.finish(cluster, revision)?, origin.encode()))
 }

@@ -88,7 +88,7 @@ impl<R: Read> SnapshotFile<R> {
         let found = file.fill(&mut magic)?;
         if found < magic.len() || &magic != SNAPSHOT_FILE_MAGIC {
             return Err(Fault::Refused(format!(
-                "{place} is not a snapshot created by `sinew snapshot save`; snapshots of etcd cannot be read"
+                "{place} is not a snapshot: specify a file from `sinew snapshot save` or `etcdctl snapshot save`"
             )));
         }
         Ok(file)
@@ -121,6 +121,11 @@ impl<R: Read> SnapshotFile<R> {
         self.next += 1;
         self.complete = last;
         Ok(Some(rows))
+    }
+
+    /// The number of bytes that were read so far.
+    pub const fn bytes_read(&self) -> u64 {
+        self.length as u64
     }
 
     /// What follows the last chunk.

@@ -3,6 +3,7 @@
 //! Invariant: a snapshot file holds the rows of a single store, however many partitions the cluster has.
 
 mod by_kind;
+pub mod changes;
 pub mod merge_partitions;
 pub mod restore;
 pub mod saved_keys;

@@ -2,7 +2,8 @@
 //!
 //! Invariant: the new cluster's revision exceeds the snapshot's by a margin that covers what the old cluster wrote
 //! afterwards, and everything below it is compacted. A client that uses a revision of the old cluster therefore gets a
-//! compaction error, and never mistakes an old value for the current one.
+//! compaction error, and never mistakes an old value for the current one. A standby is the exception: it
+//! continues the old cluster, so it keeps the rows as they are, except for those that are dropped.
 
 use base::planted::{Defect, planted};
 use base::{Fault, Revision};
@@ -16,7 +17,8 @@ use crate::store::staged::Staged;
 use crate::store::state::State;
 
 /// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
-/// alarms, partition rules, reserved revisions, topology, origin and token secret. `bump` is added to the revision.
+/// alarms, partition rules, reserved revisions, topology, origin, import and token secret. `bump` is added to the
+/// revision.
 pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>, Fault> {
     if is_dropped_on_restore(row_key) {
         return Ok(None);
@@ -31,10 +33,11 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
 }
 
 /// Whether a row means nothing in a new cluster, see [`restored`].
-pub(crate) fn is_dropped_on_restore(row_key: &[u8]) -> bool {
+#[must_use]
+pub fn is_dropped_on_restore(row_key: &[u8]) -> bool {
     let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::RESERVED_REVISIONS, keys::TOPOLOGY, keys::ORIGIN]
         .contains(&row_key);
-    is_left || keys::belongs_to_members(row_key)
+    is_left || keys::belongs_to_members(row_key) || keys::is_import(row_key)
 }
 
 /// The state among a snapshot's rows, if this row is it.
@@ -64,6 +67,12 @@ pub fn is_about(span: &Span, row_key: &Bytes, row: &Bytes) -> Result<bool, Fault
         Some(&keys::BUCKET) => true,
         _ => row_key == keys::STATE,
     })
+}
+
+/// Whether a row of a snapshot is needed to load its users and roles.
+#[must_use]
+pub fn is_about_users(row_key: &[u8]) -> bool {
+    row_key == keys::AUTH || matches!(row_key.first(), Some(&(keys::USER | keys::ROLE)))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Splits the rows of one store into the stores of several groups, to restore a snapshot into a partitioned cluster.
 //!
-//! Invariant: the new stores are all at one revision, above any of the old store, and are compacted there, so only
-//! current keys are copied and no history. Together they behave like the old store. A lease is noted for each partition
-//! that holds keys of it, as if the keys had been written one by one.
+//! Invariant: the new stores are all at one revision, and together they behave like the old store. By default they are
+//! compacted at that revision, so only current keys are copied; otherwise the history of each key follows it. A lease
+//! is noted for each partition that holds keys of it, as if the keys had been written one by one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ use crate::read::key_counts::BucketBuilder;
 use crate::snapshot::restore::is_dropped_on_restore;
 use crate::store::engine::Batch;
 use crate::store::group_prefix::Space;
-use crate::store::keys;
 use crate::store::state::State;
+use crate::store::{keys, rows};
 
 /// What a partition has received so far.
 #[derive(Debug, Default)]
@@ -34,6 +34,8 @@ pub struct Splitter<F> {
     /// The partitions that hold keys of each lease whose row has not been read yet.
     holders: BTreeMap<LeaseId, BTreeSet<Space>>,
     last: Option<Bytes>,
+    /// The compaction floor of the old store, if its history is kept.
+    floor: Option<Revision>,
     /// Rows for the engine that the groups share, in no order.
     rows: Vec<(Bytes, Option<Bytes>)>,
     bytes: usize,
@@ -48,7 +50,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
         let parts = partitions.into_iter().map(|group| Ok((Space::of(group)?, Part::default())));
         let parts = parts.collect::<Result<_, Fault>>()?;
         let (omitted, holders) = (BTreeSet::new(), BTreeMap::new());
-        Ok(Self { place, parts, omitted, holders, last: None, rows: Vec::new(), bytes: 0 })
+        Ok(Self { place, parts, omitted, holders, last: None, floor: None, rows: Vec::new(), bytes: 0 })
     }
 
     /// Produces only the rows of group 0 and of these partitions. Group 0 gets the same rows whichever they are. Call
@@ -56,6 +58,11 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
     pub fn keep_only(&mut self, partitions: &[GroupId]) {
         self.omitted = self.parts.keys().copied().filter(|space| !partitions.contains(&space.group())).collect();
         self.rows.retain(|(placed, _)| !self.omitted.contains(&Space::with(placed)));
+    }
+
+    /// Keeps the history and the compaction floor of the old store. Call this before the first row is taken.
+    pub fn keep_history(&mut self) {
+        self.floor = Some(State::FRESH.compacted);
     }
 
     /// Gives every group the rules that were added to the old cluster. `place` must follow them.
@@ -90,9 +97,22 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
                 Ok(())
             }
             Some(&keys::LEASE) => self.lease(&row_key, row),
+            Some(&keys::HISTORY) if self.floor.is_some() => {
+                self.write(self.space_of(&keys::read_history(&row_key)?.key)?, &row_key, row);
+                Ok(())
+            }
+            // An event keeps its number, which orders it among those of other partitions.
+            Some(&keys::EVENT) if self.floor.is_some() => {
+                self.write(self.space_of(&rows::read_event(&row)?.key)?, &row_key, row);
+                Ok(())
+            }
+            _ if row_key == keys::STATE => {
+                self.floor = self.floor.and(Some(State::read(row)?.compacted));
+                Ok(())
+            }
             // Rebuilt, or history.
             Some(&(keys::HISTORY | keys::EVENT | keys::BUCKET)) => Ok(()),
-            _ if row_key == keys::STATE || row_key == keys::SWEEP => Ok(()),
+            _ if row_key == keys::SWEEP => Ok(()),
             _ => {
                 if row_key == keys::CLUSTER_VERSION {
                     let spaces: Vec<_> = self.parts.keys().copied().collect();
@@ -169,7 +189,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
             if let Some((bucket, count)) = part.bucket_builder.finish() {
                 self.write(space, &bucket, count);
             }
-            let state = State { revision, compacted: revision, keys: part.keys, ahead: 0 };
+            let state = State { revision, compacted: self.floor.unwrap_or(revision), keys: part.keys, ahead: 0 };
             self.write(space, keys::STATE, state.encode());
             self.write(space, keys::MARK, mark(space.group()));
         }

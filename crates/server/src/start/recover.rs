@@ -22,8 +22,9 @@ use tracing::warn;
 
 use self::survivors::{Replayed, Survivor, describe, identity};
 use super::error::StartError;
-use super::restore::{io, remove, summary};
-use super::seed_data::InitialMember;
+use super::input::{io, summary};
+use super::restore::remove;
+use super::seed_data::{Continuation, InitialMember};
 use crate::clock::random;
 use crate::config::{Config, INITIAL_CLUSTER_TOKEN};
 
@@ -312,11 +313,14 @@ fn write_data_dir(
         },
         wal_dir: None,
     };
-    member.write_data_dir(new_dir, &backup.origin, bump, |take| {
-        for row in backup.rows.scan(Bound::Unbounded, Bound::Unbounded) {
-            let (key, value) = row?;
-            take(key, value)?;
-        }
-        Ok(())
+    let start = backup.origin.start(bump);
+    member.write_data_dir(new_dir, start, |stores| {
+        stores.copy(Continuation::Compacted { from: backup.origin.revision }, |take| {
+            for row in backup.rows.scan(Bound::Unbounded, Bound::Unbounded) {
+                let (key, value) = row?;
+                take(key, value)?;
+            }
+            Ok(())
+        })
     })
 }

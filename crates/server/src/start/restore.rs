@@ -1,103 +1,76 @@
-//! Creates the data directory of a member of a new cluster from a snapshot.
+//! Creates the data directory of a member of a new cluster from a snapshot, or from etcd's data directory.
 //!
 //! Invariant: all members that are restored from one file with the same flags start from the same state, in the
 //! groups that they share. The directory appears complete or not at all.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use base::{Fault, NodeId};
-use bytes::Bytes;
+use base::{Fault, NodeId, Revision, limits};
+use etcd_files::Source;
 use kernel::Protocol;
-use node::backup::{Layout, Origin};
+use mvcc::State;
+use node::backup::{BUMP_REVISION, Layout};
 use placement::Topology;
+use storage::FirstMembers;
 use storage::disk::sync_name;
-use storage::{FirstMembers, SnapshotFile};
 
+use super::StartError;
+use super::from_etcd::{self, Replay};
+use super::input::{Format, Input, io, read};
+use super::open_data::initial_membership;
+use super::progress::Progress;
+use super::seed_data::{Continuation, InitialMember, NewStores};
 use crate::config::Config;
 use crate::shared::member_list::MemberList;
-use crate::start::StartError;
-use crate::start::open_data::initial_membership;
-use crate::start::seed_data::InitialMember;
 
-/// What a snapshot holds.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Summary {
-    /// CRC-32C over all rows.
-    pub hash: u32,
-    /// The revision.
-    pub revision: i64,
-    /// The number of stored key versions that can still be read, and of deletions.
-    pub keys: u64,
-    /// Bytes of the file.
-    pub bytes: u64,
-    /// The cluster that was saved. Files of releases up to `b16d0fc` do not describe it.
-    pub origin: Option<Origin>,
-    /// Whether the snapshot has no history, which is true of every snapshot of several partitions.
-    pub is_compacted: bool,
+/// How the new cluster differs from the saved one.
+#[derive(Debug, Clone)]
+pub struct RestoreOptions {
+    /// Its partitions and rules.
+    pub layout: Layout,
+    /// The amount added to the revision. The default is [`BUMP_REVISION`] for Sinew's files, and 0 for etcd's. A
+    /// standby ignores it.
+    pub bump: Option<i64>,
+    /// Whether the history is discarded. That of Sinew's files always is, except in a standby.
+    pub marks_compacted: bool,
+    /// Whether the cluster refuses writes and awaits the import of later changes.
+    pub is_standby: bool,
 }
 
-pub(super) fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
-    Fault::Io { operation, path: path.display().to_string(), cause: error.to_string() }
+/// The result of a restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restored {
+    /// The ID of the member.
+    pub member: NodeId,
+    /// The revision at which the new cluster begins.
+    pub revision: Revision,
+    /// What was not carried over, and what the operator must know before starting the member.
+    pub warnings: Vec<String>,
 }
 
-/// Reads a whole snapshot, row by row, and verifies that a member can start from it.
-pub(super) fn read(file: &Path, mut each: impl FnMut(Bytes, Bytes) -> Result<(), Fault>) -> Result<Summary, Fault> {
-    let input = File::open(file).map_err(|error| io("open", file, &error))?;
-    let bytes = input.metadata().map_err(|error| io("stat", file, &error))?.len();
-    let mut snapshot = SnapshotFile::open(BufReader::new(input), &file.display().to_string())?;
-    let (mut hash, mut keys, mut state) = (0, 0, None);
-    let mut verifier = mvcc::Verifier::default();
-    let mut origin = None;
-    while let Some(rows) = snapshot.next_rows()? {
-        for (key, value) in rows {
-            state = mvcc::state_in(&key, &value)?.or(state);
-            origin = Origin::in_row(&key, &value)?.or(origin);
-            keys += u64::from(matches!(key.first(), Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS))));
-            hash = mvcc::append_hash(hash, &key, &value);
-            let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
-            each(key, value)?;
-        }
-    }
-    let state =
-        state.ok_or_else(|| Fault::Refused(format!("{} does not contain the state of a store", file.display())))?;
-    verifier.finish().map_err(|fault| unusable(file, fault))?;
-    // An older release restores the row as data, and saves it again with its own snapshots.
-    let origin = origin.filter(|origin| origin.revision == state.revision);
-    let is_compacted = state.compacted == state.revision;
-    Ok(Summary { hash, revision: state.revision.0, keys, bytes, origin, is_compacted })
-}
-
-/// Names the file in a fault of its rows.
-fn unusable(file: &Path, fault: Fault) -> Fault {
-    let Fault::Corrupt { place, detail } = fault else { return fault };
-    let detail = format!("no member can start from this snapshot, use another one ({place}: {detail})");
-    Fault::Corrupt { place: file.display().to_string(), detail }
-}
-
-/// Verifies a snapshot and summarizes its contents.
-///
-/// # Errors
-/// [`Fault::Refused`] if the file is not a snapshot; [`Fault::Corrupt`] if it is truncated or altered, or if no member
-/// can start from it; [`Fault::Io`].
-pub fn summary(file: &Path) -> Result<Summary, Fault> {
-    read(file, |_, _| Ok(()))
-}
-
+/// The highest revision that `--bump-revision` may reach for one of etcd's files. An import accepts twice as much.
+const BUMPED_REVISION_MAX: i64 = 1 << 60;
+/// A member that is restored from etcd with more data than this is about to exceed the default quota.
+const QUOTA_WARNING_BYTES: u64 = limits::QUOTA_BYTES_DEFAULT / 10 * 9;
 /// The name of the restore's working directory inside an existing target, since a mounted volume cannot be replaced. If
 /// the target does not exist, the working directory is its sibling with this suffix.
 const STAGING_NAME: &str = ".restoring";
 /// The parts of a data directory. `IDENTITY` is moved last, since nothing is a data directory without it.
 const PARTS: [&str; 5] = ["wal", "engine", "snapshot", "MEMBERS", "IDENTITY"];
 
-/// Creates the data directory of one member of a new cluster with this `layout`, from a snapshot of `origin`. The new
-/// cluster begins at [`Origin::start`]. With a replication factor, only the member's own partitions are written.
+/// Creates the data directory of one member of a new cluster. With a replication factor, only the member's own
+/// partitions are written.
 ///
 /// # Errors
-/// The directory is not empty, the flags are invalid, or the snapshot cannot be used. Nothing is left behind in these
-/// cases.
-pub fn restore(config: &Config, file: &Path, origin: &Origin, layout: Layout, bump: i64) -> Result<NodeId, StartError> {
+/// The directory is not empty, the flags are invalid, the input cannot be used, or `progress` cancels the restore.
+/// Nothing is left behind in these cases.
+pub fn restore(
+    config: &Config,
+    input: &Input,
+    options: &RestoreOptions,
+    progress: &dyn Progress,
+) -> Result<Restored, StartError> {
+    let start = start(input, options)?;
     let target = &config.data_dir;
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;
     let staging = if target.exists() {
@@ -109,18 +82,84 @@ pub fn restore(config: &Config, file: &Path, origin: &Origin, layout: Layout, bu
         PathBuf::from(staging)
     };
     remove(&staging)?;
-    let member = initial_member(config, &member_list, layout);
-    if let Err(fault) = member.write_data_dir(&staging, origin, bump, |each| read(file, each)) {
-        remove(&staging)?;
-        return Err(fault.into());
-    }
+    let member = initial_member(config, &member_list, options.layout.clone());
+    let restore = Restore { path: &input.path, options, start, progress };
+    let written = member.write_data_dir(&staging, start, |stores| match &input.format {
+        Format::Sinew(summary) => restore.copy(stores, Revision(summary.revision)).map(|()| Vec::new()),
+        Format::Etcd(source) => restore.replay(stores, source),
+    });
+    let warnings = written.or_else(|fault| remove(&staging).and(Err(fault)))?;
     if target.exists() {
         move_up(&staging, target)?;
     } else {
         std::fs::rename(&staging, target).map_err(|error| io("rename", &staging, &error))?;
         sync_name(target)?;
     }
-    Ok(member_list.me().id)
+    Ok(Restored { member: member_list.me().id, revision: start, warnings })
+}
+
+/// The revision at which the new cluster begins.
+fn start(input: &Input, options: &RestoreOptions) -> Result<Revision, StartError> {
+    let origin = input.origin();
+    if options.is_standby {
+        return Ok(origin.revision);
+    }
+    if !input.is_from_etcd() {
+        return Ok(origin.start(options.bump.unwrap_or(BUMP_REVISION)));
+    }
+    let Some(bump) = options.bump else { return Ok(origin.revision) };
+    let bumped = origin.revision.0.checked_add(bump).filter(|bumped| *bumped <= BUMPED_REVISION_MAX);
+    bumped.map(Revision).ok_or_else(|| {
+        StartError::Config(format!(
+            "--bump-revision {bump} is too large: revisions must not exceed {BUMPED_REVISION_MAX}"
+        ))
+    })
+}
+
+/// Fills the stores of the new member.
+struct Restore<'a> {
+    path: &'a Path,
+    options: &'a RestoreOptions,
+    start: Revision,
+    progress: &'a dyn Progress,
+}
+
+impl Restore<'_> {
+    /// Copies the rows of one of Sinew's snapshots, which was saved at `revision`.
+    fn copy(&self, stores: &NewStores, revision: Revision) -> Result<(), Fault> {
+        let is_standby = self.options.is_standby;
+        let continuation =
+            if is_standby { Continuation::Unchanged } else { Continuation::Compacted { from: revision } };
+        stores.copy(continuation, |each| read(self.path, ("Restoring", self.progress), each))?;
+        if is_standby {
+            stores.begin_import(self.floor(State::FRESH.compacted))?;
+        }
+        Ok(())
+    }
+
+    /// Imports one of etcd's files, and returns the warnings.
+    fn replay(&self, stores: &NewStores, source: &Source) -> Result<Vec<String>, Fault> {
+        let import = stores.begin_import(self.floor(from_etcd::floor(source)))?;
+        let mut replay = Replay { source, path: self.path, import };
+        let mut warnings = replay.everything(self.start, self.progress)?;
+        if !self.options.is_standby {
+            replay.finish()?;
+        }
+        let bytes = stores.bytes()?;
+        if bytes > QUOTA_WARNING_BYTES {
+            warnings.push(format!(
+                "the data takes {bytes} bytes, and the default quota is {}: start the members with a larger \
+                 --quota-backend-bytes, or they refuse writes",
+                limits::QUOTA_BYTES_DEFAULT
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// The compaction floor of the new cluster, if the input has the floor `saved`.
+    const fn floor(&self, saved: Revision) -> Revision {
+        if self.options.marks_compacted { self.start } else { saved }
+    }
 }
 
 /// Makes sure that an existing directory contains no data, and removes what an interrupted restore has left there. If

@@ -1,18 +1,21 @@
-//! Keys in a snapshot, read as from a member that holds this state.
+//! Keys in a snapshot of Sinew or of etcd, read as from a member that holds this state.
 //!
 //! Invariant: the whole file has been verified before the first response, and only the requested keys stay in memory.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use api::{etcdserverpb as pb, mvccpb};
-use base::{Fault, Revision};
+use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Batch, Engine as _, EventBudget, EventQuery, MemEngine, Span};
+use mvcc::{Batch, Engine as _, EventBudget, EventQuery, MemEngine, OfflineImport, Span};
 use tonic::Status;
 
+use super::from_etcd::{self, Replay};
+use super::input::{open_if_etcd, read};
+use super::progress::Unobserved;
 use crate::errors::Error;
 use crate::grpc::convert;
-use crate::start::restore::read;
 
 /// Some keys of a snapshot, with all of their history that it contains.
 #[derive(Debug)]
@@ -28,16 +31,24 @@ impl SavedKeys {
     /// [`Fault::Refused`] if the file is not a snapshot; [`Fault::Corrupt`] if it is truncated or altered;
     /// [`Fault::Io`].
     pub fn open(file: &Path, key: &Bytes, range_end: &Bytes) -> Result<Self, Fault> {
-        let span = Span::new(key, range_end);
+        let (rows, span) = (MemEngine::new(), Span::new(key, range_end));
+        if let Some(source) = open_if_etcd(file)? {
+            let floor = from_etcd::floor(&source);
+            let import =
+                OfflineImport::begin(&rows, BTreeMap::new(), |_: &[u8]| GroupId::META, floor, |_| Bytes::new())?;
+            let revision = source.metadata().revision;
+            Replay { source: &source, path: file, import }
+                .events(revision, &Unobserved, |event| span.contains(&event.kv.key))?;
+            return Ok(Self { rows, span });
+        }
         let mut batch = Batch::default();
-        read(file, |key, row| {
+        read(file, ("Reading", &Unobserved), |key, row| {
             if mvcc::is_about(&span, &key, &row)? {
                 // Copies, because each row shares the memory of those that were read with it.
                 batch.rows.push((Bytes::copy_from_slice(&key), Some(Bytes::copy_from_slice(&row))));
             }
             Ok(())
         })?;
-        let rows = MemEngine::new();
         rows.write(batch)?;
         Ok(Self { rows, span })
     }

@@ -5,17 +5,19 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base::{Ballot, ClusterId, Fault, GroupId, Index, Lsn, NodeId, ReplicaId, Revision};
 use bytes::Bytes;
 use kernel::{Mark, Member, Membership, Position, Protocol, Record};
-use mvcc::Engine as _;
-use node::backup::{Layout, Origin};
-use placement::Topology;
+use mvcc::{Engine, GroupEngine, OfflineImport, Space};
+use node::backup::Layout;
+use placement::{PartitionId, Topology};
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
-use storage::{DataDir, EngineBuilder, EngineOptions, FirstMembers, Identity, LsmEngine, Wal, wal_dir};
+use storage::{DataDir, FirstMembers, Identity, Wal, wal_dir};
 
+use super::offline_engine::OfflineEngine;
 use crate::clock::random;
 use crate::store::groups;
 
@@ -42,16 +44,14 @@ pub(super) struct InitialMember {
 }
 
 impl InitialMember {
-    /// Creates the directory `staging` from the rows that `rows` produces; returns the result of `rows`. The new
-    /// cluster begins at [`Origin::start`].
+    /// Creates the directory `staging` for a cluster that begins at revision `start`. `fill` writes the stores, and its
+    /// result is returned.
     pub(super) fn write_data_dir<T>(
         self,
         staging: &Path,
-        origin: &Origin,
-        bump: i64,
-        rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
+        start: Revision,
+        fill: impl FnOnce(&NewStores) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let start = origin.start(bump);
         // Any ballot below that of the first leader; the same on all members.
         let position = Position { index: Index(1), stamp: Ballot::new(1, NodeId(0)) };
         let marks = self.marks(position);
@@ -66,11 +66,9 @@ impl InitialMember {
             topology: self.topology.as_ref().map(Topology::encode),
         };
         let mut data = DataDir::open_or_create(staging, &identity, SyncMode::Durable)?;
-        let engine = LsmEngine::open(data.engine(), EngineOptions::default())?;
-        let found = match self.layout.map().has_several() {
-            false => fill_one(&engine, &marks[&GroupId::META], start.0.saturating_sub(origin.revision.0), rows)?,
-            true => fill_several(&engine, &marks, &self.layout, start, rows)?,
-        };
+        let stores = NewStores::open(data.engine(), marks, self.layout, start)?;
+        let found = fill(&stores)?;
+        stores.engine.flush_all()?;
 
         // This comes late, because the cleanup after a failure removes only `staging`, not a log outside it.
         if let Some(path) = &self.wal_dir {
@@ -99,47 +97,100 @@ impl InitialMember {
     }
 }
 
-/// Copies the rows into a store with a single partition.
-fn fill_one<T>(
-    engine: &LsmEngine,
-    mark: &Mark,
-    bump: i64,
-    rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
-) -> Result<T, Fault> {
-    let mut builder: EngineBuilder = engine.builder(mvcc::Space::FIRST)?;
-    let found = rows(&mut |key, value| match mvcc::restored(&key, value, bump)? {
-        Some(value) => builder.ingest([(key, value)]),
-        None => Ok(()),
-    })?;
-    engine.install(builder.finish(mark)?)?;
-    Ok(found)
+/// How the revisions of a new cluster relate to those of the rows that it is seeded with.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Continuation {
+    /// It begins above the revision `from` of the rows, and everything before is compacted.
+    Compacted { from: Revision },
+    /// It has the same revision, compaction floor and history.
+    Unchanged,
 }
 
-/// Distributes the rows over several partitions, and keeps those of the groups that have a mark.
-fn fill_several<T>(
-    engine: &LsmEngine,
-    marks: &BTreeMap<GroupId, Mark>,
-    layout: &Layout,
+/// The empty stores of the groups that a new member holds.
+pub(super) struct NewStores {
+    engine: Arc<OfflineEngine>,
+    groups: BTreeMap<GroupId, (GroupEngine<OfflineEngine>, Mark)>,
+    layout: Layout,
     start: Revision,
-    rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
-) -> Result<T, Fault> {
-    let mut splitter = layout.splitter(start)?;
-    splitter.keep_only(&marks.keys().copied().collect::<Vec<_>>());
-    let found = rows(&mut |key, value| {
-        splitter.take(key, value)?;
-        if let Some(batch) = splitter.batch(BATCH_BYTES) {
-            engine.write(batch)?;
-            while engine.wants_maintenance() && engine.maintain()? {}
+}
+
+impl NewStores {
+    fn open(root: PathBuf, marks: BTreeMap<GroupId, Mark>, layout: Layout, start: Revision) -> Result<Self, Fault> {
+        let engine = Arc::new(OfflineEngine::open(root)?);
+        let group = |(group, mark)| Ok((group, (GroupEngine::new(Arc::clone(&engine), Space::of(group)?), mark)));
+        let groups = marks.into_iter().map(group).collect::<Result<_, Fault>>()?;
+        Ok(Self { engine, groups, layout, start })
+    }
+
+    /// Fills the stores with the rows of one store, which `rows` produces; returns the result of `rows`.
+    pub(super) fn copy<T>(
+        &self,
+        continuation: Continuation,
+        rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        if self.layout.map().has_several() { self.split(continuation, rows) } else { self.ingest(continuation, rows) }
+    }
+
+    /// Turns the stores into those of a standby. The source of the import is compacted at `floor`.
+    pub(super) fn begin_import(&self, floor: Revision) -> Result<OfflineImport<'_, impl Fn(&[u8]) -> GroupId>, Fault> {
+        let map = self.layout.map();
+        let held = |group| (group, self.groups.get(&group).map(|(engine, _)| engine as &dyn Engine));
+        let partitions = map.count().partitions().filter(|_| map.has_several()).map(PartitionId::group).map(held);
+        let (cluster, _) = &self.groups[&GroupId::META];
+        let place = |key: &[u8]| map.partition_of(key).group();
+        OfflineImport::begin(cluster, partitions.collect(), place, floor, |group| self.mark_row(group))
+    }
+
+    /// The disk space that the stores take, as the quota counts it.
+    pub(super) fn bytes(&self) -> Result<u64, Fault> {
+        self.engine.flush_all()?;
+        Ok(self.engine.stats().disk_bytes)
+    }
+
+    /// Copies the rows into a store with a single partition.
+    fn ingest<T>(
+        &self,
+        continuation: Continuation,
+        rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let mut builder = self.engine.builder(Space::FIRST)?;
+        let found = rows(&mut |key, value| {
+            let value = match continuation {
+                Continuation::Compacted { from } => mvcc::restored(&key, value, self.start.0.saturating_sub(from.0))?,
+                Continuation::Unchanged => Some(value).filter(|_| !mvcc::is_dropped_on_restore(&key)),
+            };
+            builder.ingest(value.map(|value| (key, value)))
+        })?;
+        let (_, mark) = &self.groups[&GroupId::META];
+        self.engine.install(builder.finish(mark)?)?;
+        Ok(found)
+    }
+
+    /// Distributes the rows over several partitions, and keeps those of the groups that the member holds.
+    fn split<T>(
+        &self,
+        continuation: Continuation,
+        rows: impl FnOnce(TakeRow<'_>) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let mut splitter = self.layout.splitter(self.start)?;
+        splitter.keep_only(&self.groups.keys().copied().collect::<Vec<_>>());
+        if matches!(continuation, Continuation::Unchanged) {
+            splitter.keep_history();
         }
-        Ok(())
-    })?;
-    engine.write(splitter.finish_with(start, |group| {
+        let found = rows(&mut |key, value| {
+            splitter.take(key, value)?;
+            splitter.batch(BATCH_BYTES).map_or(Ok(()), |batch| self.engine.write(batch))
+        })?;
+        self.engine.write(splitter.finish_with(self.start, |group| self.mark_row(group)))?;
+        Ok(found)
+    }
+
+    /// The encoded mark of a group; empty if the member does not hold it.
+    fn mark_row(&self, group: GroupId) -> Bytes {
         let mut row = Vec::new();
-        marks.get(&group).into_iter().for_each(|mark| kernel::wire::encode_mark(mark, &mut row));
+        self.groups.get(&group).into_iter().for_each(|(_, mark)| kernel::wire::encode_mark(mark, &mut row));
         row.into()
-    }))?;
-    engine.flush_all()?;
-    Ok(found)
+    }
 }
 
 /// Records that the logs begin after `position`.

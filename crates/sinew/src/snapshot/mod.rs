@@ -1,31 +1,35 @@
-//! Snapshot files for the client subcommands: saves them, reads them through `server`, and restores members from them.
+//! Snapshot files for the client subcommands: saves them, reads and exports them through `server`, and restores members
+//! from them.
 
 mod download;
 mod periodic;
+mod task;
 
 use std::fs::File;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
-use std::pin::Pin;
 
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::mvccpb::Event;
-use base::Revision;
+use api::sinew::v1::ImportUsersRequest;
 use bytes::Bytes;
 use connect::{Failure, Settings, private_files};
-use ctl::{Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary, Streams};
-use node::backup::Origin;
+use ctl::{InputArgs, Operation, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary, Streams};
 use placement::Partitioning;
-use server::{SavedKeys, Summary};
+use server::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
 use tonic::Status;
 
 use self::download::Part;
+use self::task::Leaves;
 use crate::serve;
 
 const OLDER_FILE: &str =
     "Warning: this snapshot is from an older release, and does not record partitions. If its cluster
 had several, restore it with --partitions and --partition-rule, and with a --bump-revision
 that reaches above the highest revision that any client has seen.";
+
+const STANDBY: &str =
+    "The new cluster is a standby: it refuses writes. Start its members, then run `sinew migrate --from ENDPOINTS`.";
 
 /// Snapshot files in the local file system.
 pub(crate) struct LocalSnapshots;
@@ -37,25 +41,36 @@ impl SnapshotFiles for LocalSnapshots {
         schedule: Option<SaveSchedule>,
         settings: &'a Settings,
         streams: &'a mut Streams<'_>,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Failure>> + 'a>> {
+    ) -> Operation<'a> {
         match schedule {
             Some(SaveSchedule { every, keep }) => Box::pin(periodic::run(path, every, keep, settings)),
             None => Box::pin(save(settings, path, streams)),
         }
     }
 
-    fn summary(&self, file: &Path) -> Result<SnapshotSummary, Failure> {
-        let Summary { hash, revision, keys, bytes, origin, .. } = server::summary(file).map_err(failure)?;
-        let partitions = origin.map(|origin| origin.layout.map().clone());
-        Ok(SnapshotSummary { hash, revision, keys, bytes, partitions })
+    fn summary(&self, input: InputArgs) -> Operation<'static, SnapshotSummary> {
+        Box::pin(task::run(Leaves::Nothing, move |progress| {
+            let input = Input::open(&input.file, &input_options(&input), progress).map_err(failure)?;
+            let Summary { hash, revision, keys, bytes, origin, .. } = input.summary(progress).map_err(failure)?;
+            let partitions = origin.map(|origin| origin.layout.map().clone());
+            Ok(SnapshotSummary { hash, revision, keys, bytes, partitions })
+        }))
+    }
+
+    fn users(&self, file: &Path) -> Result<ImportUsersRequest, Failure> {
+        server::saved_users(file).map_err(failure)
     }
 
     fn keys(&self, file: &Path, key: &Bytes, range_end: &Bytes) -> Result<Box<dyn SnapshotKeys>, Failure> {
         Ok(Box::new(LoadedKeys(SavedKeys::open(file, key, range_end).map_err(failure)?)))
     }
 
-    fn restore(&self, arguments: &Restore<'_>, streams: &mut Streams<'_>) -> Result<(), Failure> {
-        restore(arguments, streams)
+    fn restore<'a>(&self, arguments: Restore<'a>, streams: &'a mut Streams<'_>) -> Operation<'a> {
+        Box::pin(restore(arguments, streams))
+    }
+
+    fn export_to_etcd<'a>(&self, file: &'a Path, output: &'a Path, streams: &'a mut Streams<'_>) -> Operation<'a> {
+        Box::pin(export_to_etcd(file, output, streams))
     }
 }
 
@@ -75,52 +90,82 @@ impl SnapshotKeys for LoadedKeys {
     }
 }
 
-fn failure(fault: base::Fault) -> Failure {
-    Failure::Request(fault.to_string())
+fn failure(error: impl std::error::Error) -> Failure {
+    Failure::Request(error.to_string())
 }
 
-fn restore(arguments: &Restore<'_>, streams: &mut Streams<'_>) -> Result<(), Failure> {
+fn input_options(input: &InputArgs) -> InputOptions {
+    InputOptions { skips_hash_check: input.skip_hash_check, etcd_wal_dir: input.etcd_wal_dir.clone() }
+}
+
+fn warn(warnings: &[String], streams: &mut Streams<'_>) -> Result<(), Failure> {
+    Ok(warnings.iter().try_for_each(|warning| writeln!(streams.err, "Warning: {warning}"))?)
+}
+
+async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<(), Failure> {
     private_files::by_default();
     let config = serve::config_of(&arguments.serve_flags)?;
-    let copy = copy_of_pipe(arguments.file, &config.data_dir)?;
-    let file = copy.as_ref().map_or(arguments.file, Part::path);
-    let summary = server::summary(file).map_err(failure)?;
-    let may_have_had_partitions = summary.origin.is_none() && summary.is_compacted;
-    let origin = summary.origin.unwrap_or_else(|| Origin::single(Revision(summary.revision)));
-    let layout = arguments.partitions.layout(&origin.layout).map_err(Failure::Usage)?;
-    let made = Partitioning { map: layout.map().clone(), start: origin.start(arguments.bump_revision) };
-    let member = server::restore(&config, file, &origin, layout, arguments.bump_revision);
-    let member = member.map_err(|error| Failure::Request(error.to_string()))?;
-    writeln!(
-        streams.out,
-        "Restored member {:x} at revision {} in {}",
-        member.0,
-        made.start,
-        config.data_dir.display()
-    )?;
-    if made.map.has_several() || origin.layout.map().has_several() || may_have_had_partitions {
-        writeln!(streams.err, "The new cluster has {}", made.describe())?;
+    let data_dir = config.data_dir.clone();
+    let copy = copy_of_pipe(&arguments.input.file, &data_dir).await?;
+    let file = copy.as_ref().map_or(&*arguments.input.file, Part::path).to_owned();
+    let options = input_options(arguments.input);
+    let input = task::run(Leaves::Nothing, move |progress| Input::open(&file, &options, progress).map_err(failure));
+    let input = input.await?;
+    if arguments.input.skip_hash_check && !input.is_from_etcd() {
+        writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
     }
-    if may_have_had_partitions {
+    let (origin, may_have_had_partitions) = (input.origin(), input.may_omit_partitions());
+    let options = RestoreOptions {
+        layout: arguments.partitions.layout(&origin.layout).map_err(Failure::Usage)?,
+        bump: arguments.bump_revision,
+        marks_compacted: arguments.mark_compacted,
+        is_standby: arguments.standby,
+    };
+    let map = options.layout.map().clone();
+    let restored =
+        task::run(Leaves::Files, move |progress| server::restore(&config, &input, &options, progress).map_err(failure));
+    let Restored { member, revision, warnings } = restored.await?;
+
+    writeln!(streams.out, "Restored member {:x} at revision {revision} in {}", member.0, data_dir.display())?;
+    if map.has_several() || origin.layout.map().has_several() || may_have_had_partitions {
+        writeln!(streams.err, "The new cluster has {}", Partitioning { map, start: revision }.describe())?;
+    }
+    if arguments.standby {
+        writeln!(streams.err, "{STANDBY}")?;
+    } else if may_have_had_partitions {
         writeln!(streams.err, "{OLDER_FILE}")?;
     }
-    Ok(())
+    warn(&warnings, streams)
 }
 
 /// A restore reads the snapshot twice, since its partitions are recorded after the keys. A pipe is therefore
 /// copied to the disk of the data directory, under a hidden name, which a restore ignores there.
-fn copy_of_pipe(input: &Path, data_dir: &Path) -> Result<Option<Part>, Failure> {
+async fn copy_of_pipe(input: &Path, data_dir: &Path) -> Result<Option<Part>, Failure> {
     if !input.metadata().is_ok_and(|input| input.file_type().is_fifo()) {
         return Ok(None);
     }
     let directory = data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
     let part = Part::new(directory.join(format!(".piped-snapshot-{}", std::process::id())))?;
-    let copied =
-        File::open(input).and_then(|mut from| std::io::copy(&mut from, &mut private_files::create(part.path())?));
-    copied.map_err(|error| {
-        Failure::Request(format!("cannot copy {} to {}: {error}", input.display(), part.path().display()))
-    })?;
+    let action = format!("copy {} to {}", input.display(), part.path().display());
+    let failed = move |error| Failure::Request(format!("cannot {action}: {error}"));
+    let (input, mut output) = (input.to_owned(), private_files::create(part.path()).map_err(&failed)?);
+    // The pipe may never end, so an interrupt does not wait for it. Dropping `part` removes the copy.
+    let copy = move |_: &dyn server::Progress| {
+        File::open(input).and_then(|mut from| std::io::copy(&mut from, &mut output)).map_err(failed)
+    };
+    task::run(Leaves::Nothing, copy).await?;
     Ok(Some(part))
+}
+
+async fn export_to_etcd(file: &Path, output: &Path, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    private_files::by_default();
+    let (from, to) = (file.to_owned(), output.to_owned());
+    let exported =
+        task::run(Leaves::Files, move |progress| server::export_to_etcd(&from, &to, progress).map_err(failure));
+    let Exported { revision, keys, warnings } = exported.await?;
+    let plural = if keys == 1 { "" } else { "s" };
+    writeln!(streams.out, "Exported {keys} key{plural} at revision {revision} to {}", output.display())?;
+    warn(&warnings, streams)
 }
 
 async fn save(settings: &Settings, file: &Path, streams: &mut Streams<'_>) -> Result<(), Failure> {
@@ -138,9 +183,7 @@ async fn save(settings: &Settings, file: &Path, streams: &mut Streams<'_>) -> Re
     let part = Part::new(part.into())?;
     let taken = download::take(settings, download::plan(settings).await?, &part).await?;
     part.complete(file)?;
-    for warning in &taken.warnings {
-        writeln!(streams.err, "Warning: {warning}")?;
-    }
+    warn(&taken.warnings, streams)?;
     writeln!(streams.out, "Snapshot saved at {shown}")?;
     if settings.endpoints.len() > 1 {
         writeln!(streams.out, "It comes from {} and ends at revision {}", taken.origin(), taken.summary.revision)?;
