@@ -113,7 +113,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 27] = [
+const LAXER: [(&str, &str); 33] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -130,7 +130,13 @@ const LAXER: [(&str, &str); 27] = [
     ("etcdserverpb.Maintenance/Downgrade", "yyyyyy"),
     ("etcdserverpb.Auth/AuthStatus", "nbdddy"),
     ("etcdserverpb.KV/RangeStream", "uuuuuu"),
+    ("sinew.v1.Import/Changes", "uuuuuu"),
+    ("sinew.v1.Import/Finish", "uuuuuu"),
+    ("sinew.v1.Import/Leases", "uuuuuu"),
+    ("sinew.v1.Import/Status", "uuuuuu"),
+    ("sinew.v1.Import/Users", "uuuuuu"),
     ("sinew.v1.Insight/Top", "uuuuuu"),
+    ("sinew.v1.Nodes/Availability", "uuuuuu"),
     ("sinew.v1.Nodes/Configure", "uuuuuu"),
     ("sinew.v1.Nodes/Drain", "uuuuuu"),
     ("sinew.v1.Nodes/List", "uuuuuu"),
@@ -231,10 +237,16 @@ fn of_members() -> Vec<Row> {
         row("etcdserverpb.Maintenance/HashKV", pb::HashKvRequest::default(), ROOT),
         row("etcdserverpb.Maintenance/Snapshot", snapshot, ROOT),
         row("etcdserverpb.Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id: 404 }, ROOT),
+        row("sinew.v1.Import/Changes", sinew::ImportChangesRequest::default(), ROOT),
+        row("sinew.v1.Import/Finish", sinew::ImportFinishRequest::default(), ROOT),
+        row("sinew.v1.Import/Leases", sinew::ImportLeasesRequest::default(), ROOT),
+        row("sinew.v1.Import/Status", sinew::ImportStatusRequest::default(), USER),
+        row("sinew.v1.Import/Users", sinew::ImportUsersRequest::default(), ROOT),
         row("sinew.v1.Insight/Top", sinew::TopRequest::default(), ROOT),
+        row("sinew.v1.Nodes/Availability", sinew::AvailabilityRequest {}, USER),
         row("sinew.v1.Nodes/Configure", sinew::ConfigureNodesRequest::default(), ROOT),
         row("sinew.v1.Nodes/Drain", sinew::DrainNodeRequest::default(), ROOT),
-        row("sinew.v1.Nodes/List", sinew::ListNodesRequest {}, USER),
+        row("sinew.v1.Nodes/List", sinew::ListNodesRequest {}, ROOT),
         row("sinew.v1.Nodes/RecoverPartition", sinew::RecoverPartitionRequest::default(), ROOT),
         row("sinew.v1.Nodes/Remove", sinew::RemoveNodeRequest::default(), ROOT),
         row("sinew.v1.Nodes/Token", sinew::JoinTokenRequest::default(), ROOT),

@@ -36,7 +36,7 @@ pub mod v3lockpb {
     include!("gen/v3lockpb.rs");
 }
 
-/// Sinew's own services: `Insight`, `Jobs`, `Nodes`, `Partitions`.
+/// Sinew's own services: `Import`, `Insight`, `Jobs`, `Nodes`, `Partitions`.
 pub mod sinew {
     /// Version 1 of these services.
     pub mod v1 {

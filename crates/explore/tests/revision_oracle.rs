@@ -113,3 +113,13 @@ fn t12_oracle_and_partitions_asked_at_once_is_found() {
 fn t17_windows_beyond_the_first_reservation_are_found() {
     must_show(Defect::WindowPastReservation, &["R1:"]);
 }
+
+#[test]
+fn revisions_issued_by_a_standby_are_found() {
+    must_find(Defect::RevisionsWhileImporting, &["R1:"]);
+}
+
+#[test]
+fn a_stale_import_cursor_is_found() {
+    must_find(Defect::StaleImportCursor, &["R3:"]);
+}

@@ -179,11 +179,13 @@ impl Node {
                     transactions.on_changed(now, oracle, group, &steps);
                 }
             }
-            Event::ReservationLoaded { group, reserved } => {
+            Event::ReservationLoaded { group: GroupId::META, reserved, import_cursor } => {
+                self.leases.set_paused(now, import_cursor.is_some());
                 if let Some(partitioned) = partitioned {
-                    partitioned.oracle.on_reservation_loaded(group, reserved);
+                    partitioned.oracle.on_reservation_loaded(reserved, import_cursor);
                 }
             }
+            Event::ReservationLoaded { .. } => {}
             Event::ClusterVersionReached { group, version } => cluster_version::on_reached(turn, group, version),
             Event::Loaded { group, to, entries } => {
                 if let Some(group) = turn.groups.touch(group) {
@@ -230,7 +232,7 @@ impl Node {
                 partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups);
             }
             (Request::SkipRevisions, Some(partitioned)) => {
-                partitioned.oracle.on_skip(turn.now, Reader { ticket, deadline })
+                partitioned.oracle.on_skip(turn, Reader { ticket, deadline })
             }
             (Request::Transact(transact), Some(partitioned)) => {
                 partitioned.transactions.on_request(turn, ticket, *transact);

@@ -22,6 +22,7 @@
 
 mod catch_up;
 mod feed;
+mod held_steps;
 mod hub;
 mod index;
 mod interests;
@@ -41,6 +42,7 @@ use bytes::Bytes;
 use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject, Span, View};
 
 pub use feed::Source;
+pub use held_steps::HeldSteps;
 pub use hub::{Counts, Hub};
 pub use questions::Question;
 pub use steps::{Step, StepQueue};

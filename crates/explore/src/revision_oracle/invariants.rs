@@ -6,6 +6,8 @@
 //! | R2 | revisions ascend in the log of each partition |
 //! | R3 | a write or read has a higher revision than every complete write, and no lower one than every complete read |
 //! | R4 | after a read at a revision nothing appears at or below it, in any partition, that the read did not see |
+//!
+//! An importer allocates the revisions of its batches. A batch is a complete write once the cursor has passed it.
 
 use base::{GroupId, Revision};
 
@@ -54,7 +56,12 @@ impl Ledger {
     /// Records an allocation of revisions.
     pub(super) fn give(&mut self, number: u64, before: Revision) -> Result<(), String> {
         let (_, count) = self.asked.iter().find(|(asked, _)| *asked == number).expect("a response follows its request");
-        for revision in (before.0 + 1..).take(usize::try_from(*count).expect("few")) {
+        self.allocate(before, *count)
+    }
+
+    /// Records that `count` revisions after `before` are in use.
+    pub(super) fn allocate(&mut self, before: Revision, count: u64) -> Result<(), String> {
+        for revision in (before.0 + 1..).take(usize::try_from(count).expect("few")) {
             let bit = 1u128 << revision;
             if self.given & bit != 0 {
                 return Err(format!("R1: revision {revision} is allocated twice"));
@@ -69,13 +76,21 @@ impl Ledger {
         self.given >> (revision.0 + 1) != 0
     }
 
-    /// Records a decided entry of a partition. `top` is the highest origin among the entries before it. The client may
-    /// receive its response immediately.
+    /// Records a decided entry. `top` is the highest origin among the entries before it. The client may receive its
+    /// response immediately.
     pub(super) fn decide(&mut self, group: GroupId, entry: &Entry<Command>, top: base::Ballot) -> Result<(), String> {
-        let What::Command(Command::Write(write, revision)) = entry.what else { return Ok(()) };
-        if !has_effect(entry, top) {
-            return Ok(());
-        }
+        let (write, revision) = match entry.what {
+            What::Command(command) if has_effect(entry, top) => match command {
+                Command::Write(write, revision) => (Some(write), revision),
+                Command::Batch(through) => (None, through),
+                Command::Cursor(cursor) => {
+                    self.complete = self.complete.max(cursor.0);
+                    return Ok(());
+                }
+                Command::Extension(_) | Command::Finish(_) => return Ok(()),
+            },
+            What::Command(_) | What::EpochStart => return Ok(()),
+        };
         let (last, read) = &mut self.partitions[index_of(group)];
         let revision = if revision == Revision(0) { *last + 1 } else { revision.0 };
         if revision <= *last {
@@ -85,6 +100,7 @@ impl Ledger {
             return Err(format!("R4: {group} was read at revision {read}, and now {revision} appears"));
         }
         *last = revision;
+        let Some(write) = write else { return Ok(()) };
         let before = self.writes[usize::from(write)];
         if revision <= before {
             return Err(format!(
@@ -108,11 +124,11 @@ impl Ledger {
             return Err(format!("R3: read {read} is at {revision}, and {before} was complete before it began"));
         }
         for (group, entry, top) in unseen {
-            if let What::Command(Command::Write(write, at)) = entry.what
+            if let What::Command(Command::Write(_, at) | Command::Batch(at)) = entry.what
                 && has_effect(entry, top)
                 && at <= revision
             {
-                return Err(format!("R4: a read at {revision} does not see write {write} of {group}, at {at}"));
+                return Err(format!("R4: a read at {revision} does not see the write of {group} at {at}"));
             }
         }
         self.partitions.iter_mut().for_each(|(_, read)| *read = revision.0.max(*read));

@@ -2,10 +2,12 @@
 //! `node::revision_oracle`, up to a bound.
 //!
 //! Invariant: the checked code is the code that a node runs. Groups and the network are models: `crate::groups` has the
-//! guarantees of a replicated log, `world` the transitions, `invariants` the checks, and `crate::breadth` the search.
+//! guarantees of a replicated log, `world` the transitions, `importer` those of an import,
+//! `invariants` the checks, and `crate::breadth` the search.
 //!
 //! Not modelled: time (a request may time out at any moment), membership changes, snapshots, and the state machine.
 
+mod importer;
 mod invariants;
 mod sets;
 mod world;

@@ -17,6 +17,7 @@ const NOTHING: Budget = Budget {
     duplicates: 0,
     crashes: 0,
     upgrades: 0,
+    imports: 0,
 };
 
 const BASE: Config = Config {
@@ -33,7 +34,9 @@ const BASE: Config = Config {
 /// Small exhaustive searches. Together they cover every pair of: an election of either kind, a read, and two writes.
 #[must_use]
 pub fn small() -> Vec<Config> {
-    use Situation::{Inherited, LateResponse, NewOracle, OldOracle, Read, ReadOvertaken, Void, Written, WrittenLater};
+    use Situation::{
+        Inherited, LateResponse, NewOracle, OldOracle, Read, ReadImported, ReadOvertaken, Void, Written, WrittenLater,
+    };
     let all = [
         Config {
             name: "clock",
@@ -91,6 +94,24 @@ pub fn small() -> Vec<Config> {
             goals: &[Written, NewOracle, Inherited],
             ..BASE
         },
+        Config {
+            name: "import",
+            budget: Budget { imports: 1, writes: 1, reads: 1, ..NOTHING },
+            goals: &[Written, ReadImported],
+            ..BASE
+        },
+        Config {
+            name: "import-reads",
+            budget: Budget { imports: 1, clock_elections: 1, reads: 1, ..NOTHING },
+            goals: &[ReadImported, NewOracle],
+            ..BASE
+        },
+        Config {
+            name: "import-crash",
+            budget: Budget { imports: 1, clock_elections: 1, writes: 1, crashes: 1, ..NOTHING },
+            goals: &[Written, NewOracle, Inherited],
+            ..BASE
+        },
     ];
     // In the largest search, no request's confirmation matters.
     let confirming = all[..4].iter().filter(|config| config.name != "partition");
@@ -111,6 +132,8 @@ pub fn for_defect(defect: Defect) -> Option<Config> {
         Defect::SettleIgnoresAsks | Defect::SettleAtCommit | Defect::ReadInParallel => {
             Budget { writes: 1, reads: 1, ..NOTHING }
         }
+        Defect::RevisionsWhileImporting => Budget { imports: 1, writes: 1, ..NOTHING },
+        Defect::StaleImportCursor => Budget { imports: 1, reads: 1, ..NOTHING },
         _ => return None,
     };
     Some(Config { name: defect.id(), window: 1, budget, states_max: 3_000_000, ..BASE })
@@ -241,6 +264,7 @@ impl FromStr for Config {
                 "repeats" => budget.repeats = number,
                 "duplicates" => budget.duplicates = number,
                 "upgrades" => budget.upgrades = number,
+                "imports" => budget.imports = number.min(9),
                 "crashes" => budget.crashes = number,
                 _ => return Err(wrong()),
             }

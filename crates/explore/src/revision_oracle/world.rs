@@ -8,6 +8,7 @@ use kernel::ReadId;
 use node::revision_oracle::{Action, Allocator, End, Extension, Leadership, Message, RevisionOracle, To};
 
 use super::Config;
+use super::importer::{self, BATCH_REVISIONS, Importer};
 use super::invariants::Ledger;
 use crate::breadth::{Model, situations};
 use crate::groups::{Entry, Group, What, has_effect};
@@ -22,6 +23,12 @@ pub(super) enum Command {
     Extension(Extension),
     /// The write with this number, at this revision.
     Write(u8, Revision),
+    /// In a partition: the imported changes up to this revision.
+    Batch(Revision),
+    /// In group 0: all partitions have the changes up to this revision.
+    Cursor(Revision),
+    /// In group 0: the import ends at this cursor.
+    Finish(Revision),
 }
 
 /// A node: its revision oracle and the progress of its replicas.
@@ -59,6 +66,8 @@ pub(super) struct Budget {
     pub(super) duplicates: u8,
     pub(super) crashes: u8,
     pub(super) upgrades: u8,
+    /// The batches to import. If there are any, the cluster begins as a standby.
+    pub(super) imports: u8,
 }
 
 /// The state of the whole model.
@@ -69,6 +78,7 @@ pub(super) struct State {
     /// In ascending order.
     net: Vec<Packet>,
     left: Budget,
+    importer: Option<Importer>,
     ledger: Ledger,
     /// The situations that the last step covered.
     situations: u32,
@@ -97,6 +107,8 @@ pub(super) enum Step {
     Crash(usize),
     /// The oracle's leader learns that the cluster version supports reservations.
     Upgrade(usize),
+    /// The importer proposes its next step at a node.
+    Import(usize, Command),
     /// A quorum has confirmed a leader.
     Confirm(usize, usize),
     /// A message arrives at a node. If the flag is set, a duplicate stays in flight.
@@ -122,6 +134,8 @@ situations! {
     Inherited,
     /// A response arrived for a request that had timed out.
     LateResponse,
+    /// A read of a standby was served at an imported revision.
+    ReadImported,
 }
 
 impl Model for State {
@@ -171,8 +185,10 @@ impl State {
         };
         let nodes = ids.iter().map(node).collect();
         let ledger = Ledger::new(usize::try_from(config.partitions).expect("few"));
-        let mut state = Self { groups, nodes, net: Vec::new(), left: config.budget, ledger, situations: 0 };
+        let importer = (config.budget.imports > 0).then(|| Importer::new(config.budget.imports));
+        let mut state = Self { groups, nodes, net: Vec::new(), left: config.budget, importer, ledger, situations: 0 };
         for node in 0..state.nodes.len() {
+            state.load(node);
             for group in 0..state.groups.len() {
                 state.lead(node, group, false);
                 (0..state.groups[group].decided.len()).for_each(|_| state.apply(node, group));
@@ -220,6 +236,8 @@ impl State {
             steps.extend(may(self.left.crashes, Step::Crash(at)));
             let may_upgrade = !node.may_reserve && self.groups[0].led_on_by(id).is_some();
             steps.extend(may(self.left.upgrades, Step::Upgrade(at)).filter(|_| may_upgrade));
+            let import = self.importer.and_then(|importer| importer.next(&self.groups, id));
+            steps.extend(import.map(|command| Step::Import(at, command)));
             steps.extend((0..node.confirmed.len()).map(|nth| Step::Confirm(at, nth)));
         }
         for (nth, packet) in self.net.iter().enumerate() {
@@ -285,19 +303,25 @@ impl State {
                 state.left.crashes -= 1;
                 state.groups.iter_mut().for_each(|group| group.step_down(id_of(node)));
                 let first_number = id_of(node).0 * NUMBERS + NUMBERS / 2;
-                let reserved = state.reservations(node).map(|(_, until)| until).max();
                 let Node { clock, confirmed, applied, .. } = &mut state.nodes[node];
                 *clock = new_clock(config, first_number);
-                clock.loaded(reserved);
                 confirmed.clear();
                 for (group, (index, origin)) in applied.iter().enumerate().skip(1) {
                     clock.applied(group_id(group), Index(*index as u64), *origin);
                 }
+                state.load(node);
                 node
             }
             Step::Upgrade(node) => {
                 state.left.upgrades -= 1;
                 state.nodes[node].may_reserve = true;
+                node
+            }
+            Step::Import(node, command) => {
+                if let Command::Batch(through) = command {
+                    state.ledger.allocate(Revision(through.0 - BATCH_REVISIONS), BATCH_REVISIONS.unsigned_abs())?;
+                }
+                state.importer.as_mut().expect("an importer").propose(&mut state.groups, id_of(node), command);
                 node
             }
             Step::Confirm(node, nth) => {
@@ -355,6 +379,7 @@ impl State {
             Step::Repeat(node) => format!("{} times out its requests", id_of(*node)),
             Step::Crash(node) => format!("{} restarts", id_of(*node)),
             Step::Upgrade(node) => format!("{} may reserve revisions", id_of(*node)),
+            Step::Import(node, command) => format!("the importer proposes {command:?} at {}", id_of(*node)),
             Step::Confirm(node, nth) => {
                 format!("a quorum has confirmed that {} leads {}", id_of(*node), self.nodes[*node].confirmed[*nth].0)
             }
@@ -384,6 +409,9 @@ impl State {
             clock.applied(group_id(group), index, top.max(entry.origin));
         } else if has_effect(&entry, top) {
             clock.decided(index, entry.origin, reserved_by(&entry));
+            if clock.is_standby() {
+                self.load(at);
+            }
         }
         let leader = self.groups[group].led_on_by(id_of(at));
         if entry.what == What::EpochStart && leader.is_some_and(|leader| leader.ballot == entry.origin) {
@@ -391,24 +419,36 @@ impl State {
         }
     }
 
-    /// The reservations that have effect in what a node has applied, with the ballots that proposed them.
+    /// Gives a node's oracle the reservation and the import cursor in its state of group 0.
+    fn load(&mut self, at: usize) {
+        let reserved = self.reservations(at).map(|(_, until)| until).max();
+        let cursor = self.importer.and_then(|_| importer::cursor(self.applied_in_first(at)));
+        self.nodes[at].clock.loaded(reserved, cursor);
+    }
+
+    /// The entries of group 0 that a node has applied.
+    fn applied_in_first(&self, at: usize) -> &[Entry<Command>] {
+        &self.groups[0].decided[..self.nodes[at].applied[0].0]
+    }
+
+    /// The reservations that have effect in what a node has applied, with the ballots that proposed them. The end of an
+    /// import is one.
     fn reservations(&self, at: usize) -> impl Iterator<Item = (Ballot, Revision)> {
-        let applied = &self.groups[0].decided[..self.nodes[at].applied[0].0];
-        let effective = applied.iter().enumerate().filter(|(nth, entry)| has_effect(entry, top(&applied[..*nth])));
-        effective.filter_map(|(_, entry)| Some((entry.origin, reserved_by(entry)?)))
+        importer::effective(self.applied_in_first(at)).filter_map(|(entry, command)| {
+            let until = if let Command::Finish(cursor) = command { cursor } else { reserved_by(entry)? };
+            Some((entry.origin, until))
+        })
     }
 
     fn decide(&mut self, group: usize) -> Result<(), String> {
         let entry = *self.groups[group].next_to_decide().expect("an undecided entry");
         let top = top(&self.groups[group].decided);
-        if group > 0 {
-            self.ledger.decide(group_id(group), &entry, top)?;
-            if matches!(entry.what, What::Command(Command::Write(..))) {
-                let is_later = entry.origin.round > 1;
-                self.see(if has_effect(&entry, top) { Situation::Written } else { Situation::Void });
-                if is_later && has_effect(&entry, top) {
-                    self.see(Situation::WrittenLater);
-                }
+        self.ledger.decide(group_id(group), &entry, top)?;
+        if matches!(entry.what, What::Command(Command::Write(..))) {
+            let is_later = entry.origin.round > 1;
+            self.see(if has_effect(&entry, top) { Situation::Written } else { Situation::Void });
+            if is_later && has_effect(&entry, top) {
+                self.see(Situation::WrittenLater);
             }
         }
         self.groups[group].decided.push(entry);
@@ -417,6 +457,10 @@ impl State {
 
     /// Executes the actions of a node's oracle until there are no more.
     fn carry_out(&mut self, at: usize, mut actions: Vec<Action<u8, u8>>) -> Result<(), String> {
+        if let Some(leader) = self.groups[0].led_on_by(id_of(at)) {
+            let node = &mut self.nodes[at];
+            node.clock.follow_log(Index(leader.log.len() as u64), Index(node.applied[0].0 as u64));
+        }
         self.nodes[at].clock.advance(&mut actions);
         for action in actions {
             match action {
@@ -495,6 +539,9 @@ impl State {
 
     fn serve(&mut self, at: usize, read: u8, revision: Revision) -> Result<(), String> {
         self.see(Situation::Read);
+        if revision.0 > 0 && self.nodes[at].clock.is_standby() {
+            self.see(Situation::ReadImported);
+        }
         if self.nodes[at].applied.iter().skip(1).any(|(_, top)| top.round > 1) {
             self.see(Situation::ReadOvertaken);
         }

@@ -8,6 +8,9 @@
 //!
 //! Replicas come and go. A new one is not tracked, and so serves nothing, until a read barrier has shown it to be
 //! complete. What a deleted one may have returned becomes a lower bound for reads from other holders.
+//!
+//! On a standby, a partition may be ahead of the import cursor. It counts as complete only up to the cursor, since a
+//! later linearizable read must not return an older revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +68,8 @@ pub struct Freshness {
     told_across: Revision,
     /// The counterpart of [`Partition::told`] for groups that are not tracked.
     told_elsewhere: BTreeMap<GroupId, Revision>,
+    /// The cursor of group 0, while the cluster is a standby.
+    import_cursor: Option<Revision>,
 }
 
 impl Freshness {
@@ -83,13 +88,15 @@ impl Freshness {
     /// Makes a new replica readable. `revision` is the result of a read barrier of its partition that was requested
     /// after the replica was created.
     pub fn add(&mut self, partition: GroupId, revision: Revision) {
-        let applied = self.states.get(&partition).map_or(revision, |state| state.revision);
+        let applied = self.states.get(&partition).map_or(revision, |state| self.visible(state).revision);
         let told = self.acknowledged(&[partition]);
         self.partitions
             .insert(partition, Partition { complete_to: revision.max(applied), told, ..Partition::default() });
         self.newest = self.newest.max(revision);
         if self.has_all() {
-            self.states.iter().for_each(|(group, state)| self.frontier.applied(*group, &[], state));
+            for (group, state) in &self.states {
+                self.frontier.applied(*group, &[], &self.visible(state));
+            }
         }
     }
 
@@ -134,7 +141,8 @@ impl Freshness {
     /// A group has applied commands with these revisions, or a snapshot, and readers see `state` now. This includes
     /// replicas that are not readable yet.
     pub fn applied(&mut self, group: GroupId, revisions: &[Revision], state: &State) {
-        self.raise(&[group], |partition| &mut partition.complete_to, state.revision);
+        let visible = self.visible(state);
+        self.raise(&[group], |partition| &mut partition.complete_to, visible.revision);
         if group == GroupId::META {
             return;
         }
@@ -143,8 +151,42 @@ impl Freshness {
             self.add(group, self.newest);
         }
         if self.has_all() {
-            self.frontier.applied(group, revisions, state);
+            self.frontier.applied(group, revisions, &visible);
+            if self.import_cursor.is_some() {
+                self.pass_imported();
+            }
         }
+    }
+
+    /// Group 0 of a standby with several partitions has reached this cursor, or has finished the import.
+    pub fn imported(&mut self, cursor: Option<Revision>) {
+        self.import_cursor = cursor;
+        self.newest = self.newest.max(cursor.unwrap_or_default());
+        for (group, state) in self.states.clone() {
+            let visible = self.visible(&state);
+            self.raise(&[group], |partition| &mut partition.complete_to, visible.revision);
+            if self.has_all() {
+                self.frontier.applied(group, &[], &visible);
+            }
+        }
+        if self.has_all() {
+            self.pass_imported();
+        }
+    }
+
+    /// Advances the frontier of a standby. Every partition applies every batch, so the slowest one decides.
+    fn pass_imported(&mut self) {
+        let slowest = self.partitions.values().map(|partition| partition.complete_to).min();
+        self.frontier.passed(slowest.unwrap_or_default());
+    }
+
+    /// The state of a partition, without the revisions above the import cursor.
+    fn visible(&self, state: &State) -> State {
+        State { revision: self.capped(state.revision), ..*state }
+    }
+
+    fn capped(&self, revision: Revision) -> Revision {
+        self.import_cursor.map_or(revision, |cursor| cursor.min(revision))
     }
 
     /// A read barrier has shown these of several partitions to be complete at a revision.
@@ -165,6 +207,7 @@ impl Freshness {
 
     /// A write to these groups at this revision was acknowledged to a client.
     pub fn told(&mut self, groups: &[GroupId], revision: Revision) {
+        let revision = self.capped(revision);
         self.raise(groups, |partition| &mut partition.told, revision);
         self.newest = self.newest.max(revision);
         if groups.len() > 1 {
@@ -379,6 +422,30 @@ mod tests {
         freshness.passed(BOTH, Revision(7));
         apply(freshness, 2, 8);
         assert_eq!(freshness.frontier().complete_to(), Revision(7));
+    }
+
+    #[test]
+    fn a_partition_of_a_standby_is_read_only_up_to_the_import_cursor() {
+        let freshness = &mut Freshness::new(BOTH.iter().copied());
+        let import = |freshness: &mut Freshness, group, revision| {
+            freshness.applied(GroupId(group), &[], &State { revision: Revision(revision), ..State::FRESH });
+        };
+        freshness.imported(Some(Revision(5)));
+        import(freshness, 1, 9);
+        import(freshness, 2, 5);
+        freshness.told(ONE, Revision(9));
+        check(freshness, 0, ONE, Consistency::Eventual, local(5, false));
+        assert_eq!((freshness.newest(), freshness.frontier().gap()), (Revision(5), None));
+
+        freshness.imported(Some(Revision(9)));
+        check(freshness, 0, ONE, Consistency::Eventual, local(9, false));
+        check(freshness, 0, BOTH, Consistency::Session(Revision(9)), Plan::Behind);
+        import(freshness, 2, 9);
+        check(freshness, 0, BOTH, Consistency::Eventual, local(9, false));
+
+        freshness.imported(None);
+        apply(freshness, 2, 10);
+        check(freshness, 0, BOTH, Consistency::Eventual, local(10, false));
     }
 
     #[test]

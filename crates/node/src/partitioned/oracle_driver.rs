@@ -1,6 +1,7 @@
 //! Drives the [`RevisionOracle`]: reports what happens to the groups, and carries out its actions.
 //!
-//! Invariant: no command that may write enters the log of a partition without a revision from the oracle.
+//! Invariant: no command that may write enters the log of a partition without a revision from the oracle. Only the
+//! steps of an import bring their own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -150,9 +151,19 @@ impl OracleDriver {
         self.oracle.read(reader, groups);
     }
 
+    /// Whether a command for a partition goes into the log without a revision. On a standby, which issues none, that
+    /// includes every command that can do without.
+    pub(crate) fn is_bypassed_by(&self, payload: &Bytes) -> bool {
+        mvcc::is_import(payload)
+            || self.oracle.is_standby() && Command::decode(payload.clone()).is_ok_and(|it| !it.needs_revision())
+    }
+
     /// Starts a request for a revision that no write gets.
-    pub(crate) fn on_skip(&mut self, now: Instant, reader: Reader) {
-        self.pace.wait(now);
+    pub(crate) fn on_skip(&mut self, turn: &mut Turn, reader: Reader) {
+        if self.oracle.is_standby() {
+            return turn.reply(reader.ticket, Response::Refused(Refusal::NotReady));
+        }
+        self.pace.wait(turn.now);
         self.oracle.skip(reader);
     }
 
@@ -166,15 +177,13 @@ impl OracleDriver {
         self.oracle.receive(from, message, confirms, &mut self.actions);
     }
 
-    pub(crate) fn on_reservation_loaded(&mut self, group: GroupId, reserved: Option<Revision>) {
-        if group == GroupId::META {
-            self.oracle.loaded(reserved);
-        }
+    pub(crate) fn on_reservation_loaded(&mut self, reserved: Option<Revision>, import_cursor: Option<Revision>) {
+        self.oracle.loaded(reserved, import_cursor);
     }
 
     /// This node is about to propose a client's command in group 0.
     pub(crate) fn on_proposing(&mut self, payload: &Bytes) {
-        if mvcc::changes_users(payload) {
+        if mvcc::changes_users(payload) || self.oracle.is_standby() {
             self.auth.changing();
         }
     }
@@ -312,6 +321,7 @@ impl OracleDriver {
         }
         if let Some(meta) = turn.groups.get(GroupId::META) {
             self.auth.follow(meta);
+            self.oracle.follow_log(meta.replica.last_index(), meta.applied);
         }
         if std::mem::take(&mut self.must_resend) {
             self.oracle.resend(&mut self.actions);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{ClusterVersion, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Synced};
+use base::{ClusterVersion, Fault, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Revision, Synced};
 use bytes::Bytes;
 use kernel::{Entry, Mark};
-use mvcc::{Lease, LeaseChange, TxnRecords, TxnStep};
+use mvcc::{Lease, LeaseChange, TxnRecords, TxnStep, View};
 use placement::Topology;
 use txn::TxnId;
 
@@ -46,7 +46,7 @@ pub enum Request {
     },
     /// Allocate [`crate::revision_oracle::SKIPPED`] revisions that no write gets. The response is
     /// [`crate::Response::ReadReadyAt`] with the last of them, which is the revision of a partition that is founded
-    /// again. Requires several partitions.
+    /// again. Requires several partitions, and is refused on a standby.
     SkipRevisions,
     /// Run a cross-partition transaction. The response is [`crate::Response::Committed`], or
     /// [`crate::Response::Aborted`] if it cannot run. Requires several partitions.
@@ -206,13 +206,16 @@ pub enum Event {
         /// The steps.
         steps: Vec<TxnStep>,
     },
-    /// The oracle's reservation in the group's state machine. The host sends this at the same times as
-    /// [`Event::LeasesLoaded`].
+    /// The oracle's reservation and the import cursor in the group's state machine; see [`Event::reservation_of`]. The
+    /// host sends this after each [`Event::LeasesLoaded`]. If group 0 was importing before an
+    /// [`crate::Effect::Apply`], it also sends this between that one's [`Event::LeasesChanged`] and [`Event::Applied`].
     ReservationLoaded {
         /// The group.
         group: GroupId,
         /// See [`mvcc::reserved_revisions`].
-        reserved: Option<base::Revision>,
+        reserved: Option<Revision>,
+        /// The revision of the import cursor, while the group is importing.
+        import_cursor: Option<Revision>,
     },
     /// The cluster version that the group's state machine has reached. The host sends this at start, after the
     /// installation of a snapshot, and when an [`crate::Effect::Apply`] has raised it.
@@ -285,4 +288,15 @@ pub enum Event {
         /// The snapshot transfer.
         id: SnapshotId,
     },
+}
+
+impl Event {
+    /// The [`Event::ReservationLoaded`] for a view of a group's store.
+    ///
+    /// # Errors
+    /// The store is corrupt.
+    pub fn reservation_of(group: GroupId, view: &dyn View) -> Result<Self, Fault> {
+        let import_cursor = mvcc::import_state(view)?.map(|import| import.cursor.revision);
+        Ok(Self::ReservationLoaded { group, reserved: mvcc::reserved_revisions(view)?, import_cursor })
+    }
 }

@@ -57,6 +57,11 @@ impl LeaseRequests {
         }
     }
 
+    /// No lease expires while the cluster is a standby.
+    pub(crate) fn set_paused(&mut self, now: Instant, is_importing: bool) {
+        self.leases.set_paused(is_importing, now);
+    }
+
     pub(crate) fn on_applied(&mut self, group: GroupId, index: Index) {
         if group == GroupId::META {
             self.leases.applied(index);

@@ -40,7 +40,8 @@ impl Writes {
         if !group.leads() {
             return self.forward(turn, id, write);
         }
-        let Some(Partitioned { transactions, oracle, .. }) = partitioned.filter(|_| id != GroupId::META) else {
+        let stamping = partitioned.filter(|all| id != GroupId::META && !all.oracle.is_bypassed_by(&write.payload));
+        let Some(Partitioned { transactions, oracle, .. }) = stamping else {
             return group.enqueue(turn.now, write);
         };
         // While the oracle is unreachable, the write waits on its client's node, where it is certainly not applied.

@@ -26,8 +26,12 @@
 //!
 //! The first reservation may end below the windows of its leader. The next leader starts after it if it was committed,
 //! and after the windows if not. So from the moment it is proposed, its leader stays within both.
+//!
+//! On a standby, no revision is issued or reserved; see `standby`. The end of the import counts as a reservation up to
+//! the cursor, so the next revision follows it without a gap.
 
 mod planted;
+mod standby;
 
 use base::planted::{Defect, planted};
 use base::{Ballot, Index, NodeId, Revision};
@@ -35,6 +39,7 @@ use kernel::ReadId;
 
 use super::confirmation::Confirmations;
 use super::{Leadership, Message};
+use standby::Standby;
 
 /// Revisions in one window, and how many are reserved ahead.
 pub const WINDOW: u64 = 1 << 16;
@@ -92,6 +97,8 @@ pub struct Allocator {
     confirmed: Vec<Request>,
     /// The proposed entry that will provide more revisions.
     extension: Option<Index>,
+    /// Present while the state machine of group 0 is importing.
+    standby: Option<Standby>,
 }
 
 impl Allocator {
@@ -109,12 +116,40 @@ impl Allocator {
             requests: Confirmations::default(),
             confirmed: Vec::new(),
             extension: None,
+            standby: None,
         }
     }
 
-    /// The state of group 0 has this reservation, from entries that [`Allocator::decided`] will not see.
-    pub fn loaded(&mut self, reserved: Option<Revision>) {
+    /// The state of group 0 has this reservation, from entries in which [`Allocator::decided`] will not find it. It has
+    /// an import cursor if the cluster is a standby.
+    pub fn loaded(&mut self, reserved: Option<Revision>, import_cursor: Option<Revision>) {
         self.reserved = self.reserved.max(reserved);
+        if let Some(cursor) = import_cursor {
+            self.standby.get_or_insert_default().cursor = cursor;
+        } else if let Some(standby) = self.standby.take() {
+            self.confirmed.extend(standby.waiting.into_iter().map(|(_, request)| request));
+            // The epoch start of this leader may have been committed before the end of the import was applied.
+            if let Some(windows) = &mut self.windows {
+                windows.inherited = self.reserved;
+            }
+        }
+    }
+
+    /// Whether the cluster is a standby, as far as this node has applied group 0.
+    pub(super) const fn is_standby(&self) -> bool {
+        self.standby.is_some()
+    }
+
+    /// The log of group 0 ends at `appended`, and is applied up to `applied`.
+    pub(super) const fn follow_log(&mut self, appended: Index, applied: Index) {
+        if let Some(standby) = &mut self.standby {
+            (standby.appended, standby.applied) = (appended, applied);
+        }
+    }
+
+    /// Whether a request waits for group 0 to apply more.
+    pub(super) fn waits_for_apply(&self) -> bool {
+        self.standby.as_ref().is_some_and(|standby| !standby.waiting.is_empty())
     }
 
     /// An entry of group 0 is committed and has effect. It may reserve revisions.
@@ -136,6 +171,7 @@ impl Allocator {
             self.requests = Confirmations::default();
             self.confirmed.clear();
             self.extension = None;
+            self.standby.iter_mut().for_each(|standby| standby.waiting.clear());
         }
         self.leads = leads;
     }
@@ -191,6 +227,9 @@ impl Allocator {
     /// The responses that can be sent now.
     pub(super) fn answers(&mut self) -> Vec<(NodeId, Message)> {
         let Some(windows) = self.own_windows() else { return Vec::new() };
+        if let Some(standby) = &mut self.standby {
+            return standby.answers(self.confirmed.drain(..));
+        }
         let (mut given, end) = self.range(windows);
         let mut answers = Vec::new();
         self.confirmed.retain(|Request { from, number, count }| {
@@ -209,7 +248,7 @@ impl Allocator {
     /// The entry that is to be appended to group 0, if any: half a window is kept in stock. `may_reserve`: all members
     /// understand reservations.
     pub(super) fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
-        let windows = self.own_windows().filter(|_| self.extension.is_none())?;
+        let windows = self.own_windows().filter(|_| self.extension.is_none() && !self.is_standby())?;
         let waiting: u64 = self.confirmed.iter().map(|request| request.count).sum();
         let (given, end) = self.range(windows);
         let is_short = u64::try_from(end - given).unwrap_or(0) < waiting.max(self.window / 2);
@@ -306,7 +345,7 @@ mod tests {
 
         // The next leader knows the reservation from its state, and has not reached the cluster version yet.
         let mut new = Allocator::new(Revision(1), 4);
-        new.loaded(Some(Revision(5)));
+        new.loaded(Some(Revision(5)), None);
         new.decided(Index(2000), B, None);
         new.lead(Some(Leadership { ballot: B, is_active: true }));
         assert_eq!([ask(&mut new, 0), ask(&mut new, 6)], [Some(5), None]);
@@ -315,6 +354,28 @@ mod tests {
         assert_eq!(new.answers(), [], "the reservation is not decided");
         new.decided(Index(2001), B, Some(Revision(11)));
         assert_eq!(new.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
+    }
+
+    #[test]
+    fn a_standby_reports_its_applied_cursor_and_then_continues_without_a_gap() {
+        let mut clock = leading(1, 4, A, 7);
+        clock.loaded(None, Some(Revision(900)));
+        clock.follow_log(Index(7), Index(7));
+        assert_eq!([ask(&mut clock, 0), ask(&mut clock, 1)], [Some(900), None]);
+        assert_eq!(clock.wants_extension(true), None);
+
+        clock.follow_log(Index(8), Index(7));
+        assert_eq!(ask(&mut clock, 0), None, "another member may have acknowledged entry 8");
+        clock.loaded(None, Some(Revision(950)));
+        clock.follow_log(Index(9), Index(8));
+        assert_eq!(clock.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
+
+        assert_eq!(ask(&mut clock, 2), None);
+        clock.loaded(Some(Revision(950)), None);
+        assert_eq!(clock.wants_extension(true), Some(Extension::Reserve(Revision(954))));
+        clock.extending(Index(10), Extension::Reserve(Revision(954)));
+        clock.decided(Index(10), A, Some(Revision(954)));
+        assert_eq!(clock.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
     }
 
     #[test]

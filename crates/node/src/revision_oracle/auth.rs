@@ -6,6 +6,9 @@
 //!
 //! Invariant: a write that was authorized below the auth index that came with its revision is refused, and a read is
 //! served only once group 0 is applied here up to that index.
+//!
+//! On a standby, every command in group 0 counts as a change of users. So a read also waits until this node has applied
+//! the import cursor that the oracle reported, below which nothing is held back from watches.
 
 use base::codec::put_varint;
 use base::{Ballot, Index, Reader};

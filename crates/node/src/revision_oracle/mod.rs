@@ -19,6 +19,8 @@
 //!
 //! Any request may be resent at any time; the response to an abandoned request is ignored.
 //!
+//! On a standby, commands get no revisions, and reads get the import cursor.
+//!
 //! A cluster with one partition has no oracle: its store counts the revisions.
 
 mod allocator;
@@ -140,9 +142,28 @@ impl<W, R> RevisionOracle<W, R> {
         self.partitions.get_mut(&group).map_or_else(Vec::new, |partition| partition.lead(leads))
     }
 
-    /// The state of group 0 has this reservation, at a start or from a snapshot.
-    pub fn loaded(&mut self, reserved: Option<Revision>) {
-        self.allocator.loaded(reserved);
+    /// The state of group 0 has this reservation and this import cursor: at a start, from a snapshot, or after any
+    /// entry that a standby has applied.
+    pub fn loaded(&mut self, reserved: Option<Revision>, import_cursor: Option<Revision>) {
+        self.allocator.loaded(reserved, import_cursor);
+    }
+
+    /// The log of group 0 ends at `appended`, and is applied up to `applied`. A standby needs this before each
+    /// [`RevisionOracle::advance`].
+    pub const fn follow_log(&mut self, appended: Index, applied: Index) {
+        self.allocator.follow_log(appended, applied);
+    }
+
+    /// Whether the cluster is a standby, as far as this node has applied group 0.
+    #[must_use]
+    pub const fn is_standby(&self) -> bool {
+        self.allocator.is_standby()
+    }
+
+    /// Whether commands must wait for the end of the import. A request that included them would get no response, and
+    /// would delay the reads that share it.
+    fn holds_commands(&self) -> bool {
+        self.is_standby() && !planted(Defect::RevisionsWhileImporting)
     }
 
     /// An entry of group 0 is committed and has effect. It may reserve revisions.
@@ -177,7 +198,8 @@ impl<W, R> RevisionOracle<W, R> {
     /// Whether [`RevisionOracle::request_revisions`] has anything to request.
     #[must_use]
     pub fn wants_revisions(&self) -> bool {
-        !self.waiting.is_empty() || self.busy().any(|(_, partition)| partition.wants_revisions())
+        !self.waiting.is_empty()
+            || !self.holds_commands() && self.busy().any(|(_, partition)| partition.wants_revisions())
     }
 
     /// Whether a request for revisions is in flight.
@@ -203,7 +225,7 @@ impl<W, R> RevisionOracle<W, R> {
     /// Whether a read waits for more to be applied here.
     #[must_use]
     pub fn has_reads(&self) -> bool {
-        !self.rounds.is_empty()
+        !self.rounds.is_empty() || self.allocator.waits_for_apply()
     }
 
     /// Whether no command or read is pending.
@@ -225,9 +247,10 @@ impl<W, R> RevisionOracle<W, R> {
         let skipped = self.waiting.iter().map(|read| read.skipped).max().unwrap_or(0);
         let mut count = u64::from(skipped);
         let mut shares = Vec::new();
+        let count_max = if self.holds_commands() { count } else { ASK_MAX };
         for group in &self.busy {
             let partition = self.partitions.get_mut(group).expect("a partition of this node");
-            let share = partition.ask(number, ASK_MAX - count);
+            let share = partition.ask(number, count_max - count);
             if share > 0 {
                 shares.push((*group, share));
                 count += share;

@@ -353,7 +353,7 @@ impl Host {
         let loaded = [
             Event::LeasesLoaded { group, leases: mvcc::leases(&*view).unwrap() },
             Event::TransactionsLoaded { group, kept: mvcc::txn_records(&*view).unwrap() },
-            Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(&*view).unwrap() },
+            Event::reservation_of(group, &*view).unwrap(),
             Event::ClusterVersionReached { group, version },
         ];
         loaded.into_iter().chain(self.topology_event(group)).collect()

@@ -63,10 +63,14 @@ impl Turn {
 
 /// Decodes the `hashedPassword` of a request: a bcrypt hash in base64, as in etcd.
 pub(crate) fn decode_hash(encoded: &str) -> Result<Secret, Error> {
-    let is_bcrypt =
-        |hash: &String| hash.parse::<bcrypt::HashParts>().is_ok_and(|hash| COSTS.contains(&hash.get_cost()));
-    let hash = BASE64.decode(encoded).ok().and_then(|hash| String::from_utf8(hash).ok()).filter(is_bcrypt);
+    let hash = BASE64.decode(encoded).ok().filter(|hash| is_bcrypt(hash));
     hash.map(|hash| Secret(hash.into())).ok_or_else(errors::bad_password_hash)
+}
+
+/// Whether a password can be verified against `hash`.
+pub(crate) fn is_bcrypt(hash: &[u8]) -> bool {
+    let parts = std::str::from_utf8(hash).ok().and_then(|hash| hash.parse::<bcrypt::HashParts>().ok());
+    parts.is_some_and(|parts| COSTS.contains(&parts.get_cost()))
 }
 
 /// Computes and verifies password hashes.

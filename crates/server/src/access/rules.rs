@@ -63,6 +63,12 @@ const RULES: &[(&str, Rule)] = &[
     ("etcdserverpb.Auth/RoleDelete", Rule::Root),
     ("etcdserverpb.Auth/RoleGrantPermission", Rule::Root),
     ("etcdserverpb.Auth/RoleRevokePermission", Rule::Root),
+    // `sinew status` shows every user whether the cluster is a standby.
+    ("sinew.v1.Import/Status", Rule::User),
+    ("sinew.v1.Import/Changes", Rule::Root),
+    ("sinew.v1.Import/Leases", Rule::Root),
+    ("sinew.v1.Import/Users", Rule::Root),
+    ("sinew.v1.Import/Finish", Rule::Root),
     // The response reveals keys and client addresses.
     ("sinew.v1.Insight/Top", Rule::Root),
     ("sinew.v1.Partitions/AddRule", Rule::Root),
@@ -71,9 +77,9 @@ const RULES: &[(&str, Rule)] = &[
     ("sinew.v1.Partitions/Transactions", Rule::Root),
     ("sinew.v1.Partitions/Locate", Rule::User),
     ("sinew.v1.Partitions/Resolve", Rule::Root),
-    // `sinew status` needs it, and is open to every user. Like the member list and the status, the response reveals
-    // addresses and sizes in bytes, but no keys and no key counts.
-    ("sinew.v1.Nodes/List", Rule::User),
+    // `sinew status` needs it, and is open to every user.
+    ("sinew.v1.Nodes/Availability", Rule::User),
+    ("sinew.v1.Nodes/List", Rule::Root),
     ("sinew.v1.Nodes/Token", Rule::Root),
     ("sinew.v1.Nodes/Drain", Rule::Root),
     ("sinew.v1.Nodes/Remove", Rule::Root),

@@ -45,7 +45,7 @@ impl AuthService {
 }
 
 /// Converts a permission from its wire type.
-fn permission(wire: authpb::Permission) -> Permission {
+pub(super) fn permission(wire: authpb::Permission) -> Permission {
     let kind = wire.perm_type();
     Permission {
         read: matches!(kind, Type::Read | Type::Readwrite),
@@ -55,7 +55,7 @@ fn permission(wire: authpb::Permission) -> Permission {
     }
 }
 
-fn wire(permission: &Permission) -> authpb::Permission {
+pub(crate) fn wire(permission: &Permission) -> authpb::Permission {
     let kind = match (permission.read, permission.write) {
         (true, true) => Type::Readwrite,
         (false, true) => Type::Write,

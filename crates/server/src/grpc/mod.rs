@@ -1,9 +1,10 @@
 //! The gRPC services. They convert wire types and delegate to the request path; they implement no rule of the store.
 
-mod auth;
+pub(crate) mod auth;
 mod cluster;
 pub(crate) mod convert;
 mod election;
+mod import;
 mod input_readiness;
 mod insight;
 mod kv;
@@ -36,6 +37,7 @@ use crate::store::Stores;
 pub(crate) use auth::AuthService;
 pub(crate) use cluster::ClusterService;
 pub(crate) use election::ElectionService;
+pub(crate) use import::ImportService;
 pub(crate) use insight::InsightService;
 pub(crate) use kv::KvService;
 pub(crate) use lease::LeaseService;

@@ -29,7 +29,7 @@ use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::quota::StorageQuota;
-use crate::store::{Stores, topology_in};
+use crate::store::{Layout, Stores, topology_in};
 use crate::watch::Publisher;
 
 /// The largest command, in bytes, that the node thread runs itself.
@@ -142,6 +142,7 @@ impl Applier {
             dependencies.quota.alarmed(machine.alarms());
             dependencies.auth.publish(machine.auth());
             dependencies.auth.reached(position(&machine)?);
+            self.publish_import(&machine);
         }
         self.machines.lock().by_group.insert(group, machine);
         Ok(())
@@ -150,6 +151,12 @@ impl Applier {
     /// How far maintenance of the engine lags behind.
     pub(crate) fn pressure(&self) -> Pressure {
         self.dependencies.stores.engine().write_stall()
+    }
+
+    /// How long to wait before these commands are applied, so that compaction can keep up.
+    pub(crate) fn write_delay(&self, round: &[Decided]) -> Duration {
+        let commands = round.iter().flat_map(|decided| &decided.commands);
+        self.dependencies.stores.engine().write_delay(commands.map(|task| task.payload.len()).sum())
     }
 
     /// Wakes the maintenance thread.
@@ -251,7 +258,10 @@ impl Applier {
         self.publish_auth(group, machine.auth(), position(&machine)?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
         // Watches read the changes up to here from the history that came with the snapshot.
-        self.dependencies.publisher.publish(group, Revision::default(), machine.state().revision, None);
+        self.publish_step(group, Revision::default(), machine.state().revision, None);
+        if group == GroupId::META {
+            self.publish_import(&machine);
+        }
         self.dependencies.key_waits.anything();
         self.dependencies.stores.applied(group, &[], &machine.state());
         self.dependencies.stores.report_applied();
@@ -313,6 +323,7 @@ impl Applier {
         kernel::wire::encode_mark(&mark, &mut encoded);
         let (before, version_before) = (machine.state().revision, machine.level());
         let compacted_before = machine.state().compacted;
+        let is_standby = group == GroupId::META && machine.import().is_some();
         let rules_before = Arc::clone(machine.rules());
         let mut apply = machine.begin(store.view())?;
         let waited_for = self.dependencies.key_waits.any();
@@ -348,7 +359,10 @@ impl Applier {
             false if self.dependencies.key_waits.any() => self.dependencies.key_waits.anything(),
             false => {}
         }
-        self.dependencies.publisher.publish(group, before, after, is_kept.then_some(changes));
+        self.publish_step(group, before, after, is_kept.then_some(changes));
+        if is_standby {
+            self.publish_import(machine);
+        }
         if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
         }
@@ -375,10 +389,37 @@ impl Applier {
         }
         let changed = (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases });
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
-        let changed = changed.into_iter().chain(stepped);
+        let imported = is_standby.then(|| Event::reservation_of(group, &*store.view())).transpose()?;
+        let changed = changed.into_iter().chain(stepped).chain(imported);
         let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
         events.extend(changed.chain(raised).chain(followed).chain([Event::Applied { group, index }]));
         Ok(())
+    }
+
+    /// Publishes a step to the watches. With several partitions, the revision of group 0 is only the import cursor.
+    fn publish_step(&self, group: GroupId, before: Revision, after: Revision, changes: Option<Vec<mvcc::Change>>) {
+        if group != GroupId::META || matches!(self.dependencies.stores.layout(), Layout::Single) {
+            self.dependencies.publisher.publish(group, before, after, changes);
+        }
+    }
+
+    /// Publishes the import cursor of group 0, and with it what the partitions have applied up to there.
+    fn publish_import(&self, meta: &Machine) {
+        let Dependencies { stores, publisher, key_waits, .. } = &self.dependencies;
+        let (cursor, revision) = (meta.import().map(|import| import.cursor.revision), meta.state().revision);
+        match (stores.is_importing(), cursor.is_some()) {
+            (false, false) => return,
+            (false, true) => {
+                info!(%revision, "the cluster is a standby: writes are refused until the import is finished")
+            }
+            (true, false) => info!(%revision, "the import is finished: writes are accepted"),
+            (true, true) => {}
+        }
+        stores.imported(cursor);
+        if let Layout::Partitioned(_) = stores.layout() {
+            publisher.imported(cursor);
+            key_waits.anything();
+        }
     }
 
     /// Publishes users and roles. Watches that have lost their permission are cancelled before they receive later
@@ -408,7 +449,7 @@ pub(crate) fn loaded_events(group: GroupId, view: &dyn View) -> Result<[Event; 4
     Ok([
         Event::LeasesLoaded { group, leases: mvcc::leases(view)? },
         Event::TransactionsLoaded { group, kept: mvcc::txn_records(view)? },
-        Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(view)? },
+        Event::reservation_of(group, view)?,
         Event::ClusterVersionReached { group, version: mvcc::level(view)? },
     ])
 }

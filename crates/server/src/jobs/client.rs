@@ -126,6 +126,11 @@ impl Client {
         self.backend.node_status.look(|status| status.leader)
     }
 
+    /// Whether the cluster is a standby, whose jobs still run on its source.
+    pub(super) fn is_standby(&self) -> bool {
+        self.backend.stores.is_importing()
+    }
+
     /// See [`Space::usage`].
     pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
         self.backend.space.usage(record).await

@@ -1,4 +1,4 @@
-//! Housekeeping of all jobs; runs on the leader.
+//! Housekeeping of all jobs; runs on the leader, unless the cluster is a standby.
 //!
 //! Invariant: the reaper holds no essential state. A new leader continues from what it reads, and it is harmless if two
 //! members briefly act as leader. Without jobs, the reaper writes nothing and wakes no partition; see [`Definitions`].
@@ -56,7 +56,7 @@ async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver
             () = tokio::time::sleep(INTERVAL) => {}
             _ = stop.changed() => return,
         }
-        if client.leader() != Some(client.member()) {
+        if client.leader() != Some(client.member()) || client.is_standby() {
             definitions = Definitions::default();
             continue;
         }

@@ -99,6 +99,10 @@ impl pb::jobs_server::Jobs for JobsService {
             return Err(Status::invalid_argument(format!("a worker can hold at most {HELD_MAX} tasks")));
         }
         let jobs = hello::jobs(&client, &hello.job).await?;
+        // After a linearizable read, so that this member knows of a finished import.
+        if client.is_standby() {
+            return Err(Error::from(mvcc::Reject::Importing).into());
+        }
         let run_statuses = hello::run_statuses(&client, &jobs, &hello.held).await?;
         let pool = self.pool(&client, &jobs)?;
         let id = self.next.fetch_add(1, Ordering::Relaxed);

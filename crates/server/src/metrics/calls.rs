@@ -39,7 +39,7 @@ impl Kind {
 }
 
 /// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 70] = [
+const METHODS: [(&str, &str, Kind); 76] = [
     ("etcdserverpb.KV", "Range", Kind::Unary),
     ("etcdserverpb.KV", "Put", Kind::Unary),
     ("etcdserverpb.KV", "Txn", Kind::Unary),
@@ -89,6 +89,11 @@ const METHODS: [(&str, &str, Kind); 70] = [
     ("etcdserverpb.Auth", "RoleDelete", Kind::Unary),
     ("etcdserverpb.Auth", "RoleGrantPermission", Kind::Unary),
     ("etcdserverpb.Auth", "RoleRevokePermission", Kind::Unary),
+    ("sinew.v1.Import", "Status", Kind::Unary),
+    ("sinew.v1.Import", "Changes", Kind::Unary),
+    ("sinew.v1.Import", "Leases", Kind::Unary),
+    ("sinew.v1.Import", "Users", Kind::Unary),
+    ("sinew.v1.Import", "Finish", Kind::Unary),
     ("sinew.v1.Insight", "Top", Kind::Unary),
     ("sinew.v1.Partitions", "List", Kind::Unary),
     ("sinew.v1.Partitions", "Locate", Kind::Unary),
@@ -96,6 +101,7 @@ const METHODS: [(&str, &str, Kind); 70] = [
     ("sinew.v1.Partitions", "Transactions", Kind::Unary),
     ("sinew.v1.Partitions", "Resolve", Kind::Unary),
     ("sinew.v1.Nodes", "List", Kind::Unary),
+    ("sinew.v1.Nodes", "Availability", Kind::Unary),
     ("sinew.v1.Nodes", "Token", Kind::Unary),
     ("sinew.v1.Nodes", "Drain", Kind::Unary),
     ("sinew.v1.Nodes", "Remove", Kind::Unary),

@@ -143,6 +143,7 @@ pub(crate) struct Gauges {
     /// The id of this member.
     pub(crate) member: NodeId,
     pub(crate) is_learner: bool,
+    pub(crate) is_standby: bool,
     pub(crate) keys: u64,
     pub(crate) has_leader: bool,
     /// With several partitions: how many, and how many of those held here have no leader.
@@ -200,6 +201,7 @@ impl Metrics {
         header(o, "etcd_cluster_version", "gauge", "The etcd version whose features the cluster has.");
         line(o, format_args!("etcd_cluster_version{{cluster_version=\"{CLUSTER_VERSION}\"}} 1"));
         gauge(o, "etcd_server_is_learner", "Whether this member is a learner.", u64::from(gauges.is_learner));
+        gauge(o, "sinew_standby", "Whether the cluster is a standby.", u64::from(gauges.is_standby));
         gauge(o, "etcd_server_has_leader", "Whether a leader is known.", u64::from(gauges.has_leader));
         if let Some((all, lacking)) = gauges.partitions {
             gauge(o, "sinew_partitions", "Number of partitions.", all);

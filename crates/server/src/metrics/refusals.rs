@@ -26,9 +26,11 @@ pub(crate) enum Reason {
     Invalid,
     /// The write must be confirmed by all members, and one does not respond.
     MemberMissing,
+    /// The cluster is a standby.
+    Standby,
 }
 
-const REASONS: [(Reason, &str); 8] = [
+const REASONS: [(Reason, &str); 9] = [
     (Reason::Corrupt, "corrupt"),
     (Reason::NoSpace, "no_space"),
     (Reason::TooLarge, "too_large"),
@@ -37,11 +39,18 @@ const REASONS: [(Reason, &str); 8] = [
     (Reason::Learner, "learner"),
     (Reason::Invalid, "invalid"),
     (Reason::MemberMissing, "member_missing"),
+    (Reason::Standby, "standby"),
 ];
 
 impl From<Reject> for Reason {
     fn from(reject: Reject) -> Self {
-        if reject == Reject::NoSpace { Self::NoSpace } else { Self::Invalid }
+        if reject == Reject::NoSpace {
+            Self::NoSpace
+        } else if reject == Reject::Importing {
+            Self::Standby
+        } else {
+            Self::Invalid
+        }
     }
 }
 

@@ -55,6 +55,7 @@ pub(crate) fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAcces
         | Command::ReserveRevisions(_)
         | Command::Topology(_)
         | Command::Rule(_)
+        | Command::Import(_)
         | Command::Auth(_) => {}
     }
 }

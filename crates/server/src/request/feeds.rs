@@ -189,7 +189,7 @@ impl Replicas for Feeds {
     }
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
-        self.stores.view(partition).ok()
+        self.stores.watched(partition).ok()
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {

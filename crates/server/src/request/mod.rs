@@ -8,6 +8,7 @@
 //! | [`Holder`] | the remote calls of other members, served from the local replicas |
 //! | [`Kv`] | transactions, which may read or write, and fenced operations |
 //! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
+//! | [`Importer`] | the steps of an import into a standby |
 //! | [`Enrolment`] | the admission of nodes that start with `--join` |
 //! | [`TopologyEditor`] | an operator's changes of the topology, and the reports that they depend on |
 //! | [`Writer`] | a write, from validation to acknowledgement |
@@ -35,6 +36,7 @@ mod enrolment;
 mod feeds;
 mod fence;
 mod holder;
+mod import;
 mod insight;
 mod inspection;
 mod kv;
@@ -65,6 +67,7 @@ pub(crate) use enrolment::Enrolment;
 pub(crate) use feeds::Feeds;
 pub(crate) use fence::Fences;
 pub(crate) use holder::Holder;
+pub(crate) use import::Importer;
 pub(crate) use insight::{Insight, Inspector};
 pub(crate) use inspection::Inspection;
 pub(crate) use kv::Kv;
@@ -144,6 +147,7 @@ pub(crate) struct RequestPath {
     pub(crate) kv: Arc<Kv>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) members: Arc<Members>,
+    pub(crate) importer: Arc<Importer>,
     pub(crate) enrolment: Arc<Enrolment>,
     pub(crate) topology_editor: Arc<TopologyEditor>,
     pub(crate) acks: Arc<Acks>,
@@ -178,6 +182,7 @@ impl RequestPath {
         let topology_editor = Arc::new(TopologyEditor::new(state, &node, &writer, &peers));
         let enrolment = Arc::new(Enrolment::new(config, state, &topology_editor, &writer));
         let members = Arc::new(Members::new(config, state, &node, &writer, &topology_editor));
+        let importer = Arc::new(Importer::new(state, &node, &writer));
         let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
         let inspector = Arc::new(Inspector::new(state, shared, &inspection));
         let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads, &feeds, &inspection, &backups));
@@ -191,6 +196,7 @@ impl RequestPath {
             kv,
             leases,
             members,
+            importer,
             enrolment,
             topology_editor,
             acks,

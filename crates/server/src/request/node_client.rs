@@ -127,6 +127,11 @@ impl NodeClient {
 
     /// Makes the revision oracle skip ahead, and returns a revision above any that a partition may have used.
     pub(crate) async fn skip_revisions(&self) -> Result<Revision, Error> {
+        if self.stores.is_importing() {
+            return Err(Error::precondition(
+                "sinew: a standby issues no revisions, so it cannot recover a partition: restore the standby again",
+            ));
+        }
         match self.call_voter(Request::SkipRevisions).await? {
             Answer::Node(Response::ReadReadyAt(revision)) => Ok(revision),
             other => Err(other.into_error()),

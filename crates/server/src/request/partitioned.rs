@@ -136,6 +136,10 @@ impl Host for ServerHost<'_> {
         Ok(self.member.stores.view(group)?)
     }
 
+    fn is_importing(&self) -> bool {
+        self.member.stores.is_importing()
+    }
+
     fn known_revision(&self) -> Revision {
         self.member.stores.freshness(|freshness| freshness.newest().max(freshness.frontier().complete_to()))
     }

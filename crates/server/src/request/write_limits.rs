@@ -42,7 +42,10 @@ impl WriteLimits {
 
     /// Checks a command whose entry in the log of `group` has `payload_bytes`, and counts a refusal.
     pub(super) fn check(&self, group: GroupId, command: &Command, payload_bytes: usize) -> Result<(), Error> {
-        self.check_size(payload_bytes)?;
+        // The size of an import step is bounded when it is received, and does not depend on the limit for clients.
+        if !matches!(command, Command::Import(_)) {
+            self.check_size(payload_bytes)?;
+        }
         self.check_quota(&[group], command.space_bytes())
     }
 

@@ -10,6 +10,8 @@
 //! would look empty, so every method that opens one for a read fails with [`StoreError::NotHere`] instead. A view is
 //! opened under the same lock as that check, and keeps its rows if the replica is deleted later.
 //!
+//! The partitions of a standby may be ahead of the import cursor. Views of their latest state end at the cursor.
+//!
 //! Invariant: a read of several partitions sees their state at one revision. The reader must ensure that no write can
 //! still appear at or below that revision.
 
@@ -71,11 +73,35 @@ struct Groups {
     holdings: Holdings,
     /// The members that serve each partition, if the topology has rows.
     placement: Option<Arc<Table>>,
+    /// The cursor of group 0, while the cluster is a standby.
+    import_cursor: Option<Revision>,
 }
 
 impl Groups {
     fn readable(&self, group: GroupId) -> Option<&Arc<dyn Engine>> {
         self.stores.get(&group).filter(|_| self.holdings.is_readable(group))
+    }
+
+    /// The rows of these partitions in a view of the engine.
+    fn spaces(&self, reach: Reach) -> Result<Vec<Space>, StoreError> {
+        let space = |group| match self.holdings.is_readable(group) {
+            true => Ok(Space::of(group)?),
+            false => Err(StoreError::NotHere(group)),
+        };
+        self.routing.groups(reach).into_iter().map(space).collect()
+    }
+
+    /// Hides what a store has applied above the import cursor.
+    fn up_to_cursor(&self, store: Box<dyn View>) -> Box<dyn View> {
+        match self.import_cursor.filter(|_| self.routing.map().has_several()) {
+            Some(cursor) => mvcc::capped(store, cursor),
+            None => store,
+        }
+    }
+
+    /// The latest state of each of these partitions, in one view of the engine.
+    fn latest(&self, engine: &LsmEngine, spaces: Vec<Space>) -> Vec<Box<dyn View>> {
+        parts_of(&engine.view().into(), spaces).into_iter().map(|part| self.up_to_cursor(part)).collect()
     }
 }
 
@@ -112,6 +138,7 @@ impl Stores {
             stores: BTreeMap::from([(GroupId::META, Arc::clone(&engine) as Arc<dyn Engine>)]),
             holdings: Holdings::new(1, &[GroupId::META]),
             placement: None,
+            import_cursor: None,
         };
         let stores = Self {
             engine,
@@ -137,7 +164,9 @@ impl Stores {
         let (count, partitions) = (routing.groups(Reach::All).len(), &held[1..]);
         *self.freshness.lock() = Freshness::holding(count, partitions.iter().copied());
         let holdings = Holdings::new(count, partitions);
-        self.change(|groups| *groups = Groups { partitioning, routing, stores, holdings, placement: None });
+        self.change(|groups| {
+            *groups = Groups { partitioning, routing, stores, holdings, placement: None, import_cursor: None };
+        });
         Ok(())
     }
 
@@ -255,6 +284,20 @@ impl Stores {
         self.newest_rule.load(Ordering::Acquire)
     }
 
+    /// Records that group 0 has reached this import cursor, or is not importing.
+    pub(crate) fn imported(&self, cursor: Option<Revision>) {
+        // Views come first: they must show every revision that is reported as complete.
+        self.groups.write().import_cursor = cursor;
+        if self.is_partitioned() {
+            self.freshness.lock().imported(cursor);
+        }
+    }
+
+    /// Whether the cluster is a standby, as far as this member has applied group 0.
+    pub(crate) fn is_importing(&self) -> bool {
+        self.groups.read().import_cursor.is_some()
+    }
+
     /// The size of the state in bytes, on disk and in write buffers.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let stats = self.engine.stats();
@@ -284,6 +327,12 @@ impl Stores {
         self.groups.read().readable(group).map(|store| store.view()).ok_or(StoreError::NotHere(group))
     }
 
+    /// A view of one readable replica for watches, which take its revision for the current one.
+    pub(crate) fn watched(&self, group: GroupId) -> Result<Box<dyn View>, StoreError> {
+        let groups = self.groups.read();
+        groups.readable(group).map(|store| groups.up_to_cursor(store.view())).ok_or(StoreError::NotHere(group))
+    }
+
     /// The groups with clients' keys that this member serves, in ascending order.
     pub(crate) fn held(&self) -> Vec<GroupId> {
         self.groups.read().holdings.held().to_vec()
@@ -307,12 +356,13 @@ impl Stores {
     /// A view of the engine, and the rows of these partitions in it.
     fn open(&self, reach: Reach) -> Result<(Box<dyn View>, Vec<Space>), StoreError> {
         let groups = self.groups.read();
-        let space = |group| match groups.holdings.is_readable(group) {
-            true => Ok(Space::of(group)?),
-            false => Err(StoreError::NotHere(group)),
-        };
-        let spaces = groups.routing.groups(reach).into_iter().map(space).collect::<Result<_, _>>()?;
-        Ok((self.engine.view(), spaces))
+        Ok((self.engine.view(), groups.spaces(reach)?))
+    }
+
+    /// The latest state of each of these partitions, all taken at the same moment.
+    fn open_latest(&self, reach: Reach) -> Result<Vec<Box<dyn View>>, StoreError> {
+        let groups = self.groups.read();
+        Ok(groups.latest(&self.engine, groups.spaces(reach)?))
     }
 
     /// These partitions at a revision.
@@ -340,8 +390,7 @@ impl Stores {
         if !self.is_partitioned() {
             return Ok(self.engine.view());
         }
-        let (shared, spaces) = self.open(reach)?;
-        Ok(Box::new(at_highest_revision(parts_of(&shared.into(), spaces))?))
+        Ok(Box::new(at_highest_revision(self.open_latest(reach)?)?))
     }
 
     /// A view of each partition, all taken at the same moment.
@@ -349,8 +398,7 @@ impl Stores {
         if !self.is_partitioned() {
             return Ok(vec![self.engine.view()]);
         }
-        let (shared, spaces) = self.open(Reach::All)?;
-        Ok(parts_of(&shared.into(), spaces))
+        self.open_latest(Reach::All)
     }
 
     /// Decides whether the local state satisfies a consistency level; see [`Freshness::plan`].
@@ -425,7 +473,7 @@ impl Stores {
     fn state_of(&self, select: impl FnOnce(&Holdings) -> Vec<GroupId>) -> Result<State, Fault> {
         let groups = self.groups.read();
         let spaces = select(&groups.holdings).into_iter().map(Space::of).collect::<Result<_, _>>()?;
-        let parts = parts_of(&self.engine.view().into(), spaces);
+        let parts = groups.latest(&self.engine, spaces);
         drop(groups);
         if parts.is_empty() { Ok(State::FRESH) } else { mvcc::state(&at_highest_revision(parts)?) }
     }

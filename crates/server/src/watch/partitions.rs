@@ -68,7 +68,7 @@ impl Partitions for ClusterPartitions {
 
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
         match source {
-            Source::Partition(group) => Ok(vec![self.stores.view(group)?]),
+            Source::Partition(group) => Ok(vec![self.stores.watched(group)?]),
             Source::All => Ok(self.stores.views()?),
         }
     }

@@ -11,7 +11,7 @@ use mvcc::{Change, State};
 use node::remote::feed::Holder;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use watch_hub::{Counts, Step};
+use watch_hub::{Counts, HeldSteps, Step};
 
 use super::local_hub::LocalHub;
 use crate::shared::clients::ConnectionId;
@@ -23,6 +23,8 @@ pub(crate) struct Publisher {
     hubs: Vec<Arc<LocalHub>>,
     /// Once it is enabled, it is the only source of steps.
     feed: Option<Arc<SharedFeed>>,
+    /// Locked until its steps are queued, so that they stay in order.
+    held: Mutex<HeldSteps>,
     /// What the feed calls on this member share.
     pub(crate) holder: Mutex<Holder>,
     /// Notified when such a call starts, or one of their read barriers ends.
@@ -57,10 +59,22 @@ impl Publisher {
     /// changes and before the node is notified, so that a read that waits for a change also finds it queued for the
     /// watches.
     pub(crate) fn publish(&self, group: GroupId, before: Revision, after: Revision, changes: Option<Vec<Change>>) {
-        if before == after || !self.is_wanted(group) {
-            return;
+        let mut held = self.held.lock();
+        if before != after {
+            self.publish_wanted(held.push(group, before, after, changes));
         }
-        self.publish_step(&Arc::new(Step::of(group, before, after, changes)));
+    }
+
+    /// Publishes what the partitions of a standby have applied up to this import cursor, or everything if there is
+    /// none. The rules of [`Self::publish`] apply.
+    pub(crate) fn imported(&self, cursor: Option<Revision>) {
+        let mut held = self.held.lock();
+        self.publish_wanted(held.advance(cursor));
+    }
+
+    fn publish_wanted(&self, steps: impl IntoIterator<Item = Step>) {
+        let wanted = steps.into_iter().filter(|step| self.is_wanted(step.group));
+        wanted.for_each(|step| self.publish_step(&Arc::new(step)));
     }
 
     /// Queues a step for the hubs that need it.
