@@ -41,6 +41,10 @@ impl ClusterVersion {
     pub const PINGS: Self = Self(3);
     /// Group 0 stores a topology, and replicas move between members.
     pub const TOPOLOGY: Self = Self(3);
+    /// Members can connect to `unix://` and `unixs://` peer URLs.
+    pub const UNIX_PEER_URLS: Self = Self(3);
+    /// A store can import another, with its revisions.
+    pub const IMPORT: Self = Self(3);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(3);
 }

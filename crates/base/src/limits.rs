@@ -86,6 +86,15 @@ pub const LEASE_BATCHES_MAX: usize = 4;
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// Lease renewals and queries in flight at a leader, per group; above it "too many requests".
 pub const LEASE_ASKS_MAX: usize = 262_144;
+/// Bytes of keys and values in one batch of imported changes; a single larger event goes alone.
+pub const IMPORT_BATCH_BYTES: usize = 1024 * 1024;
+/// Events in one such batch.
+pub const IMPORT_EVENTS_MAX: usize = 16_384;
+/// Leases in one step of an import.
+pub const IMPORT_LEASES_MAX: usize = 16_384;
+/// Bytes of an imported revision that spans several batches, since it is applied at once. Each event counts
+/// [`DELETE_PAIR_BYTES`] extra.
+pub const IMPORT_REVISION_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024;
 /// Client connections of one node. Where the system allows fewer open files it is what [`DESCRIPTORS_RESERVED`] leaves.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Calls that clients have open on one client thread, streams included; above it "too many requests". More than may

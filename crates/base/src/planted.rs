@@ -13,7 +13,7 @@ macro_rules! defects {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
         /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers, V remote
-        /// calls, F the feeds of remote watches, E moves of replicas.
+        /// calls, F the feeds of remote watches, E moves of replicas, I imports.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -295,6 +295,16 @@ defects! {
     RetryKeepsReads = "X18",
     /// A transaction keeps its locks while its coordinator sends messages, although it receives none.
     DeafCoordinatorTrusted = "X19",
+    /// The cursor of an import advances in group 0 before the partitions have applied the changes.
+    CursorBeforePartitions = "I1",
+    /// An import is finished without noting the partitions that have keys of a lease.
+    ImportWithoutNotes = "I2",
+    /// The timers of leases run during an import.
+    TimersWhileImporting = "I3",
+    /// The revision oracle issues revisions during an import.
+    RevisionsWhileImporting = "I4",
+    /// The revision oracle reports a cursor of an import that is out of date.
+    StaleImportCursor = "I5",
 }
 
 #[cfg(feature = "planted")]

@@ -20,8 +20,8 @@
 //! | [`model`] | commands, outcomes and rejects, with their validation and encoding |
 //! | [`store`] | the engine interface, the layout of rows, the key prefix of each group, the sweep after a compaction |
 //! | [`read`] | ranges, watch history, key counts and hashes, of one partition or of several |
-//! | [`metadata`] | leases, alarms, members, users, partition rules and reservations |
-//! | [`apply`] | the state machine, and transactions within one partition or [across several](cross_partition) |
+//! | [`metadata`] | leases, alarms, members, users, partition rules, reservations and the progress of an import |
+//! | [`apply`] | the state machine, imports, and transactions within one partition or [across several](cross_partition) |
 //! | [`snapshot`] | merges partitions into a snapshot, splits one into partitions, restores and verifies it |
 //!
 //! The crate is in layer 1: it uses no clock, file, thread or randomness.
@@ -34,11 +34,14 @@ pub mod snapshot;
 pub mod store;
 
 pub use apply::cross_partition;
+pub use apply::import_plan::check_import;
 pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, txn_records};
+pub use apply::offline_import::OfflineImport;
 pub use apply::txn::{check_range, read_txn};
 pub use metadata::alarm::alarms;
 pub use metadata::auth::{Auth, ROOT, User, is_secret};
-pub use metadata::lease::{Lease, LeaseChange, attached, lease, lease_hash, leases};
+pub use metadata::import::{ImportState, import_state, imported_revision, recorded_changes, without_import};
+pub use metadata::lease::{Lease, LeaseChange, attached, attached_leases, lease, lease_hash, leases};
 pub use metadata::member::members;
 pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, meets as prefix_overlaps};
 pub use metadata::reserved_revisions::reserved_revisions;
@@ -50,7 +53,10 @@ pub use model::command::{
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, TopologyChange, Txn,
 };
-pub use model::command_codec::{changes_users, reserves, stamp, weigh};
+pub use model::command_codec::{changes_users, is_import, reserves, stamp, weigh};
+pub use model::import::{
+    Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,
+};
 pub use model::member::MemberRecord;
 pub use model::outcome::{
     Change, CompactResult, DeleteResult, Event, EventKind, KeyValue, LeaseGrantResult, OpOutcome, OpResult, Outcome,
@@ -60,6 +66,7 @@ pub use model::reject::{Class, ReadError, Reject};
 pub use model::rule_step::RuleStep;
 pub use model::span::{Span, end_of_prefix};
 pub use model::validate::Limits;
+pub use read::capped::capped;
 pub use read::hash::{StateHash, append as append_hash, hash};
 pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
 pub use read::multi_partition::{Joined, newest as newest_state};
@@ -67,8 +74,11 @@ pub use read::partial;
 pub use read::range::{RangeResponse, range, range_whole, range_within, stored_bytes};
 pub use read::sample::{Sampled, sample};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
+pub use snapshot::changes::Changes;
 pub use snapshot::merge_partitions::Saved;
-pub use snapshot::restore::{is_about, is_origin, restored, state_in, with_origin};
+pub use snapshot::restore::{
+    is_about, is_about_users, is_dropped_on_restore, is_origin, restored, state_in, with_origin,
+};
 pub use snapshot::saved_keys::SavedKeys;
 pub use snapshot::saved_metadata::KeySummary;
 pub use snapshot::split_partitions::Splitter;

@@ -1,8 +1,10 @@
-//! Applies commands: the state machine, its writes, and transactions within one partition or across several.
+//! Applies commands: the state machine, its writes, imports, and transactions within one partition or across several.
 //!
 //! Invariant: the result of a command depends only on the commands applied before it.
 
 pub mod cross_partition;
+pub(crate) mod import_plan;
 pub mod machine;
+pub(crate) mod offline_import;
 pub(crate) mod txn;
 mod writer;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::apply::txn::needs_existing;
 use crate::model::command::{DeleteRange, Put};
+use crate::model::import::ImportEvent;
 use crate::model::outcome::{Change, DeleteResult, Event, EventKind, KeyValue};
 use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
@@ -91,6 +92,62 @@ impl<'a> Writer<'a> {
 
     /// Writes a pair, and returns the one it replaced if that is requested and fits. Rejects before anything is staged.
     pub(crate) fn put(&mut self, put: &Put, budget: &mut Budget) -> Result<Option<KeyValue>, ReadError> {
+        self.put_as(put, None, budget)
+    }
+
+    /// Writes an imported event of this revision.
+    pub(crate) fn import(&mut self, event: &ImportEvent) -> Result<(), Fault> {
+        match event {
+            ImportEvent::Put(pair) => {
+                let put = Put { key: pair.key.clone(), value: pair.value.clone(), lease: pair.lease, ..Put::default() };
+                match self.put_as(&put, Some((pair.create_revision.0, pair.version)), &mut Budget::none()) {
+                    Ok(_) => Ok(()),
+                    Err(ReadError::Fault(fault)) => Err(fault),
+                    Err(ReadError::Reject(reject)) => panic!("a plain put of {:?} was rejected: {reject}", put.key),
+                }
+            }
+            ImportEvent::Delete(key, _) => match self.staged.get(&keys::current(key))? {
+                Some(row) => self.delete(key.clone(), &rows::read_header(&row)?, row),
+                // At the compaction floor, the deleted version is no longer known.
+                None => {
+                    self.write_tombstone(key, 0);
+                    Ok(())
+                }
+            },
+        }
+    }
+
+    /// Writes an imported event at or below this revision, which is the compaction floor. As after a sweep, what the
+    /// event replaces is not kept, and only an event at the floor can be watched.
+    pub(crate) fn import_compacted(&mut self, event: &ImportEvent) -> Result<(), Fault> {
+        let (key, row_key) = (event.key(), Bytes::from(keys::current(event.key())));
+        let old = self.staged.get(&row_key)?.map(|row| rows::read_header(&row)).transpose()?;
+        if let Some(old) = old.filter(|old| old.modified < self.revision) {
+            self.remove_current(key, &old)?;
+        }
+        match event {
+            _ if event.revision().0 == self.revision => self.import(event),
+            ImportEvent::Put(pair) => {
+                let KeyValue { create_revision: Revision(create), mod_revision: Revision(modified), .. } = *pair;
+                let header = Header { create, modified, version: pair.version, lease: pair.lease, value_at: 0 };
+                let mut row = Vec::with_capacity(pair.value.len() + 32);
+                rows::write_version(&mut row, &header, &pair.value);
+                self.staged.put(row_key, row.into());
+                self.attach(key, LeaseId(0), pair.lease);
+                self.state.keys += 1;
+                key_counts::add(self.staged, key)
+            }
+            ImportEvent::Delete(..) => Ok(()),
+        }
+    }
+
+    /// `imported` has the create revision and the version, unless they follow from the pair that is replaced.
+    fn put_as(
+        &mut self,
+        put: &Put,
+        imported: Option<(i64, i64)>,
+        budget: &mut Budget,
+    ) -> Result<Option<KeyValue>, ReadError> {
         // One allocation holds everything that is written, as slices: current row, event row, history key.
         let mut buffer = Vec::with_capacity(3 * put.key.len() + put.value.len() + 96);
         keys::write_current(&mut buffer, &put.key);
@@ -103,10 +160,12 @@ impl<'a> Writer<'a> {
             Some(row) => Some((rows::read_header(row)?, row)),
             None => None,
         };
+        let next = || old.map_or((self.revision, 1), |(header, _)| (header.create, header.version + 1));
+        let (create, version) = imported.unwrap_or_else(next);
         let header = Header {
-            create: old.map_or(self.revision, |(header, _)| header.create),
+            create,
             modified: self.revision,
-            version: old.map_or(0, |(header, _)| header.version) + 1,
+            version,
             lease: if put.ignore_lease { old.map_or(put.lease, |(header, _)| header.lease) } else { put.lease },
             value_at: 0,
         };
@@ -227,18 +286,25 @@ impl<'a> Writer<'a> {
             self.events.get_or_insert_default().push(Event { kind: EventKind::Delete, kv, prev_kv });
         }
         self.staged.put(keys::history(&key, header.modified, self.rank(header)).into(), row);
-        self.staged
-            .put(keys::history(&key, self.revision, Rank::Tombstone).into(), Bytes::from_static(rows::TOMBSTONE));
-        self.staged.delete(keys::current(&key).into());
-        self.attach(&key, header.lease, LeaseId(0));
+        self.write_tombstone(&key, header.modified);
+        self.remove_current(&key, header)
+    }
+
+    /// Records the deletion of the version with mod revision `replaced`.
+    fn write_tombstone(&mut self, key: &[u8], replaced: i64) {
+        self.staged.put(keys::history(key, self.revision, Rank::Tombstone).into(), Bytes::from_static(rows::TOMBSTONE));
         let mut event = Vec::with_capacity(key.len() + 11);
-        rows::write_event(&mut event, EventKind::Delete, header.modified, &key);
+        rows::write_event(&mut event, EventKind::Delete, replaced, key);
         self.staged.put(keys::event(self.revision, self.sub).into(), event.into());
+        self.sub += 1;
+    }
+
+    fn remove_current(&mut self, key: &Bytes, header: &Header) -> Result<(), Fault> {
+        self.staged.delete(keys::current(key).into());
+        self.attach(key, header.lease, LeaseId(0));
         assert!(self.state.keys > 0, "deleted {key:?} from a store without keys");
         self.state.keys -= 1;
-        key_counts::remove(self.staged, &key)?;
-        self.sub += 1;
-        Ok(())
+        key_counts::remove(self.staged, key)
     }
 
     /// The pair as a watcher knew it: events report the state one revision before, not one operation before.

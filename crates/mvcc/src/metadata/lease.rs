@@ -32,12 +32,16 @@ use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::rows::deleted_bytes;
+use crate::store::staged::Staged;
 
 const VERSION: u8 = 1;
 /// The fields of the first version, followed by the closing flag and the noted partitions.
 const VERSION_PARTITIONED: u8 = 2;
 /// The fields of the first version, for a sealed copy.
 const VERSION_SEALED: u8 = 3;
+
+/// After this many attachments of one lease, a new scan from the next lease is cheaper than reading on.
+const ATTACHMENTS_SKIPPED_MAX: usize = 32;
 
 /// A lease, or its copy in a partition. A copy has no TTL.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -205,6 +209,27 @@ pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option
     Ok(Some(found))
 }
 
+/// The leases from `first` on that keys are attached to, ascending, at most `count_max` of them.
+pub fn attached_leases(view: &dyn View, first: LeaseId, count_max: usize) -> Result<Vec<LeaseId>, Fault> {
+    let scan = |first| view.scan(keys::attachment_bounds(first).0, keys::all_attachments().1);
+    let (mut rows, mut found, mut skipped) = (scan(first), Vec::new(), 0);
+    while found.len() < count_max
+        && let Some(row) = rows.next()
+    {
+        let id = keys::read_attached_lease(&row?.0)?;
+        if found.last() != Some(&id) {
+            found.push(id);
+            skipped = 0;
+        } else if skipped < ATTACHMENTS_SKIPPED_MAX {
+            skipped += 1;
+        } else {
+            let Some(next) = id.0.checked_add(1) else { break };
+            rows = scan(LeaseId(next));
+        }
+    }
+    Ok(found)
+}
+
 /// Whether the keys of a lease can be deleted at once: see [`deleted_bytes`].
 pub(crate) fn is_deletable(view: &dyn View, id: LeaseId, mut bytes_left: usize) -> Result<bool, Fault> {
     let (from, to) = keys::attachment_bounds(id);
@@ -240,6 +265,13 @@ pub fn lease_hash(view: &dyn View) -> Result<u32, Fault> {
 /// The last instance or copy number that was assigned.
 pub(crate) fn granted(view: &dyn View) -> Result<u64, Fault> {
     counter(view, keys::LEASES_GRANTED)
+}
+
+/// Assigns a number that no lease, nor any copy of one, ever had.
+pub(crate) fn next_instance(staged: &mut Staged) -> Result<u64, Fault> {
+    let instance = granted(staged)? + 1;
+    staged.put(Bytes::from_static(keys::LEASES_GRANTED), encode_counter(instance));
+    Ok(instance)
 }
 
 /// Up to which number a partition has seen leases end.

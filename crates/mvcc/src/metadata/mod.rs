@@ -1,9 +1,11 @@
-//! Replicated state other than keys: leases, alarms, members, users, partition rules, reservations and the topology.
+//! Replicated state other than keys: leases, alarms, members, users, partition rules, reservations, the topology
+//! and the progress of an import.
 //!
 //! Invariant: this state is stored in the same engine as the keys, and changes in the same atomic batches.
 
 pub mod alarm;
 pub mod auth;
+pub mod import;
 pub mod lease;
 pub mod member;
 pub mod partition_rules;

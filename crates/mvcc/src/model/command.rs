@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::model::alarm::Alarm;
 use crate::model::auth::{AuthChange, ByUser, Need};
+use crate::model::import::Import;
 use crate::model::member::MemberRecord;
 use crate::model::rule_step::RuleStep;
 
@@ -52,6 +53,8 @@ pub enum Command {
     Rule(RuleStep),
     /// Advances a cross-partition transaction by one step. Only with several partitions.
     Transaction(Box<txn::Entry>),
+    /// A step of an import. Never stamped. Known from [`ClusterVersion::IMPORT`] on.
+    Import(Box<Import>),
 }
 
 /// A command with its revision. With several partitions, no group counts revisions itself: the revision oracle
@@ -261,6 +264,7 @@ impl Command {
             | Self::ReserveRevisions(_)
             | Self::Topology(_)
             | Self::Rule(_)
+            | Self::Import(_)
             | Self::Auth(_) => false,
             Self::Transaction(entry) => matches!(**entry, txn::Entry::Prepare(_)),
             Self::ByUser(request) => request.command.needs_revision(),
@@ -291,6 +295,35 @@ impl Command {
             | Self::Transaction(_)
             | Self::ByUser(_)
             | Self::Stamped(_) => false,
+            Self::Import(step) => !matches!(**step, Import::Changes(_) | Import::Open { .. }),
+        }
+    }
+
+    /// Whether a store that imports rejects it with [`Reject::Importing`](crate::Reject::Importing).
+    #[must_use]
+    pub fn is_refused_by_standby(&self) -> bool {
+        match self {
+            Self::Put(_)
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::LeaseGrant(_)
+            | Self::LeaseRevoke(_)
+            | Self::LeaseExpire(_)
+            | Self::LeaseCheckpoint(_)
+            | Self::LeaseStep(_)
+            | Self::Rule(_)
+            | Self::Transaction(_)
+            | Self::Stamped(_) => true,
+            // Users must be able to authenticate.
+            Self::Auth(change) => !matches!(change, AuthChange::Secret(_)),
+            Self::Compact(_)
+            | Self::Alarm(_)
+            | Self::Member(_)
+            | Self::ClusterVersion(_)
+            | Self::ReserveRevisions(_)
+            | Self::Topology(_)
+            | Self::Import(_) => false,
+            Self::ByUser(request) => request.command.is_refused_by_standby(),
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::model::command::{
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, TopologyChange, Txn,
 };
+use crate::model::import::{self, Import};
 use crate::model::member::{MemberRecord, read_urls, write_urls};
 use crate::model::rule_step::{RuleStep, read_rule_count};
 use crate::model::validate::TXN_OPS_TOTAL_MAX;
@@ -45,6 +46,7 @@ const RULE: u8 = 18;
 const ROUTED: u8 = 19;
 const RESERVE_REVISIONS: u8 = 20;
 const TOPOLOGY: u8 = 21;
+const IMPORT: u8 = 22;
 
 const STEP_NOTE: u8 = 1;
 const STEP_COPY: u8 = 2;
@@ -61,7 +63,7 @@ const MEMBER_REMOVE: u8 = 3;
 /// to [`limits::DELETE_BYTES_MAX`] and so fills a batch. Transactions are not inspected.
 #[must_use]
 pub fn weigh(entry: &Bytes) -> usize {
-    let deletes = kind(entry) == Some(DELETE_RANGE);
+    let deletes = matches!(unwrapped(entry), [DELETE_RANGE, ..]);
     let is_large = deletes && Command::decode(entry.clone()).is_ok_and(|command| !command.is_point());
     if is_large { limits::APPLY_BYTES_MAX } else { entry.len() }
 }
@@ -69,7 +71,13 @@ pub fn weigh(entry: &Bytes) -> usize {
 /// Whether a log entry may change users or roles. The command is not decoded.
 #[must_use]
 pub fn changes_users(entry: &Bytes) -> bool {
-    kind(entry) == Some(AUTH)
+    matches!(unwrapped(entry), [AUTH, ..] | [IMPORT, import::codec::USERS, ..])
+}
+
+/// Whether a log entry is a step of an import. The command is not decoded.
+#[must_use]
+pub fn is_import(entry: &Bytes) -> bool {
+    matches!(unwrapped(entry), [IMPORT, ..])
 }
 
 /// The revision up to which a log entry reserves revisions for the oracle, if it does. Other commands are not decoded.
@@ -79,11 +87,16 @@ pub fn reserves(entry: &Bytes) -> Option<Revision> {
     Reader::new(entry.slice_ref(revision)).varint_signed("reserved revision").ok().map(Revision)
 }
 
-/// The kind of a command, or of the inner command if it is stamped, routed or issued by a user.
-fn kind(entry: &Bytes) -> Option<u8> {
-    let mut kind = *entry.get(1)?;
+/// The kind and body of a command, or of the inner command if it is stamped, routed or issued by a user.
+fn unwrapped(entry: &Bytes) -> &[u8] {
+    kind_offset(entry).map_or(&[], |offset| &entry[offset..])
+}
+
+fn kind_offset(entry: &Bytes) -> Option<usize> {
+    // A proposal may still have a mark of the node in front of its command.
+    let [VERSION, mut kind, ..] = **entry else { return None };
     if ![STAMPED, ROUTED, BY_USER].contains(&kind) {
-        return Some(kind);
+        return Some(1);
     }
     let mut reader = Reader::new(entry.slice(2..));
     if kind == STAMPED {
@@ -96,9 +109,9 @@ fn kind(entry: &Bytes) -> Option<u8> {
     }
     if kind == BY_USER {
         read_identity(&mut reader).ok()?;
-        kind = reader.u8("command kind").ok()?;
+        reader.u8("command kind").ok()?;
     }
-    Some(kind)
+    Some(reader.position() + 1)
 }
 
 /// Wraps an unstamped log entry so that it runs at `revision` (see [`Stamped`]). The command is not decoded.
@@ -230,6 +243,10 @@ impl Command {
                 out.push(AUTH);
                 change.write(out);
             }
+            Self::Import(step) => {
+                out.push(IMPORT);
+                step.write(out);
+            }
             Self::ByUser(request) => {
                 out.push(BY_USER);
                 write_identity(out, &request.identity);
@@ -311,6 +328,7 @@ impl Command {
             CLUSTER_VERSION => Self::ClusterVersion(read_cluster_version(reader)?),
             RESERVE_REVISIONS => Self::ReserveRevisions(Revision(reader.varint_signed("reserved revision")?)),
             RULE => Self::Rule(RuleStep::read(reader)?),
+            IMPORT => Self::Import(Box::new(Import::read(reader)?)),
             AUTH => Self::Auth(AuthChange::read(reader)?),
             _ => return Err(reader.error("command kind")),
         })
@@ -321,6 +339,7 @@ impl Command {
             Self::Put(put) => put.key.len() + put.value.len() + 24,
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
+            Self::Import(_) => 64,
             Self::Topology(change) => change.topology.len() + 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),

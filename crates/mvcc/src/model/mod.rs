@@ -6,6 +6,7 @@ pub mod alarm;
 pub mod auth;
 pub mod command;
 pub(crate) mod command_codec;
+pub mod import;
 pub mod member;
 mod nospace_admission;
 pub mod outcome;

@@ -4,6 +4,7 @@
 //! other is admitted during the alarm only if it fits `metadata::quota_reserve`.
 
 use crate::model::command::{Command, Op, Put, Txn};
+use crate::model::import::{Import, ImportChanges, ImportEvent};
 
 /// The overhead of a key-value pair and the size of a lease, as etcd counts them.
 const PAIR_BYTES: u64 = 256;
@@ -19,6 +20,11 @@ impl Command {
             Self::Put(put) => put_bytes(put),
             Self::LeaseGrant(_) => LEASE_BYTES,
             Self::Txn(txn) => txn_bytes(txn),
+            Self::Import(step) => match &**step {
+                Import::Changes(changes) | Import::Record(changes) => changes.space_bytes(),
+                Import::Leases(leases) => LEASE_BYTES * leases.leases.len() as u64,
+                Import::Users(_) | Import::Finish(_) | Import::Freeze(_) | Import::Note(..) | Import::Open { .. } => 0,
+            },
             Self::ByUser(request) => request.command.space_bytes(),
             Self::Stamped(stamped) => stamped.command.space_bytes(),
             Self::DeleteRange(_)
@@ -36,6 +42,15 @@ impl Command {
             | Self::Rule(_)
             | Self::Auth(_) => 0,
         }
+    }
+}
+
+impl ImportChanges {
+    /// Like [`Command::space_bytes`].
+    #[must_use]
+    pub fn space_bytes(&self) -> u64 {
+        let puts = self.events.iter().filter(|event| matches!(event, ImportEvent::Put(_)));
+        puts.map(|put| PAIR_BYTES + put.bytes() as u64).sum()
     }
 }
 

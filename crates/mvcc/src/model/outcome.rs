@@ -5,6 +5,7 @@
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 
+use crate::model::import::ImportCursor;
 use crate::model::reject::Reject;
 
 /// A key with everything stored about it.
@@ -101,6 +102,8 @@ pub enum OutcomeResult {
     Rule,
     /// A step of a cross-partition transaction. Its result is reported as a [`TxnStep`](crate::TxnStep).
     Transaction,
+    /// A step of an import: the cursor after it.
+    Import(ImportCursor),
     /// The command was rejected and changed nothing.
     Rejected(Reject),
 }

@@ -9,6 +9,7 @@ use base::limits::TXN_DEPTH_MAX;
 use base::{DecodeError, LeaseId, Reader, Revision};
 use bytes::Bytes;
 
+use crate::model::import::ImportCursor;
 use crate::model::outcome::{
     CompactResult, DeleteResult, KeyValue, LeaseGrantResult, OpOutcome, OpResult, Outcome, OutcomeResult, PutResult,
     RangeResult, TxnResult,
@@ -37,6 +38,7 @@ const RULE: u8 = 16;
 const RESERVE_REVISIONS: u8 = 17;
 const LEASE_SEAL: u8 = 18;
 const TOPOLOGY: u8 = 19;
+const IMPORT: u8 = 20;
 
 impl Outcome {
     /// Encodes the outcome.
@@ -83,6 +85,10 @@ impl Outcome {
             OutcomeResult::LeaseSeal(sealed) => out.extend([LEASE_SEAL, u8::from(*sealed)]),
             OutcomeResult::ReserveRevisions => out.push(RESERVE_REVISIONS),
             OutcomeResult::Topology(is_replaced) => out.extend([TOPOLOGY, u8::from(*is_replaced)]),
+            OutcomeResult::Import(cursor) => {
+                out.push(IMPORT);
+                cursor.write(&mut out);
+            }
             OutcomeResult::Member => out.push(MEMBER),
             OutcomeResult::ClusterVersion => out.push(CLUSTER_VERSION),
             OutcomeResult::Auth => out.push(AUTH),
@@ -122,6 +128,7 @@ impl Outcome {
             LEASE_SEAL => OutcomeResult::LeaseSeal(read_bool(&mut reader, "lease sealed")?),
             RESERVE_REVISIONS => OutcomeResult::ReserveRevisions,
             TOPOLOGY => OutcomeResult::Topology(reader.flag("topology flag")?),
+            IMPORT => OutcomeResult::Import(ImportCursor::read(&mut reader)?),
             MEMBER => OutcomeResult::Member,
             CLUSTER_VERSION => OutcomeResult::ClusterVersion,
             AUTH => OutcomeResult::Auth,

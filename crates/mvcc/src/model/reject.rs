@@ -117,6 +117,44 @@ pub enum Reject {
     /// the rule yet. That member retries. Not known to etcd.
     #[error("etcdserver: a rule for the partitions of these keys is being added, try again")]
     Moved,
+    /// The store imports another, and accepts no other writes. Not known to etcd, like the following.
+    #[error(
+        "sinew: this cluster is a standby and accepts no writes: write to the source, or finish the import with \
+        `sinew migrate --finish`"
+    )]
+    Importing,
+    /// A step of an import for a store that does not import.
+    #[error(
+        "sinew: this cluster is not a standby: its import is finished, or it was not created with `sinew snapshot \
+        restore --standby`"
+    )]
+    NotImporting,
+    /// An imported event does not continue the stored version of its key.
+    #[error(
+        "sinew: the changes do not continue the history of this standby: follow the cluster that its snapshot was \
+        taken from, or restore a new snapshot"
+    )]
+    ImportDiverged,
+    /// The import is to be finished at another revision than its cursor's.
+    #[error("sinew: the import is at another revision: stop other importers and retry")]
+    ImportCursorMoved,
+    /// Changes have arrived after the finish has begun.
+    #[error(
+        "sinew: the import is being finished and accepts no more changes: complete it with `sinew migrate --finish \
+        --force`, or restore a new snapshot"
+    )]
+    ImportFrozen,
+    /// A step of an import is inconsistent, or exceeds a limit.
+    #[error(
+        "sinew: malformed import: events must be valid, in order and within the revisions of the request, and a \
+        request may have at most {} events or leases",
+        base::limits::IMPORT_EVENTS_MAX
+    )]
+    ImportMalformed,
+    /// One imported revision exceeds [`IMPORT_REVISION_BYTES_MAX`](base::limits::IMPORT_REVISION_BYTES_MAX).
+    #[error("sinew: a revision of the source changes more than {} MiB: compact the source past it, and restore a new \
+        snapshot", base::limits::IMPORT_REVISION_BYTES_MAX >> 20)]
+    ImportRevisionTooLarge,
 }
 
 /// Why a request failed.
@@ -149,7 +187,7 @@ pub enum Class {
 
 impl Reject {
     /// Every reject, in the order of the codes they are encoded with.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 41] = [
         Self::EmptyKey,
         Self::KeyNotFound,
         Self::ValueProvided,
@@ -184,6 +222,13 @@ impl Reject {
         Self::NotInFirstGroup,
         Self::TooMuchToRead,
         Self::Moved,
+        Self::Importing,
+        Self::NotImporting,
+        Self::ImportDiverged,
+        Self::ImportCursorMoved,
+        Self::ImportFrozen,
+        Self::ImportMalformed,
+        Self::ImportRevisionTooLarge,
     ];
 
     /// The status it is sent as.
@@ -203,6 +248,8 @@ impl Reject {
             | Self::UserEmpty
             | Self::RoleEmpty
             | Self::OldAuthRevision
+            | Self::ImportMalformed
+            | Self::ImportRevisionTooLarge
             | Self::InvalidAuthManagement => Class::InvalidArgument,
             Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Class::OutOfRange,
             Self::LeaseNotFound | Self::MemberNotFound => Class::NotFound,
@@ -218,6 +265,11 @@ impl Reject {
             | Self::RoleNotGranted
             | Self::PermissionNotGranted
             | Self::NotInFirstGroup
+            | Self::Importing
+            | Self::NotImporting
+            | Self::ImportDiverged
+            | Self::ImportCursorMoved
+            | Self::ImportFrozen
             | Self::Moved => Class::FailedPrecondition,
             Self::PermissionDenied => Class::PermissionDenied,
             Self::NoSpace => Class::ResourceExhausted,
@@ -261,6 +313,13 @@ impl Reject {
             Self::NotInFirstGroup => 32,
             Self::TooMuchToRead => 33,
             Self::Moved => 34,
+            Self::Importing => 35,
+            Self::NotImporting => 36,
+            Self::ImportDiverged => 37,
+            Self::ImportCursorMoved => 38,
+            Self::ImportFrozen => 39,
+            Self::ImportMalformed => 40,
+            Self::ImportRevisionTooLarge => 41,
         }
     }
 
@@ -281,6 +340,6 @@ mod tests {
             assert_eq!(Reject::read(&mut Reader::new(vec![reject.code()].into())), Ok(reject));
         }
         assert!(Reject::read(&mut Reader::new(vec![0].into())).is_err());
-        assert!(Reject::read(&mut Reader::new(vec![35].into())).is_err());
+        assert!(Reject::read(&mut Reader::new(vec![42].into())).is_err());
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a read depends only on the view that it is given. `key_counts` also maintains the rows that it reads.
 
+pub mod capped;
 pub(crate) mod compare;
 pub mod hash;
 pub mod history;

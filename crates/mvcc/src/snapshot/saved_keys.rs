@@ -11,7 +11,8 @@ use base::{Fault, LeaseId};
 use bytes::Bytes;
 
 use super::by_kind::{self, Rows};
-use crate::metadata::lease::leases;
+use crate::metadata::import::import_state;
+use crate::metadata::lease::{attached_leases, leases};
 use crate::model::span::Span;
 use crate::read::multi_partition::{Joined, merged};
 use crate::read::{key_counts, scan};
@@ -62,8 +63,14 @@ impl SavedKeys {
 
     /// The leases that keys may be attached to, in any order and with duplicates.
     pub(super) fn leases(&self) -> Result<Vec<LeaseId>, Fault> {
-        let copies = leases(&self.partitions)?.into_iter().map(|copy| Ok(copy.id));
-        copies.chain(self.attachments.keys().map(keys::read_attached_lease)).collect()
+        let mut ids: Vec<_> = leases(&self.partitions)?.into_iter().map(|copy| copy.id).collect();
+        for store in self.partitions.stores() {
+            // A partition gets its copies only at the end of an import.
+            if import_state(&**store)?.is_some() {
+                ids.extend(attached_leases(&**store, LeaseId(i64::MIN), usize::MAX)?);
+            }
+        }
+        ids.into_iter().map(Ok).chain(self.attachments.keys().map(keys::read_attached_lease)).collect()
     }
 
     pub(super) fn scan_kind(&self, kind: u8, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {

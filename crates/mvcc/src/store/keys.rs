@@ -8,7 +8,8 @@
 //! l | lease                            a lease (see `metadata::lease`)
 //! n | member                           a member (see `metadata::member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
-//!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin
+//!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin,
+//!                                      import (see `metadata::import`)
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -35,7 +36,7 @@ use bytes::Bytes;
 use txn::TxnId;
 
 use crate::model::alarm::{Alarm, AlarmKind};
-use crate::model::span::Span;
+use crate::model::span::{Span, end_of_prefix};
 
 const ALARM: u8 = b'a';
 /// First byte of the keys of current rows: what nearly all reads are about.
@@ -86,6 +87,14 @@ pub(crate) const TXN_FLOOR: &[u8] = b"mtxn";
 pub(crate) const AUTH: &[u8] = b"mauth";
 /// The secret that members sign tokens with.
 pub(crate) const TOKEN_SECRET: &[u8] = b"mtoken";
+/// The progress of an import. The keys of all rows about the import begin with it.
+pub(crate) const IMPORT: &[u8] = b"mimport";
+/// The revision at which an import was finished.
+pub(crate) const IMPORT_END: &[u8] = b"mimport/end";
+/// The changes that the partitions are applying.
+pub(crate) const IMPORT_RECORD: &[u8] = b"mimport/record";
+/// Precedes the number of the first event in a row with events of an incomplete revision.
+const IMPORT_HELD: &[u8] = b"mimport/held";
 
 const TERMINATOR: [u8; 2] = [0, 1];
 const ESCAPE: u8 = 0xff;
@@ -329,6 +338,26 @@ pub(crate) fn attachment_bounds(id: LeaseId) -> (Bound<Bytes>, Bound<Bytes>) {
         None => all_attachments().1,
     };
     (Bound::Included(attachment(id, b"").into()), to)
+}
+
+/// Whether a row is about an import.
+pub(crate) fn is_import(row_key: &[u8]) -> bool {
+    row_key.starts_with(IMPORT)
+}
+
+/// The bounds of all rows about an import.
+pub(crate) fn import_bounds() -> (Bound<Bytes>, Bound<Bytes>) {
+    (Bound::Included(Bytes::from_static(IMPORT)), Bound::Excluded(end_of_prefix(IMPORT)))
+}
+
+/// The row with the events of an incomplete revision from its event number `first` on.
+pub(crate) fn held_events(first: u32) -> Bytes {
+    [IMPORT_HELD, &first.to_be_bytes()].concat().into()
+}
+
+/// The bounds of all such rows.
+pub(crate) fn held_events_bounds() -> (Bound<Bytes>, Bound<Bytes>) {
+    (Bound::Included(held_events(0)), Bound::Included(held_events(u32::MAX)))
 }
 
 /// The row of an alarm.

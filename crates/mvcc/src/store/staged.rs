@@ -35,6 +35,18 @@ impl Staged {
         self.rows.insert(key, None);
     }
 
+    /// Writes rows; `None` deletes one.
+    pub(crate) fn write(&mut self, rows: Vec<(Bytes, Option<Bytes>)>) {
+        self.rows.extend(rows);
+    }
+
+    /// Deletes all rows between the bounds.
+    pub(crate) fn delete_all(&mut self, (from, to): (Bound<Bytes>, Bound<Bytes>)) -> Result<(), Fault> {
+        let rows = self.scan(from, to).map(|row| Ok((row?.0, None))).collect::<Result<_, Fault>>()?;
+        self.write(rows);
+        Ok(())
+    }
+
     pub(crate) fn into_batch(self) -> Batch {
         Batch { rows: self.rows.into_iter().collect() }
     }

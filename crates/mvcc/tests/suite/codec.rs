@@ -5,12 +5,15 @@ use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Alarm, AlarmChange, AlarmKind, AuthChange, ByUser, Command, Compact, CompactResult, Compare, CompareResult,
-    CompareTarget, DeleteRange, DeleteResult, Identity, KeyValue, LeaseCheckpoint, LeaseExpire, LeaseGrant,
-    LeaseGrantResult, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberRecord, MemberStep, Op, OpOutcome,
-    OpResult, Outcome, OutcomeResult, Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder,
-    SortTarget, Stamped, TopologyChange, Txn, TxnResult,
+    CompareTarget, DeleteRange, DeleteResult, Identity, Import, ImportChanges, ImportCursor, ImportEvent, ImportLeases,
+    ImportUser, ImportUsers, KeyValue, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseGrantResult, LeaseInstance,
+    LeaseRevoke, LeaseStep, MemberChange, MemberRecord, MemberStep, Op, OpOutcome, OpResult, Outcome, OutcomeResult,
+    Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder, SortTarget, Stamped,
+    TopologyChange, Txn, TxnResult,
 };
 
+use crate::group::Group;
+use crate::import::{import, standby};
 use crate::store::{Store, bytes, delete, put, put_leased, put_of};
 
 /// Both directions of one format.
@@ -91,6 +94,46 @@ fn topology_changes_have_these_bytes() {
     let removal = change(vec![founder], Some(MemberStep::Remove(NodeId(7))));
     check_command(&removal, b"\x01\x15\xac\x02\x01t\x01\x07\0\x01a\0\x01\x03\x07");
     check_outcome(&Outcome { revision: Revision(3), result: OutcomeResult::Topology(true) }, b"\x01\x06\x13\x01");
+}
+
+/// One step of each kind, with its bytes after the kind of the command.
+pub(crate) fn import_steps() -> [(Import, &'static [u8]); 8] {
+    let (from, to) = (ImportCursor::after(Revision(1)), ImportCursor { revision: Revision(3), events: 1 });
+    let created = KeyValue { mod_revision: Revision(2), version: 1, ..kv() };
+    let events = vec![ImportEvent::Put(created), ImportEvent::Delete(bytes("k"), Revision(4))];
+    let changes = ImportChanges { from, to, events };
+    let leases = ImportLeases { leases: vec![LeaseGrant { id: LeaseId(7), ttl_s: 60 }], removed: vec![LeaseId(-1)] };
+    let user = ImportUser { password: Some(Secret(bytes("h"))), roles: ["r".to_owned()].into() };
+    let permission = Permission { key: bytes("k"), range_end: bytes("l"), read: false, write: true };
+    let (users, roles) = ([("u".to_owned(), user)].into(), [("r".to_owned(), vec![permission])].into());
+    let users = ImportUsers { is_enabled: false, revision: 9, users, roles };
+    [
+        (Import::Record(changes.without_events()), b"\x05\x02\0\x06\x01\0"),
+        (Import::Changes(changes), b"\x01\x02\0\x06\x01\x02\0\x01k\x04\x04\x02\0\x01v\x01\x01k\x08"),
+        (Import::Leases(leases), b"\x02\x01\x0e\x78\x01\x01"),
+        (Import::Users(users), b"\x03\0\x09\x01\x01u\x01\x01h\x01\x01r\x01\x01r\x01\x02\x01k\x01l"),
+        (Import::Finish(Revision(1)), b"\x04\x02"),
+        (Import::Freeze(Revision(1)), b"\x06\x02"),
+        (Import::Note(GroupId(2), vec![LeaseId(7)]), b"\x07\x02\x01\x0e"),
+        (Import::Open { revision: Revision(1), number: 300 }, b"\x08\x02\xac\x02"),
+    ]
+}
+
+#[test]
+fn imports_have_these_bytes() {
+    for (step, golden) in import_steps() {
+        check_command(&import(step), &[b"\x01\x16", golden].concat());
+    }
+    let result = OutcomeResult::Import(ImportCursor { revision: Revision(3), events: 1 });
+    check_outcome(&Outcome { revision: Revision(3), result }, b"\x01\x06\x14\x06\x01");
+
+    let (mut store, [_, (changes, _), ..]) = (standby(&Default::default(), 0, Revision(-1)), import_steps());
+    store.apply(&import(changes));
+    let row = |store: &Group, key: &[u8]| store.view().get(key).unwrap().unwrap();
+    assert_eq!(row(&store, b"mimport"), &b"\x01\x06\x01\x01\x81\x04\0\0"[..]);
+    assert_eq!(row(&store, b"mimport/held\0\0\0\0"), &b"\x01\x01\x01k\x08"[..]);
+    store.apply(&import(Import::Finish(Revision(3))));
+    assert_eq!(row(&store, b"mimport/end"), &b"\x06"[..]);
 }
 
 #[test]

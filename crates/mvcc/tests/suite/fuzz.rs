@@ -5,7 +5,9 @@ use mvcc::{Command, Engine, Machine, MemEngine, Outcome, OutcomeResult};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
+use crate::codec::import_steps;
 use crate::generate;
+use crate::import::{import, standby};
 
 /// Encoded commands of every kind.
 fn commands() -> Vec<Vec<u8>> {
@@ -31,6 +33,19 @@ fn a_command_is_executed_or_refused() {
             assert_eq!(batch.rows.len(), 2, "a refused command writes state and mark alone");
         } else if state.keys < 100 {
             engine.write(batch).expect("written");
+        }
+    });
+}
+
+#[test]
+fn a_step_of_an_import_is_executed_or_refused() {
+    let steps = import_steps().map(|(step, _)| import(step).encode());
+    steps.into_iter().fold(fuzz::Fuzz::new("import", env!("CARGO_MANIFEST_DIR")), fuzz::Fuzz::seed).run(|input| {
+        let Ok(command @ Command::Import(_)) = Command::decode(Bytes::copy_from_slice(input)) else { return };
+        for (group, floor) in [(0, -1), (0, 2), (1, -1)] {
+            let mut store = standby(&Default::default(), group, base::Revision(floor));
+            store.apply(&command);
+            assert_eq!(Machine::open(&store.engine), Ok(store.machine));
         }
     });
 }

@@ -15,6 +15,8 @@ mod generate;
 #[cfg(test)]
 mod group;
 #[cfg(test)]
+mod import;
+#[cfg(test)]
 mod model;
 #[cfg(test)]
 mod multi_partition_reads;

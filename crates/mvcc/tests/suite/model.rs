@@ -224,7 +224,9 @@ impl Model {
                 return Ok(OutcomeResult::ClusterVersion);
             }
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
-            Command::ReserveRevisions(_) | Command::Topology(_) => unreachable!("they have tests of their own"),
+            Command::ReserveRevisions(_) | Command::Topology(_) | Command::Import(_) => {
+                unreachable!("they have tests of their own")
+            }
             Command::Stamped(_) | Command::LeaseStep(_) | Command::Transaction(_) | Command::Rule(_) => {
                 unreachable!("groups above 0 have tests of their own")
             }
@@ -548,6 +550,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
         | Command::Topology(_)
+        | Command::Import(_)
         | Command::Rule(_)
         | Command::Auth(_)
         | Command::ByUser(_)

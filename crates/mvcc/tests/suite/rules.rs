@@ -5,6 +5,7 @@ mod auth;
 mod counts;
 mod groups;
 mod history;
+mod import;
 mod lease_copies;
 mod leases;
 mod members;

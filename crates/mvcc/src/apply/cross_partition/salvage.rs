@@ -12,6 +12,7 @@ use txn::{Entry, Outcome, Progress, Record, Txn};
 
 use super::evaluation::{Evaluation, choose_branches};
 use crate::apply::machine::{Machine, TxnRecords, txn_records};
+use crate::metadata::import::import_state;
 use crate::model::command::Command;
 use crate::model::reject::ReadError;
 use crate::read::multi_partition::Joined;
@@ -38,16 +39,21 @@ pub fn salvage_from(engines: &BTreeMap<GroupId, Arc<dyn View>>) -> Result<Joined
     let read = |group: &GroupId| Ok((*group, txn_records(&*Space::of(*group)?.part_of(&engines[group]))?));
     let kept = RecordsByGroup(engines.keys().map(read).collect::<Result<_, Fault>>()?);
     let (mut stores, mut newest, mut floor) = (Vec::new(), State::FRESH.revision, State::FRESH.revision);
+    // On a standby, a transaction has no record, and is whole up to the revision that every partition has imported.
+    let mut imported = Revision(i64::MAX);
     for (group, here) in &kept.0 {
         let open = here.records.iter().filter(|record| matches!(record.progress, Progress::Open { .. }));
         let ends = open.map(|record| Entry::Finish(record.txn.clone(), kept.outcome(&record.txn)));
         let store = after(&engines[group], Space::of(*group)?, ends)?;
         let state = state(&*store)?;
         (newest, floor) = (newest.max(state.revision), floor.max(state.compacted));
+        if import_state(&*store)?.is_some() {
+            imported = imported.min(state.revision);
+        }
         stores.push(store);
     }
     let revision = kept.first_torn().map_or(newest, |torn| Revision(torn.0 - 1));
-    Joined::new(stores, revision.max(floor)).map_err(|error| match error {
+    Joined::new(stores, revision.min(imported).max(floor)).map_err(|error| match error {
         ReadError::Fault(fault) => fault,
         ReadError::Reject(reject) => unreachable!("a revision at or above all floors was rejected: {reject}"),
     })

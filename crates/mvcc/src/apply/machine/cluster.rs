@@ -62,12 +62,7 @@ impl Apply<'_> {
 
     pub(super) fn change_auth(&mut self, change: &AuthChange) -> Result<OutcomeResult, Reject> {
         let mut next = Auth::clone(&self.auth);
-        for (row_key, row) in next.change(change)? {
-            match row {
-                Some(row) => self.staged.put(row_key, row),
-                None => self.staged.delete(row_key),
-            }
-        }
+        self.staged.write(next.change(change)?);
         self.auth = Arc::new(next);
         Ok(OutcomeResult::Auth)
     }

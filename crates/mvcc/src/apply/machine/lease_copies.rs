@@ -63,7 +63,7 @@ impl Apply<'_> {
         let mut written = 0;
         for (expected, partition) in notes {
             let Some(mut found) = self.open_lease(expected)? else { continue };
-            found.note(*partition, self.next_instance()?);
+            found.note(*partition, lease::next_instance(&mut self.staged)?);
             self.staged.put(keys::lease(found.id).into(), found.encode());
             self.lease_changes.push(LeaseChange::Noted(found));
             written += 1;

@@ -4,7 +4,6 @@
 //! ID. `lease_copies` handles leases with keys in other partitions.
 
 use base::{Fault, LeaseId, limits};
-use bytes::Bytes;
 
 use super::Apply;
 use crate::metadata::lease::{self, Lease, LeaseChange, lease};
@@ -18,19 +17,12 @@ impl Apply<'_> {
         if lease(&self.staged, grant.id)?.is_some() {
             return Err(Reject::LeaseExists.into());
         }
-        let instance = self.next_instance()?;
+        let instance = lease::next_instance(&mut self.staged)?;
         let granted = Lease { id: grant.id, instance, ttl_s: grant.ttl_s.max(1), ..Lease::default() };
         let result = LeaseGrantResult { id: granted.id, ttl_s: granted.ttl_s };
         self.staged.put(keys::lease(grant.id).into(), granted.encode());
         self.lease_changes.push(LeaseChange::Granted(granted));
         Ok(result)
-    }
-
-    /// A number that no lease, nor any copy of one, ever had.
-    pub(super) fn next_instance(&mut self) -> Result<u64, Fault> {
-        let instance = lease::granted(&self.staged)? + 1;
-        self.staged.put(Bytes::from_static(keys::LEASES_GRANTED), lease::encode_counter(instance));
-        Ok(instance)
     }
 
     pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> Result<OutcomeResult, ReadError> {

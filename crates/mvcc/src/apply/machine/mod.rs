@@ -10,6 +10,8 @@
 //! [`Stamped`]: crate::Stamped
 
 mod cluster;
+mod import;
+mod import_leases;
 mod lease_copies;
 mod leases;
 mod members;
@@ -27,6 +29,7 @@ use crate::apply::txn::{Path, check_lease, read_op};
 use crate::apply::writer::{Writer, Written};
 use crate::metadata::alarm::{self, alarms};
 use crate::metadata::auth::Auth;
+use crate::metadata::import::{ImportState, import_state};
 use crate::metadata::lease::LeaseChange;
 use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::quota_reserve::Reserve;
@@ -67,6 +70,7 @@ pub struct Machine {
     buckets: Buckets,
     prepared: Prepared,
     held_back: HeldBack,
+    import: Option<ImportState>,
 }
 
 impl Machine {
@@ -82,8 +86,8 @@ impl Machine {
         let (versions, auth) = (VersionHistory::load(view)?, Arc::new(Auth::load(view)?));
         let rules = Arc::new(AddedRules::load(view)?);
         let (prepared, held_back) = (Prepared::load(view, &state)?, HeldBack::load(view, &state)?);
-        let mark = mark(view)?;
-        Ok(Self { space, state, mark, alarms, reserve, versions, auth, rules, buckets, prepared, held_back })
+        let (mark, import) = (mark(view)?, import_state(view)?);
+        Ok(Self { space, state, mark, alarms, reserve, versions, auth, rules, buckets, prepared, held_back, import })
     }
 
     /// The group that owns the store.
@@ -128,6 +132,12 @@ impl Machine {
         &self.rules
     }
 
+    /// The progress of the import after the last finished batch, if the store imports.
+    #[must_use]
+    pub fn import(&self) -> Option<ImportState> {
+        self.import
+    }
+
     /// Starts a batch. `view` must show everything of the batch before, and nothing else may write but
     /// [`sweep`](crate::sweep) until this one is written.
     pub fn begin(&mut self, view: Box<dyn View>) -> Result<Apply<'_>, Fault> {
@@ -138,7 +148,7 @@ impl Machine {
         let staged = Staged::new(self.buckets.over(view));
         let (lease_changes, alarms, reserve) = (Vec::new(), self.alarms.clone(), self.reserve);
         let (auth, rules) = (Arc::clone(&self.auth), Arc::clone(&self.rules));
-        let prepared = self.prepared.clone();
+        let (prepared, import) = (self.prepared.clone(), self.import);
         Ok(Apply {
             machine: self,
             staged,
@@ -154,6 +164,7 @@ impl Machine {
             versions: None,
             auth,
             rules,
+            import,
             members_changed: false,
             topology_changed: false,
             stamp: None,
@@ -180,6 +191,7 @@ pub struct Apply<'a> {
     versions: Option<VersionHistory>,
     auth: Arc<Auth>,
     rules: Arc<AddedRules>,
+    import: Option<ImportState>,
     members_changed: bool,
     topology_changed: bool,
     /// The revision of the stamped command in progress, and the number of events at it so far.
@@ -277,6 +289,9 @@ impl Apply<'_> {
 
     /// Runs a command at its stamped revision, or else at the next revision.
     fn at_its_revision(&mut self, command: &Command, budget: &mut Budget) -> Result<OutcomeResult, ReadError> {
+        if self.import.is_some() && command.is_refused_by_standby() {
+            return Err(Reject::Importing.into());
+        }
         let Command::Stamped(stamped) = command else {
             if !self.machine.space.is_first() && command.needs_revision() {
                 return Err(self.out_of_order("writes without a revision").into());
@@ -364,6 +379,7 @@ impl Apply<'_> {
             Command::ClusterVersion(level) => self.raise_cluster_version(*level)?,
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,
+            Command::Import(step) => OutcomeResult::Import(self.step_import(step)?),
             Command::Rule(step) => self.step_rule(step),
             Command::ByUser(_) | Command::Stamped(_) => panic!("a wrapped command contains another wrapper"),
         })
@@ -453,6 +469,7 @@ impl Apply<'_> {
         self.machine.reserve = self.reserve;
         self.machine.auth = self.auth;
         self.machine.rules = self.rules;
+        self.machine.import = self.import;
         if let Some(versions) = self.versions {
             self.machine.versions = versions;
         }

@@ -34,6 +34,12 @@ impl Apply<'_> {
         // A leader without a majority may have appended writes with later revisions before it stepped down.
         let revision = revision.max(self.state.newest()).max(self.state.compacted);
         self.raise_cluster_version(level(cluster)?)?;
+        if self.import.is_some() {
+            // The entry that ended the import is lost. A copy without a note gets number 0, and is ended below.
+            let group = self.machine.space.group();
+            let noted = |lease: Lease| lease.noted.into_iter().find(|(partition, _)| *partition == group);
+            self.open_partition(|id| Ok(lease::lease(cluster, id)?.and_then(noted).map_or(0, |(_, number)| number)))?;
+        }
         let (moved, ended) = (self.learn_rules(cluster)?, self.ended_copies(cluster)?);
         if !(moved.is_empty() && ended.is_empty()) {
             // They may have locked the keys that are about to be deleted.

@@ -5,11 +5,12 @@
 //! the auth revision at which its user was authenticated; if users or roles have changed since, it is rejected and the
 //! client authenticates again. While authentication is disabled, no identity is required.
 //!
-//! Passwords arrive as hashes, computed by the member that receives the request. `change` applies changes, `access`
-//! checks permissions, and `rows` has the encoding.
+//! Passwords arrive as hashes, computed by the member that receives the request. `change` applies changes, `replace`
+//! those of an import, `access` checks permissions, and `rows` has the encoding.
 
 mod access;
 mod change;
+mod replace;
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -55,6 +55,7 @@ impl Command {
             | Self::Topology(_)
             | Self::ClusterVersion(_)
             | Self::Rule(_)
+            | Self::Import(_)
             | Self::Auth(_) => needs.push(Need::Root),
             Self::ByUser(request) => return request.command.needs(),
             Self::Stamped(stamped) => return stamped.command.needs(),
@@ -80,7 +81,7 @@ impl Command {
             | Self::Topology(_)
             | Self::Rule(_)
             | Self::ClusterVersion(_) => false,
-            Self::ByUser(_) => true,
+            Self::ByUser(_) | Self::Import(_) => true,
             Self::Stamped(stamped) => stamped.command.is_of_clients(),
         }
     }

@@ -212,7 +212,12 @@ fn texts_and_classes_are_those_clients_match_on() {
             "etcdserver: a rule for the partitions of these keys is being added, try again",
         ),
     ];
-    assert_eq!(table.map(|(reject, _, _)| reject), Reject::ALL);
+    let (listed, of_imports) = Reject::ALL.split_at(table.len());
+    assert_eq!(table.map(|(reject, _, _)| reject), listed);
+    for reject in of_imports {
+        assert!(format!("{reject:?}").contains("Import") && reject.to_string().starts_with("sinew: "), "{reject:?}");
+        assert!([Class::FailedPrecondition, Class::InvalidArgument].contains(&reject.class()), "{reject:?} is retried");
+    }
     for (reject, class, text) in table {
         assert_eq!((reject.class(), reject.to_string().as_str()), (class, text));
     }
