@@ -76,6 +76,11 @@ impl Leases {
         }
     }
 
+    /// Pauses the timers during an import, or resumes them with full TTLs.
+    pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
+        self.timers.set_paused(is_paused, now);
+    }
+
     /// The state machine moved on.
     pub(crate) fn applied(&mut self, index: Index) {
         while let Some((_, leases)) = self.ending.pop_front_if(|(at, _)| *at <= index) {

@@ -5,7 +5,7 @@
 //! proposed) and `expiring` (deletion proposed). The time in the queue is a *lower bound* of the lease's deadline,
 //! which is checked again at that time. So neither a renewal nor a leader change moves anything in the queue, and their
 //! cost does not depend on the number of leases. A new leader gives each lease the time of its last checkpoint, or its
-//! full TTL if there is none.
+//! full TTL if there is none. So does the end of an import, during which the timers are paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -66,6 +66,7 @@ pub(crate) struct LeaseTimers {
     /// Since when this node leads, if it does.
     leads_since: Option<Instant>,
     ticked: Instant,
+    is_paused: bool,
 }
 
 impl Timer {
@@ -93,7 +94,7 @@ fn seconds_up(duration: Duration) -> i64 {
 impl LeaseTimers {
     /// Replaces the table with that of the state machine.
     pub(crate) fn load(&mut self, now: Instant, leases: Vec<Lease>) {
-        *self = Self { term: self.term, ticked: now, ..Self::default() };
+        *self = Self { term: self.term, ticked: now, is_paused: self.is_paused, ..Self::default() };
         let open = leases.into_iter().filter(|lease| !lease.is_closing);
         let timer = |lease: Lease| {
             let left = seconds(if lease.remaining_s > 0 { lease.remaining_s } else { lease.ttl_s });
@@ -176,6 +177,15 @@ impl LeaseTimers {
         self.clears.clear();
     }
 
+    /// While the timers are paused, every lease has its full TTL. It starts when they are resumed.
+    pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
+        if self.is_paused && !is_paused && self.leads_since.is_some() {
+            self.demote(now);
+            self.promote(now);
+        }
+        self.is_paused = is_paused && !planted(Defect::TimersWhileImporting);
+    }
+
     /// The instance number of a lease.
     pub(crate) fn instance(&self, id: LeaseId) -> Option<u64> {
         self.leases.get(&id).map(|lease| lease.instance)
@@ -206,7 +216,7 @@ impl LeaseTimers {
 
     /// When [`Self::tick`] has something to do, if this node leads.
     pub(crate) fn next_tick(&self) -> Option<Instant> {
-        self.leads_since?;
+        self.leads_since.filter(|_| !self.is_paused)?;
         let first = self.queue.first().into_iter().chain(self.checkpoints.first()).map(|(at, _)| *at).min()?;
         Some(first.max(self.ticked + TICK))
     }
@@ -288,7 +298,7 @@ impl LeaseTimers {
     /// The granted and the remaining time of a lease.
     pub(crate) fn times(&self, now: Instant, id: LeaseId) -> Option<LeaseTimes> {
         let lease = self.leases.get(&id)?;
-        let left = self.deadline(lease).since(now).as_secs();
+        let left = if self.is_paused { seconds(lease.ttl_s) } else { self.deadline(lease).since(now) }.as_secs();
         Some(LeaseTimes { ttl_s: lease.ttl_s, remaining_s: i64::try_from(left).unwrap_or(i64::MAX) })
     }
 
@@ -335,7 +345,7 @@ impl LeaseTimers {
     /// Whether [`Self::take_checkpoints`] would take anything.
     pub(crate) fn wants_checkpoints(&self, now: Instant) -> bool {
         let due = self.checkpoints.first().is_some_and(|(at, _)| *at <= now);
-        self.leads_since.is_some() && (due || !self.clears.is_empty())
+        self.leads_since.is_some() && !self.is_paused && (due || !self.clears.is_empty())
     }
 
     /// Checks the invariant; panics with what is broken.

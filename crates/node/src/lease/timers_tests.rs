@@ -29,6 +29,22 @@ fn over(clock: &mut LeaseTimers, ms: u64) -> Vec<i64> {
 }
 
 #[test]
+fn paused_timers_neither_expire_nor_checkpoint_and_resume_with_the_full_ttl() {
+    let mut clock = leader();
+    clock.set_paused(true, at(0));
+    clock.load(at(0), Vec::new());
+    clock.promote(at(0));
+    clock.change(at(0), granted(1, 5));
+    clock.change(at(0), granted(2, 1000));
+    assert!(over(&mut clock, 900_000).is_empty() && !clock.wants_checkpoints(at(900_000)));
+    assert_eq!(clock.times(at(900_000), LeaseId(1)), Some(LeaseTimes { ttl_s: 5, remaining_s: 5 }));
+    clock.set_paused(false, at(900_000));
+    clock.set_paused(false, at(904_000));
+    assert!(over(&mut clock, 904_800).is_empty() && clock.take_checkpoints(at(904_800), 9).is_empty());
+    assert_eq!(over(&mut clock, 905_000), [1]);
+}
+
+#[test]
 fn a_lease_is_over_after_its_time_and_a_renewal_gives_it_all_its_time_again() {
     let mut clock = leader();
     clock.change(at(0), granted(1, 5));

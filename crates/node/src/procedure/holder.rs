@@ -2,10 +2,12 @@
 //!
 //! Invariant: what a holder reports includes every write that was acknowledged before the query arrived.
 
-use base::limits::ANSWER_BYTES_MAX;
+use std::time::Duration;
+
+use base::limits::{ANSWER_BYTES_MAX, IMPORT_LEASES_MAX};
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Identity, Joined, RangeRequest, ReadError, Reject, View};
+use mvcc::{Identity, ImportCursor, Joined, RangeRequest, ReadError, Reject, View};
 
 use super::host::{Failure, Host};
 use super::query::{LeaseNeed, Query, Response};
@@ -13,6 +15,9 @@ use crate::remote::{CallError, HolderError};
 
 /// How often compactions may overtake a view.
 const VIEW_ATTEMPTS: usize = 8;
+/// How often, and at which interval, a replica is checked for having reached a position of an import.
+const IMPORT_POLLS_MAX: usize = 200;
+const IMPORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Serves a call of [`Service::Procedure`](crate::remote::Service::Procedure), and returns the body of the reply.
 ///
@@ -39,7 +44,48 @@ pub(super) async fn respond<H: Host>(host: &H, partitions: &[GroupId], query: &Q
         Query::RenewCopies(copies) => copies.within(partitions).renew(host).await.map(Response::Renewed),
         Query::Authorize { identity, needs } => authorize(host, partitions, identity, needs).await,
         Query::Attached { lease, bytes_max } => attached(host, partitions, *lease, *bytes_max).await,
+        Query::CheckImport(changes) => {
+            host.admit_bytes(partitions, changes.space_bytes())?;
+            let (store, changes) = (imported_to(host, partitions, changes.from).await?, changes.clone());
+            host.run_read(move || mvcc::check_import(store.view(), &changes)).await?.map_err(Failure::from)?;
+            Ok(Response::Done)
+        }
+        &Query::ImportedLeases { revision, first } => {
+            let store = imported_to(host, partitions, ImportCursor::after(revision)).await?;
+            let leases = host.run_read(move || mvcc::attached_leases(store.view(), first, IMPORT_LEASES_MAX)).await?;
+            Ok(Response::Leases(leases.map_err(Failure::Fault)?))
+        }
     }
+}
+
+/// A view for [`Host::run_read`]. If the closure held the trait object itself, the compiler could not prove the
+/// procedure's future to be `Send`.
+struct Store(Box<dyn View>);
+
+impl Store {
+    fn view(&self) -> &dyn View {
+        &*self.0
+    }
+}
+
+/// The store of one partition, once it has reached `cursor` or the end of its import. A read barrier alone would not do,
+/// because it knows only complete revisions.
+async fn imported_to<H: Host>(host: &H, partitions: &[GroupId], cursor: ImportCursor) -> Result<Store, H::Error> {
+    let &[partition] = partitions else {
+        let message = "sinew: a step of an import must name one partition".to_owned();
+        return Err(CallError::Holder(HolderError::Invalid(message)).into());
+    };
+    for poll in 0..IMPORT_POLLS_MAX {
+        let store = Store(host.view(partition).map_err(Failure::Fault)?);
+        if mvcc::import_state(store.view()).map_err(Failure::Fault)?.is_none_or(|state| state.cursor >= cursor) {
+            return Ok(store);
+        }
+        match poll {
+            0 => drop(host.read_barrier(vec![partition]).await?),
+            _ => host.sleep(IMPORT_POLL_INTERVAL).await,
+        }
+    }
+    Err(Failure::Contention.into())
 }
 
 async fn count_keys<H: Host>(host: &H, partitions: &[GroupId], prefix: &Bytes) -> Result<Response, H::Error> {

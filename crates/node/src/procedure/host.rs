@@ -69,6 +69,9 @@ pub trait Host {
     /// The users and roles as the local replica of group 0 has them.
     fn auth(&self) -> Arc<Auth>;
 
+    /// Whether the local replica of group 0 imports another store. It is called for every write, so it must be cheap.
+    fn is_importing(&self) -> bool;
+
     /// The current state of the local replica of a group. It must fail if this member has none.
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault>;
 

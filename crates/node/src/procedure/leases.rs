@@ -55,7 +55,7 @@ pub async fn authorize_leases<H: Host>(host: &H, identity: &Identity, needs: &[N
     let mut partitions = BTreeSet::new();
     for need in &needs {
         partitions.extend(match need.lease {
-            Some(id) => stored_lease(host, id)?.as_ref().map(noted).unwrap_or_default(),
+            Some(id) => with_partitions(host, id)?.1,
             None => host.routing().groups(Reach::All),
         });
     }
@@ -92,11 +92,11 @@ pub async fn attached_keys<H: Host>(
 ) -> Result<(Revision, AttachedKeys), H::Error> {
     let (revision, caught_up) = join(current_revision(host, Vec::new()), host.catch_up()).await;
     let revision = caught_up.and(revision)?;
-    let Some(found) = stored_lease(host, lease)? else { return Ok((revision, AttachedKeys::NoLease)) };
+    let (Some(found), noted) = with_partitions(host, lease)? else { return Ok((revision, AttachedKeys::NoLease)) };
     let expect = |response| if let Response::Attached(keys) = response { Some(keys) } else { None };
     let mut all = Vec::new();
     // One holder after the other, because each may send as much as the limit allows.
-    for partitions in by_holder(host, noted(&found)).await? {
+    for partitions in by_holder(host, noted).await? {
         for keys in scatter(host, &partitions, &Query::Attached { lease, bytes_max }, expect).await? {
             let rest = keys.as_ref().and_then(|keys| bytes_max.checked_sub(keys.iter().map(Bytes::len).sum()));
             let (Some(keys), Some(rest)) = (keys, rest) else { return Ok((revision, AttachedKeys::TooLarge)) };
@@ -122,6 +122,10 @@ fn stored_lease(host: &impl Host, id: LeaseId) -> Result<Option<Lease>, Failure>
     host.view(GroupId::META).and_then(|view| mvcc::lease(&*view, id)).map_err(Failure::Fault)
 }
 
-fn noted(lease: &Lease) -> Vec<GroupId> {
-    lease.noted.iter().map(|(partition, _)| *partition).collect()
+/// A lease, and the partitions that may have its keys. An import notes them only when it is finished.
+fn with_partitions(host: &impl Host, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), Failure> {
+    let (is_importing, lease) = (host.is_importing(), stored_lease(host, id)?);
+    let noted = lease.iter().flat_map(|lease| &lease.noted).map(|(partition, _)| *partition);
+    let partitions = if is_importing { host.routing().groups(Reach::All) } else { noted.collect() };
+    Ok((lease, partitions))
 }

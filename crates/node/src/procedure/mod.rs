@@ -12,6 +12,7 @@
 //! | `leases` | checks permissions for the keys of a lease, lists them, and waits for their deletion |
 //! | `compaction` | compacts every partition |
 //! | `rules` | adds a partition rule |
+//! | `import` | imports changes into every partition, and finishes the import |
 //! | `query`, `scatter`, `holder` | repeatable steps: their messages, the calls to holders, and their execution there |
 //!
 //! Invariant: a write is proposed again only after the state machine has rejected it. An error from the host always
@@ -21,6 +22,7 @@
 mod compaction;
 mod holder;
 mod host;
+mod import;
 mod lease_copies;
 mod leases;
 mod partition_write;
@@ -29,6 +31,8 @@ mod rules;
 mod scatter;
 mod write;
 
+#[cfg(test)]
+mod import_tests;
 #[cfg(test)]
 mod remote_tests;
 #[cfg(test)]

@@ -31,7 +31,12 @@ pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
         (
             &[partition],
             None,
-            Ok(Command::Compact(_) | Command::Rule(RuleStep::Add { .. }) | Command::LeaseStep(LeaseStep::Seal(_))),
+            Ok(
+                Command::Compact(_)
+                | Command::Import(_)
+                | Command::Rule(RuleStep::Add { .. })
+                | Command::LeaseStep(LeaseStep::Seal(_)),
+            ),
         ) => host.propose(partition, body).await?,
         // In the log, a malformed command would stop every replica.
         _ => return Err(CallError::Holder(HolderError::Invalid("sinew: malformed remote write".to_owned())).into()),
@@ -39,7 +44,8 @@ pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
     Ok(outcome.encode())
 }
 
-/// Proposes a step of a procedure: a compaction, a step in adding a rule, or the seal of a lease. Group 0 is local.
+/// Proposes a step of a procedure: a compaction, a step of a rule or an import, or the seal of a lease. Group 0 is
+/// local.
 pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Bytes) -> Result<Outcome, H::Error> {
     loop {
         if let Some(caller) = host.caller()

@@ -3,14 +3,15 @@
 //!
 //! Invariant: decoding never panics, and allocates in proportion to its input.
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
+use base::codec::{put_bytes, put_list, put_varint, put_varint_signed};
 use base::{DecodeError, GroupId, LeaseId, Reader, Revision};
 use bytes::Bytes;
-use mvcc::{Identity, Need, Right};
+use mvcc::{Identity, ImportChanges, Need, Right};
 
 use super::lease_copies::LeaseCopies;
 
-/// A step in the partitions that a call names. All but [`Query::Prepare`] begin with a read barrier of the holder.
+/// A step in the partitions that a call names. The holder first passes a read barrier, except for [`Query::Prepare`];
+/// for the steps of an import, it waits until its replica has reached their position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Query {
     /// Reports the highest compaction floor.
@@ -25,12 +26,16 @@ pub(super) enum Query {
     Authorize { identity: Identity, needs: Vec<LeaseNeed> },
     /// Lists the keys of a lease, unless they take more than `bytes_max`.
     Attached { lease: LeaseId, bytes_max: usize },
+    /// Checks the holder's quota, and that one partition would accept these changes.
+    CheckImport(ImportChanges),
+    /// Lists one page of the leases from `first` on that one partition has keys of, once it has imported `revision`.
+    ImportedLeases { revision: Revision, first: LeaseId },
 }
 
 /// A holder's result for a [`Query`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Response {
-    /// For [`Query::Prepare`] and [`Query::Authorize`], which otherwise fail with a reject.
+    /// For [`Query::Prepare`], [`Query::Authorize`] and [`Query::CheckImport`], which otherwise fail with a reject.
     Done,
     Floor(Revision),
     /// The number of keys at the revision of the holder's barrier.
@@ -38,6 +43,7 @@ pub(super) enum Response {
     Renewed(usize),
     /// `None` if the keys take too many bytes.
     Attached(Option<Vec<Bytes>>),
+    Leases(Vec<LeaseId>),
 }
 
 /// A [`Need`] that depends on the contents of the partitions.
@@ -111,6 +117,15 @@ impl Query {
                 put_varint_signed(&mut out, lease.0);
                 put_varint(&mut out, *bytes_max as u64);
             }
+            Self::CheckImport(changes) => {
+                out.push(7);
+                changes.write(&mut out);
+            }
+            Self::ImportedLeases { revision, first } => {
+                out.push(8);
+                put_varint_signed(&mut out, revision.0);
+                put_varint_signed(&mut out, first.0);
+            }
         }
         out.into()
     }
@@ -125,6 +140,11 @@ impl Query {
             4 => Self::RenewCopies(read_copies(reader)?),
             5 => Self::Authorize { identity: read_identity(reader)?, needs: reader.list(LeaseNeed::read)? },
             6 => Self::Attached { lease: read_lease(reader)?, bytes_max: read_u32(reader, "size limit")? as usize },
+            7 => Self::CheckImport(ImportChanges::read(reader)?),
+            8 => Self::ImportedLeases {
+                revision: Revision(reader.varint_signed("revision")?),
+                first: read_lease(reader)?,
+            },
             _ => return Err(reader.error("query kind")),
         };
         input.finish("end of query")?;
@@ -156,6 +176,10 @@ impl Response {
                 keys.iter().for_each(|key| put_bytes(&mut out, key));
             }
             Self::Attached(None) => out.push(6),
+            Self::Leases(leases) => {
+                out.push(7);
+                put_list(&mut out, leases, |out, lease| put_varint_signed(out, lease.0));
+            }
         }
         out.into()
     }
@@ -170,6 +194,7 @@ impl Response {
             4 => Self::Renewed(read_u32(reader, "number of copies")? as usize),
             5 => Self::Attached(Some(reader.list(|reader| reader.bytes("key"))?)),
             6 => Self::Attached(None),
+            7 => Self::Leases(reader.list(read_lease)?),
             _ => return Err(reader.error("response kind")),
         };
         input.finish("end of response")?;
@@ -208,11 +233,13 @@ fn read_u32(reader: &mut Reader, what: &'static str) -> Result<u32, DecodeError>
 mod tests {
     use super::*;
 
-    fn queries() -> [(Query, &'static [u8]); 6] {
+    fn queries() -> [(Query, &'static [u8]); 8] {
         let copies = || LeaseCopies([(LeaseId(-1), GroupId(2)), (LeaseId(7), GroupId(3))].into());
         let identity = Identity { user: "u".to_owned(), revision: 9 };
         let needs = [Need::Attached(Right::Write, LeaseId(0)), Need::AllAttached(Right::Read)];
         let needs = needs.iter().filter_map(LeaseNeed::of).collect();
+        let [from, to] = [1, 2].map(|revision| mvcc::ImportCursor::after(Revision(revision)));
+        let events = vec![mvcc::ImportEvent::Delete("k".into(), Revision(2))];
         [
             (Query::Settle, b"\x01"),
             (Query::CountKeys("p/".into()), b"\x02\x02p/"),
@@ -220,10 +247,12 @@ mod tests {
             (Query::RenewCopies(copies()), b"\x04\x02\x01\x02\x0e\x03"),
             (Query::Authorize { identity, needs }, b"\x05\x01u\x09\x02\x03\0\0"),
             (Query::Attached { lease: LeaseId(7), bytes_max: 5 }, b"\x06\x0e\x05"),
+            (Query::CheckImport(ImportChanges { from, to, events }), b"\x07\x02\0\x04\0\x01\x01\x01k\x04"),
+            (Query::ImportedLeases { revision: Revision(5), first: LeaseId(-1) }, b"\x08\x0a\x01"),
         ]
     }
 
-    fn responses() -> [(Response, &'static [u8]); 6] {
+    fn responses() -> [(Response, &'static [u8]); 7] {
         [
             (Response::Done, b"\x01"),
             (Response::Floor(Revision(-1)), b"\x02\x01"),
@@ -231,6 +260,7 @@ mod tests {
             (Response::Renewed(3), b"\x04\x03"),
             (Response::Attached(Some(vec!["k".into(), "mn".into()])), b"\x05\x02\x01k\x02mn"),
             (Response::Attached(None), b"\x06"),
+            (Response::Leases(vec![LeaseId(-1), LeaseId(7)]), b"\x07\x02\x01\x0e"),
         ]
     }
 

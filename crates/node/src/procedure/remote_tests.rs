@@ -33,7 +33,7 @@ fn run(cluster: &Cluster, member: u64, command: &Command) -> Result<Revision, Er
 }
 
 /// A key with this prefix in each partition.
-fn keys(cluster: &Cluster, prefix: &str) -> [Bytes; 2] {
+pub(super) fn keys(cluster: &Cluster, prefix: &str) -> [Bytes; 2] {
     let routing = cluster.member(1).routing();
     PARTITIONS.map(|partition| {
         let mut keys = (0..).map(|number| Bytes::from(format!("{prefix}{number}/key")));

@@ -45,6 +45,8 @@ pub(super) struct Cluster {
     pub(super) leaving: RefCell<Option<(u64, Error)>>,
     /// The number of transactions that have committed.
     pub(super) committed: Cell<usize>,
+    /// The number of proposals that are applied before all further ones fail.
+    pub(super) proposals_left: Cell<usize>,
 }
 
 impl Cluster {
@@ -65,7 +67,19 @@ impl Cluster {
             full,
             leaving: RefCell::default(),
             committed,
+            proposals_left: Cell::new(usize::MAX),
         }
+    }
+
+    /// A cluster that imports from its first revision on.
+    pub(super) fn standby() -> Self {
+        let cluster = Self::new();
+        for (engine, machine) in cluster.stores.borrow_mut().values_mut() {
+            let mut apply = machine.begin(engine.view()).unwrap();
+            apply.begin_import(mvcc::State::FRESH.compacted).unwrap();
+            engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
+        }
+        cluster
     }
 
     pub(super) fn member(&self, id: u64) -> Member<'_> {
@@ -83,9 +97,9 @@ impl Cluster {
         mvcc::lease(&*self.view(group), id).unwrap()
     }
 
-    /// Applies an encoded command; in a partition, at the next revision.
+    /// Applies an encoded command; in a partition, at the next revision unless it is an import.
     pub(super) fn apply(&self, group: GroupId, mut payload: Bytes) -> Outcome {
-        if group != GroupId::META {
+        if group != GroupId::META && !mvcc::is_import(&payload) {
             self.revision.set(Revision(self.revision.get().0 + 1));
             payload = mvcc::stamp(&payload, self.revision.get());
         }
@@ -94,6 +108,9 @@ impl Cluster {
         let mut apply = machine.begin(engine.view()).unwrap();
         let outcome = apply.command(&payload, true).unwrap().unwrap();
         engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
+        if group == GroupId::META && machine.import().is_some() {
+            self.revision.set(machine.state().revision);
+        }
         outcome
     }
 }
@@ -128,6 +145,7 @@ impl Member<'_> {
         result.expect("the host never blocks").map_err(|error| match error {
             Error::Procedure(Failure::Rejected(reject)) => HolderError::Rejected(reject),
             _ if self.locator.borrow().has_lost_any(&call.partitions) => HolderError::NotHere,
+            Error::NotApplied if self.cluster.proposals_left.get() == 0 => HolderError::Overloaded,
             other => panic!("a holder fails with {other:?}"),
         })
     }
@@ -172,6 +190,10 @@ impl Host for Member<'_> {
         Arc::clone(self.cluster.stores.borrow()[&GroupId::META].1.auth())
     }
 
+    fn is_importing(&self) -> bool {
+        self.cluster.stores.borrow()[&GroupId::META].1.import().is_some()
+    }
+
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
         self.assert_holds(group);
         Ok(self.cluster.view(group))
@@ -206,6 +228,7 @@ impl Host for Member<'_> {
 
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
         self.use_replicas(&[group])?;
+        self.cluster.proposals_left.set(self.cluster.proposals_left.get().checked_sub(1).ok_or(Error::NotApplied)?);
         Ok(self.cluster.apply(group, split_authorized(&payload).1))
     }
 

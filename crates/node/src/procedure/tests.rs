@@ -76,6 +76,10 @@ impl Host for Scripted {
         Arc::default()
     }
 
+    fn is_importing(&self) -> bool {
+        false
+    }
+
     fn view(&self, _: GroupId) -> Result<Box<dyn View>, Fault> {
         Ok(MemEngine::default().view())
     }

@@ -6,10 +6,13 @@ use base::{Fault, GroupId, Index};
 use bytes::Bytes;
 use futures_util::future::join;
 use mvcc::cross_partition::{Evaluation, Part, build_response, split};
-use mvcc::{Command, Identity, LeaseInstance, LeaseRevoke, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right};
+use mvcc::{
+    Command, Identity, Import, LeaseInstance, LeaseRevoke, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right,
+};
 
 use super::compaction::compact;
 use super::host::{Failure, Host};
+use super::import::{finish_import, import_changes, is_standby};
 use super::lease_copies::LeaseCopies;
 use super::leases::revoke;
 use super::partition_write::write_partition;
@@ -32,6 +35,10 @@ pub async fn write<H: Host>(
     identity: Option<&Identity>,
     authorized: Index,
 ) -> Result<Outcome, H::Error> {
+    // The revision oracle of a standby issues no revisions, so the write would never reach a log to be rejected there.
+    if host.is_importing() && command.is_refused_by_standby() && Box::pin(is_standby(host)).await? {
+        return Ok(Outcome { revision: host.known_revision(), result: OutcomeResult::Rejected(Reject::Importing) });
+    }
     let mut rule_wait = RuleWait::default();
     loop {
         let routing = host.routing();
@@ -51,7 +58,7 @@ pub async fn write<H: Host>(
         }
         // The rarer routes are boxed to keep the future of a put small.
         let outcome = match route {
-            Route::Group(GroupId::META) => Box::pin(write_metadata(host, command, payload, &routing)).await?,
+            Route::Group(GroupId::META) => Box::pin(write_metadata(host, command, identity, payload, &routing)).await?,
             Route::Group(partition) => write_partition(host, partition, command, &payload, authorized).await?,
             Route::CrossPartition => Box::pin(transact(host, command, &routing, authorized)).await?,
             Route::EveryPartition { floor } => Box::pin(compact(host, floor, payload)).await?,
@@ -67,9 +74,22 @@ pub async fn write<H: Host>(
 async fn write_metadata<H: Host>(
     host: &H,
     command: &Command,
+    identity: Option<&Identity>,
     payload: Bytes,
     routing: &Routing,
 ) -> Result<Outcome, H::Error> {
+    if let Command::Import(step) = command
+        && routing.map().has_several()
+    {
+        match &**step {
+            Import::Changes(changes) => return import_changes(host, changes, identity).await,
+            Import::Finish(revision) => return finish_import(host, *revision, identity).await,
+            Import::Leases(_) | Import::Users(_) => {}
+            Import::Record(_) | Import::Freeze(_) | Import::Note(..) | Import::Open { .. } => {
+                return Err(Failure::Rejected(Reject::ImportMalformed).into());
+            }
+        }
+    }
     // With a table, the loss of one partition must not delay leases or the changes of the topology that repair it.
     let has_table = host.caller().is_some_and(|caller| caller.locator(|locator| locator.has_table()));
     let any_partition = if has_table { Vec::new() } else { routing.groups(routing.map().partitions_of(b"", b"")) };

@@ -48,6 +48,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::ReserveRevisions(_)
         | Command::Topology(_)
         | Command::Rule(_)
+        | Command::Import(_)
         | Command::Auth(_) => return Route::Group(GroupId::META),
     };
     match reach {
