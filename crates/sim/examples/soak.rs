@@ -3,8 +3,8 @@
 //! Usage: `cargo run -p sim --profile planted --features planted --example soak -- --seeds 400 --planted all`. To
 //! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
 //! For six nodes with three replicas of each partition: `--placed`. For those of which one is lost and recovered:
-//! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For one defect: `--seeds 0 --planted W3`.
-//! Exits with 1 if a run fails or a defect is not found.
+//! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For imports: `--import`. For one defect:
+//! `--seeds 0 --planted W3`. Exits with 1 if a run fails or a defect is not found.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
@@ -47,6 +47,8 @@ struct Options {
     loses_partition: bool,
     /// Whether every run is elastic.
     is_elastic: bool,
+    /// Whether every run is an import, unless it is over the limit.
+    imports: bool,
     planted: Vec<Hunt>,
     /// Whether to stop as soon as a defect has been found once.
     once: bool,
@@ -94,6 +96,7 @@ impl Options {
             is_placed: args.iter().any(|arg| arg == "--placed" || arg == "--lost-partition"),
             loses_partition: args.iter().any(|arg| arg == "--lost-partition"),
             is_elastic: args.iter().any(|arg| arg == "--elastic"),
+            imports: args.iter().any(|arg| arg == "--import"),
             planted: match value("--planted").map(String::as_str) {
                 None => Vec::new(),
                 Some("all") => sim::HUNTS.to_vec(),
@@ -106,7 +109,14 @@ impl Options {
     }
 
     fn config(&self, seed: u64) -> Config {
-        let turn = Config::in_turn(seed, self.duration);
+        let config = self.cluster(seed);
+        let may_import = config.profile != Profile::OverTheLimit && !self.loses_partition;
+        let imports = self.imports || Config::in_turn(seed, self.duration).imports;
+        if imports && may_import { config.with_import() } else { config }
+    }
+
+    fn cluster(&self, seed: u64) -> Config {
+        let turn = Config::cluster_in_turn(seed, self.duration);
         let profile = self.profile.unwrap_or(turn.profile);
         let config = Config { protocol: self.protocol.unwrap_or(turn.protocol), trace: self.trace, ..turn };
         let config = match self.partitions {
@@ -204,8 +214,11 @@ fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
     // Simulated clients stay within the limits that refuse a request.
     missed.retain(|threshold| ![Threshold::PastPairs, Threshold::FoundBytes].contains(threshold));
     println!("thresholds with a side that no run reached: {missed:?}");
-    let is_forced =
-        options.profile.is_some() || options.partitions.is_some() || options.is_placed || options.is_elastic;
+    let is_forced = options.profile.is_some()
+        || options.partitions.is_some()
+        || options.is_placed
+        || options.is_elastic
+        || options.imports;
     let is_varied = !is_forced && options.duration.as_secs() >= 60;
     let crashes = tally.counters.get(Counter::CrashesInInstalls);
     println!("crashes inside installations: {crashes}");

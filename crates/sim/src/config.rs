@@ -182,6 +182,8 @@ pub struct Config {
     pub is_elastic: bool,
     /// Whether a partition loses its majority and is recovered. Set by [`Self::with_lost_partition`].
     pub loses_partition: bool,
+    /// Whether the cluster is a standby, with importers instead of the other clients. Set by [`Self::with_import`].
+    pub imports: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
@@ -222,6 +224,7 @@ impl Config {
             factor: None,
             is_elastic: false,
             loses_partition: false,
+            imports: false,
             commit: None,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,
@@ -286,6 +289,12 @@ impl Config {
             loses_partition: false,
             ..self
         }
+    }
+
+    /// Switches to a standby that imports a store and is then finished. A standby cannot recover a lost partition.
+    #[must_use]
+    pub fn with_import(self) -> Self {
+        Self { imports: true, distributes_keys: true, loses_partition: false, clients: 0, job: None, ..self }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation

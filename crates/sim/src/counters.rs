@@ -255,6 +255,12 @@ counters! {
     CrashesAfterUnlisting = "crashes after unlisting a replica",
     /// Crashes at [`MoveStep::AfterLogDeletion`](crate::MoveStep::AfterLogDeletion).
     CrashesAfterLogDeletion = "crashes after deleting a log",
+    /// Revisions that standbys had imported when they were finished.
+    ImportedRevisions = "revisions imported",
+    /// Steps of imports whose importer crashed while their procedure ran.
+    ImportsInterrupted = "steps of imports interrupted",
+    /// Reads that a standby served.
+    StandbyReads = "reads of a standby",
     /// Seconds of healthy periods in which progress was monitored.
     WatchedSeconds = "seconds watched for progress",
 }

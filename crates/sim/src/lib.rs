@@ -31,6 +31,7 @@ mod history;
 mod history_check;
 mod html;
 mod identity;
+mod import_source;
 mod leases;
 mod ledger;
 mod locks;

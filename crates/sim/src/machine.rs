@@ -406,6 +406,7 @@ impl Machine {
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: !finished };
         let (mut wal, log) = Wal::open(Arc::clone(&disk), identity(self.id, incarnation), options)?;
         self.wipe_unlisted(config, &mut wal, &log)?;
+        self.groups().try_for_each(|group| self.maybe_begin_import(config, group))?;
         let recover = |group| Ok((group, log.group(&mut wal, group, self.mark(&self.engine, group, config)?)?));
         let recovered = self.groups().map(recover).collect::<Result<BTreeMap<_, _>, Fault>>()?;
         if !finished {

@@ -98,7 +98,8 @@ fn draw_thresholds(prng: &mut Prng) -> Thresholds {
     if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
 }
 
-/// A quarter of the clusters start with members of an older release. No such release supports a managed topology.
+/// A quarter of the clusters start with members of an older release. No such release supports a managed topology or
+/// an import.
 fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     let prng = &mut stream(config.seed, 7);
     // The first release does not support partitions.
@@ -107,7 +108,7 @@ fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     } else {
         &[ClusterVersion::FIRST, ClusterVersion::SECOND]
     };
-    (percent(prng, 25) && !config.is_managed()).then(|| *pick(prng, releases))
+    (percent(prng, 25) && !config.is_managed() && !config.imports).then(|| *pick(prng, releases))
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {

@@ -81,7 +81,7 @@ impl Hunt {
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
-            b'X' | b'N' | b'F' | b'E' => (4, true),
+            b'X' | b'N' | b'F' | b'E' | b'I' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
         };
@@ -93,6 +93,7 @@ impl Hunt {
         let is_placed = defect == Defect::AbsentPartitionEnded || (config.remote_calls && seed.is_multiple_of(2));
         let config = if is_placed { config.with_placement() } else { config };
         let config = if defect.id().starts_with('E') { config.elastic_in_turn(3 * duration) } else { config };
+        let config = if defect.id().starts_with('I') { config.with_import() } else { config };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
@@ -273,6 +274,9 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::OldTopologyFollowed, By::Raft, On::Crash, 40),
         hunt(D::ReplicaIdIsNodeId, By::Raft, On::Network, 20),
         hunt(D::NewReplicaServes, By::Raft, On::Network, 60),
+        hunt(D::CursorBeforePartitions, By::Raft, On::Network, 20),
+        hunt(D::ImportWithoutNotes, By::Raft, On::Network, 20),
+        hunt(D::TimersWhileImporting, By::Raft, On::Network, 20),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -42,6 +42,8 @@ pub enum FailureKind {
     Backup,
     /// A task of a job did not take effect exactly once.
     Jobs,
+    /// An import differs from its source, or breaks the rules of leases.
+    Import,
     /// An assertion failed in the code under test.
     Panic,
     /// Too few operations succeeded for the run to test anything.

@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn in_a_load_of_transactions_seven_in_ten_are_over_several_partitions() {
-        let configs = (0..200).map(|seed| Config::in_turn(seed, Duration::from_secs(15)));
+        let configs = (0..200).map(|seed| Config::cluster_in_turn(seed, Duration::from_secs(15)));
         let (mut all, mut cross_partition, mut appends) = (0, 0, 0);
         for config in configs.filter(|config| config.mostly_transactions).take(6) {
             let (routes, report) = (Routes::new(&config), run(&config));

@@ -36,12 +36,24 @@ const TURNS: &[Profile] = &[
     Profile::Calm,
 ];
 
+/// One run in this many is an import.
+const IMPORT_EVERY: u64 = 16;
+
 impl Config {
     /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
     /// have several partitions, and some are managed: placed on six nodes, or elastic. Runs with more groups are
     /// shorter, so that all take about the same work.
     #[must_use]
     pub fn in_turn(seed: u64, duration: Duration) -> Self {
+        let config = Self::cluster_in_turn(seed, duration);
+        // The rare kinds of runs are needed as they are.
+        let is_common = config.profile != Profile::OverTheLimit && !config.is_elastic && !config.loses_partition;
+        if is_common && stream(seed, 80).below(IMPORT_EVERY) == 0 { config.with_import() } else { config }
+    }
+
+    /// Like [`Self::in_turn`], but never an import.
+    #[must_use]
+    pub fn cluster_in_turn(seed: u64, duration: Duration) -> Self {
         let protocols = Protocol::ALL.len() as u64;
         let protocol = Protocol::ALL[(seed % protocols) as usize];
         let profile = TURNS[(seed / protocols % TURNS.len() as u64) as usize];

@@ -250,6 +250,18 @@ fn each_task_counts_once_when_nodes_lack_the_partitions_of_its_job() {
 }
 
 #[test]
+fn an_import_equals_its_source_under_faults_in_every_kind_of_cluster() {
+    let mut counters = Counters::default();
+    for (seed, profile) in [Profile::Network, Profile::Crash, Profile::Members].into_iter().enumerate() {
+        let standby = config(seed as u64, profile, 10).with_import();
+        for config in [standby.clone(), standby.clone().with_partitions(4), standby.with_placement()] {
+            counters.merge(&passes(&config).counters);
+        }
+    }
+    met(&counters, &[Counter::ImportsInterrupted, Counter::StandbyReads, Counter::LeasesExpired, Counter::CallsServed]);
+}
+
+#[test]
 fn the_same_seed_is_the_same_run() {
     for seed in 0..4 {
         let config = config(seed, Profile::Swarm, 8);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::{Ballot, Fault, GroupId, ReplicaId};
 use kernel::{Mark, Record, Recovered};
-use mvcc::{Batch, Engine as _, View};
+use mvcc::{Batch, Engine as _, State, View};
 use node::moves::{self, ReplicaChange};
 use node::refound::Refounding;
 use node::{Event, GroupStart};
@@ -15,7 +15,7 @@ use placement::Topology;
 use storage::Wal;
 use storage::wal::{RecoveredLog, WalOptions};
 
-use super::{Machine, Process, Running, identity, store};
+use super::{Machine, Process, Running, encode_mark, identity, store};
 use crate::config::Config;
 use crate::identity::{Holdings, Identity};
 use crate::plan::Shape;
@@ -160,6 +160,7 @@ impl Machine {
     ) -> Result<Vec<Event>, Fault> {
         let replica = self.running().holdings.replicas[&group];
         self.replicas.borrow_mut().insert(group, replica);
+        self.maybe_begin_import(config, group)?;
         let mark = self.mark(&self.engine, group, config)?;
         let (base, last) = (mark.position, mark.position.index);
         let recovered = Recovered { promised: base.stamp, commit: last, base, last, mark, ..Recovered::default() };
@@ -167,6 +168,27 @@ impl Machine {
         self.running().groups.set(group, Some(running));
         let start = Some(Box::new(GroupStart { config: self.replica(config, shape, group, random), recovered }));
         Ok([Event::ReplicaChanged { group, start }].into_iter().chain(loaded(group, &*self.view(group))?).collect())
+    }
+
+    /// Makes an empty store of a standby import. A real standby starts from a restored store, so its later replicas get
+    /// a snapshot. Here they may replay the log from its start, and must then begin like the first ones.
+    pub(super) fn maybe_begin_import(&self, config: &Config, group: GroupId) -> Result<(), Fault> {
+        let store = self.store(group);
+        if !config.imports || mvcc::mark(&*store.view())?.is_some() {
+            return Ok(());
+        }
+        let mut state = mvcc::Machine::open(&store)?;
+        let mut apply = state.begin(store.view())?;
+        apply.begin_import(State::FRESH.compacted)?;
+        store.write(apply.finish(encode_mark(&self.mark(&self.engine, group, config)?)).0)
+    }
+
+    /// Hides from readers what the partitions of a standby have applied beyond the cursor of group 0.
+    pub(crate) fn publish_cursor(&mut self, config: &Config) {
+        if let Some(process) = self.process.as_mut().filter(|_| config.imports && config.is_partitioned()) {
+            let import = process.groups[GroupId::META].state.import();
+            process.freshness.imported(import.map(|import| import.cursor.revision));
+        }
     }
 
     fn running(&mut self) -> &mut Process {
@@ -186,7 +208,7 @@ pub(crate) fn loaded(group: GroupId, view: &dyn View) -> Result<[Event; 4], Faul
     Ok([
         Event::LeasesLoaded { group, leases: mvcc::leases(view)? },
         Event::TransactionsLoaded { group, kept: mvcc::txn_records(view)? },
-        Event::ReservationLoaded { group, reserved: mvcc::reserved_revisions(view)? },
+        Event::reservation_of(group, view)?,
         Event::ClusterVersionReached { group, version: mvcc::level(view)? },
     ])
 }

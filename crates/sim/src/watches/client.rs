@@ -96,7 +96,8 @@ pub(crate) struct WatchClients {
 impl WatchClients {
     pub(crate) fn new(config: &Config) -> Self {
         let (seed, nodes) = (config.seed, config.nodes);
-        let count = between(&mut stream(seed, 22), 1, 3);
+        // Watches are checked against the writes of clients, which an import does not have.
+        let count = if config.imports { 0 } else { between(&mut stream(seed, 22), 1, 3) };
         let client = |number| {
             let mut prng = stream(seed, 30 + number);
             WatchClient {

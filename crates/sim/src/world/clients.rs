@@ -32,6 +32,8 @@ pub(crate) enum Caller {
     Members,
     /// A job's worker or reaper.
     Job,
+    /// A client of a standby.
+    Importer,
     /// The node's lock service, with the index of the operation in the history.
     LockService(LockCall, usize),
     /// The node itself, for its watches.

@@ -346,6 +346,7 @@ impl World<'_> {
                 self.counters.add(Counter::Recoveries, u64::from(!started.fresh));
                 state.process = Some(started.process);
                 state.status = MachineStatus::Running;
+                state.publish_cursor(self.config);
                 self.timeline.comes_up(node, now);
                 self.check_listed(machine);
                 self.dial_all(machine);

@@ -502,6 +502,7 @@ impl World<'_> {
         let mut number = settled.number_after(before.position.index);
         let running = &mut process.groups[group];
         let (revision, level_before) = (running.state.state().revision, running.state.level());
+        let is_standby = group == GroupId::META && running.state.import().is_some();
         let mut apply = running.state.begin(store.view())?;
         // Sometimes drops the changes, as when a watch starts while the batch is being applied.
         let is_kept = process.watches.is_wanted() && !percent(&mut self.random.host, 2);
@@ -571,6 +572,11 @@ impl World<'_> {
         self.counters.add(Counter::AbsentLeaseEnds, absent.count() as u64);
         if let Some(number) = number {
             self.settled[group].reached(index, number);
+        }
+        if is_standby {
+            self.follow_import(machine)?;
+        } else if group == GroupId::META {
+            self.check_imported_leases(&leases);
         }
         if let Some(down_us) = self.machines[machine].crash_in_apply.take() {
             self.had_effect(FaultKind::CrashInApply);

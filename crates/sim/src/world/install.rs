@@ -106,6 +106,9 @@ impl World<'_> {
         self.follow_members(machine);
         if group == GroupId::META {
             self.follow_topology(machine)?;
+            if self.config.imports {
+                self.follow_import(machine)?;
+            }
         }
         loaded(group, &*store.view())?.into_iter().for_each(|event| self.notify(machine, event));
         self.notify(machine, Event::SnapshotInstalled { id });

@@ -13,6 +13,7 @@ mod expiry;
 mod faults;
 mod feeds;
 mod host;
+mod importer;
 mod install;
 mod io;
 mod links;
@@ -66,6 +67,7 @@ use crate::watches::WatchClients;
 use administrator::Administrator;
 use calls::{CallEvent, Calls};
 use clients::Clients;
+use importer::{ImportStep, Importers};
 use locks::LockStep;
 use monitor::Monitor;
 use operator::Operator;
@@ -108,6 +110,7 @@ pub(crate) enum SimEvent {
     Watch(WatchStep),
     Lock { machine: usize, life: u64, step: LockStep },
     Job(JobStep),
+    Import(ImportStep),
     Heal,
     Monitor,
 }
@@ -138,6 +141,8 @@ pub(crate) struct World<'a> {
     confirming: BTreeMap<u64, base::Instant>,
     /// A job, if there is one.
     jobs: Option<Work>,
+    /// The clients of a standby.
+    importers: Option<Importers>,
     pub(crate) operator: Operator,
     administrator: Administrator,
     /// The newest topology that any node has applied.
@@ -203,6 +208,7 @@ impl<'a> World<'a> {
             rules_started: 0,
             confirming: BTreeMap::new(),
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
+            importers: config.imports.then(|| Importers::new(config)),
             operator: Operator::new(config.nodes, plan.victims()),
             administrator: Administrator::default(),
             topology: Arc::new(config.founding()),
@@ -258,6 +264,9 @@ impl<'a> World<'a> {
         }
         self.prepare_watches();
         self.prepare_jobs();
+        if self.config.imports {
+            self.schedule.after(0, SimEvent::Import(ImportStep::Send));
+        }
         self.schedule.at(START_US + self.config.duration.as_micros() as u64, SimEvent::Heal);
         self.schedule.after(MONITOR_INTERVAL_US, SimEvent::Monitor);
     }
@@ -348,6 +357,7 @@ impl<'a> World<'a> {
             SimEvent::Watch(step) => self.watch(step),
             SimEvent::Lock { machine, life, step } => self.lock_step(machine, life, step),
             SimEvent::Job(step) => self.job_step(step),
+            SimEvent::Import(step) => self.import_step(step),
             SimEvent::Heal => self.heal(),
             SimEvent::Monitor => {
                 self.run_monitor();
@@ -428,6 +438,7 @@ impl<'a> World<'a> {
         if self.done && !self.is_over_the_limit() {
             self.check_job();
             self.check_placement();
+            self.check_import();
         }
         self.timeline.close(now);
         self.timeline.locks = self.transactions.locks();
@@ -442,7 +453,8 @@ impl<'a> World<'a> {
             &self.transactions,
             &self.leases,
         );
-        if !self.has_lost_writes() {
+        // The changes of an import have no client, and are compared with their source instead.
+        if !self.has_lost_writes() && !self.config.imports {
             self.check(FailureKind::History, result);
         }
         let verdict = match self.failure.take().or_else(|| self.vacuous()) {
@@ -476,8 +488,12 @@ impl<'a> World<'a> {
         if self.is_over_the_limit() || self.config.plan.is_some() {
             return None;
         }
-        let counts = [Counter::DoneBefore, Counter::DoneAfter];
-        let low = counts.into_iter().find(|counter| self.counters.get(*counter) < 5)?;
+        let counts: &[_] = if self.config.imports {
+            &[Counter::ImportedRevisions]
+        } else {
+            &[Counter::DoneBefore, Counter::DoneAfter]
+        };
+        let low = counts.iter().copied().find(|counter| self.counters.get(*counter) < 5)?;
         let detail = format!("only {} {}", self.counters.get(low), low.name());
         Some(Failure { at: None, kind: FailureKind::Vacuous, detail })
     }

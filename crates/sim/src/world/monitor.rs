@@ -262,6 +262,9 @@ impl World<'_> {
         if !self.clients.are_idle() {
             return Some("clients are still waiting".to_owned());
         }
+        if self.importers.as_ref().is_some_and(|importers| !importers.are_done()) {
+            return Some("the import is not finished, or no writes have followed it".to_owned());
+        }
         if self.are_workers_busy() {
             return Some("a job is not done".to_owned());
         }

@@ -196,6 +196,10 @@ impl Host for SimHost {
         Arc::default()
     }
 
+    fn is_importing(&self) -> bool {
+        mvcc::import_state(&*self.stores.view(GroupId::META)).expect("the engine in memory is intact").is_some()
+    }
+
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
         match group == GroupId::META || self.reads.is_readable(group) {
             true => Ok(self.stores.view(group)),

@@ -98,6 +98,11 @@ impl World<'_> {
         self.poll_procedure(ticket);
     }
 
+    /// Drops a procedure whose client has gone. Its steps in progress continue. Returns whether it was running.
+    pub(super) fn cancel_procedure(&mut self, ticket: u64) -> bool {
+        self.procedures.running.remove(&ticket).and_then(|_| self.clients.calls.remove(&ticket)).is_some()
+    }
+
     fn poll_procedure(&mut self, ticket: u64) {
         let Some(machine) = self.procedures.running.get(&ticket).map(|running| running.machine) else { return };
         // The host shares the locator, which this brings up to date.
@@ -145,6 +150,9 @@ impl World<'_> {
             Ok(Finished::Call(reply)) => return self.send_reply_to_call(ticket, &reply),
             Err(Error::Procedure(Failure::Fault(fault))) => {
                 return self.fail(FailureKind::Stopped, format!("request {ticket} fails: {fault}"));
+            }
+            Err(Error::Procedure(Failure::Rejected(reject @ Reject::ImportDiverged))) => {
+                return self.fail(FailureKind::Import, format!("request {ticket} is rejected: {reject}"));
             }
             Err(Error::Unexpected(detail)) => return self.fail(FailureKind::Answers, detail),
             Err(error) if error.is_unknown() => ClientReply::Unknown,
