@@ -97,9 +97,9 @@ fn flags_that_the_first_release_ignored_only_warn() {
         return;
     }
     run(async {
-        let metrics = format!("--listen-metrics-urls=unix://metrics:0,https://127.0.0.1:{}", free_port());
+        let metrics = format!("--listen-metrics-urls=ftp://metrics:0,https://127.0.0.1:{}", free_port());
         let cluster = Cluster::start_with(1, &[&metrics, "--cipher-suites=AES"]).await;
-        for warning in ["unix sockets are not supported", "needs a certificate", "does not use TLS: --cipher-suites"] {
+        for warning in ["has an unknown scheme", "needs a certificate", "does not use TLS: --cipher-suites"] {
             logs(&cluster, warning).await;
         }
     });

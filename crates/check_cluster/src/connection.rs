@@ -281,7 +281,6 @@ fn may_change(request: &Request) -> bool {
 }
 
 /// A connector that connects only once. By default, the client library reconnects silently.
-#[derive(Default)]
 struct ConnectOnce {
     dialler: Dialler,
     is_used: bool,
@@ -328,10 +327,10 @@ mod tests {
     #[tokio::test]
     async fn a_connection_is_never_reopened_silently() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let uri: Uri = format!("http://{}", listener.local_addr().expect("bound")).parse().expect("an address");
-        let mut once = ConnectOnce::default();
-        once.call(uri.clone()).await.expect("somebody listens");
-        once.call(uri).await.expect_err("a second connection");
+        let address = connect::transport::Address::Tcp(listener.local_addr().expect("bound").to_string());
+        let mut once = ConnectOnce { dialler: Dialler::new(address, None, Default::default()), is_used: false };
+        once.call(Uri::default()).await.expect("somebody listens");
+        once.call(Uri::default()).await.expect_err("a second connection");
     }
 
     #[test]

@@ -10,8 +10,9 @@ use rustix::process::umask;
 
 /// Sets the umask so that all files created later are private. For subcommands that run members, whose files are mostly
 /// created by a library that relies on the umask. Not for subcommands that run user commands, which would inherit it.
-pub fn by_default() {
-    umask(Mode::RWXG | Mode::RWXO);
+/// Returns the permission bits that the previous umask allowed.
+pub fn by_default() -> u32 {
+    !umask(Mode::RWXG | Mode::RWXO).bits() & 0o777
 }
 
 /// Options for opening a file for writing; a new file is private.

@@ -1,15 +1,16 @@
 //! The TLS settings of a client, with etcdctl's flags and rules.
 //!
 //! Invariant: the scheme of an endpoint determines whether TLS is used. An endpoint without a scheme uses TLS if any
-//! certificate flag is given.
+//! certificate flag is given. As in etcdctl, so does a `unix://` endpoint.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use clap::Args;
-use tls::{Pair, Settings, Tls};
+use tls::{Pair, Settings, Tls, UnixUrl};
 
 use crate::flags::{any_file, go_bool};
+use crate::transport::Address;
 
 /// TLS flags.
 #[derive(Debug, Clone, Default, Args)]
@@ -45,8 +46,8 @@ pub struct Security {
 /// A parsed endpoint.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// `host:port`.
-    pub address: String,
+    /// Where to connect.
+    pub address: Address,
     /// The TLS configuration, if the endpoint uses TLS.
     pub tls: Option<Arc<Tls>>,
 }
@@ -86,13 +87,14 @@ impl Security {
         self.loaded.get_or_init(|| Tls::load(self.settings.clone()).map(Arc::new)).clone()
     }
 
-    /// Parses `host:port`, `http://host:port` or `https://host:port`.
+    /// Parses `host:port`, `http://host:port`, `https://host:port`, `unix://path` or `unixs://path`.
     ///
     /// # Errors
     /// The endpoint has another form, or the TLS configuration cannot be loaded.
     pub fn target(&self, endpoint: &str) -> Result<Target, String> {
-        if endpoint.starts_with("unix:") || endpoint.starts_with("unixs:") {
-            return Err("Unix sockets are not supported; use host:port".to_owned());
+        if let Some(url) = UnixUrl::parse(endpoint).map_err(|problem| format!("the URL {problem}"))? {
+            let tls = (url.is_secure() || self.uses_tls_by_default).then(|| self.tls()).transpose()?;
+            return Ok(Target { address: Address::Unix(url), tls });
         }
         let (is_secure, address) = match (endpoint.strip_prefix("https://"), endpoint.strip_prefix("http://")) {
             (Some(address), _) => (true, address),
@@ -105,15 +107,15 @@ impl Security {
             _ => return Err("expected host:port, for example 127.0.0.1:2379".to_owned()),
         }
         let tls = is_secure.then(|| self.tls()).transpose()?;
-        Ok(Target { address: address.to_owned(), tls })
+        Ok(Target { address: Address::Tcp(address.to_owned()), tls })
     }
 }
 
 impl Target {
-    /// The address as a URL.
+    /// The URL of requests.
     pub fn url(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        format!("{scheme}://{}", self.address)
+        format!("{scheme}://{}", self.address.authority())
     }
 }
 
@@ -135,10 +137,13 @@ mod tests {
             (&secure, "http://host:1", "http://host:1"),
             (&explicit, "host:1", "http://host:1"),
             (&explicit, "https://host:1", "https://host:1"),
+            (&plain, "unix:///run/a", "http://localhost"),
+            (&secure, "unix://a:1", "https://localhost"),
+            (&explicit, "unixs:a", "https://localhost"),
         ] {
             assert_eq!(security.target(endpoint).map(|target| target.url()), Ok(url.to_owned()), "{endpoint}");
         }
-        for wrong in ["host", "host:", ":1", "host:99999", "unix:///tmp/x", "https://host"] {
+        for wrong in ["host", "host:", ":1", "host:99999", "unix://", "https://host"] {
             assert!(secure.target(wrong).is_err(), "{wrong}");
         }
     }

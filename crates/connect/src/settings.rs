@@ -18,7 +18,8 @@ use crate::{Failure, Format, Style};
     next_help_heading = "Client options (also read from the environment, e.g. SINEW_ENDPOINTS or ETCDCTL_ENDPOINTS)"
 )]
 pub struct Globals {
-    /// Endpoints of the cluster, tried in order; one is enough [default: 127.0.0.1:2379]
+    /// Endpoints of the cluster, tried in order; one is enough. A Unix socket is unix://PATH
+    /// [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
     endpoints: Vec<String>,
     /// Output format: simple, fields, json, table or protobuf [default: simple]

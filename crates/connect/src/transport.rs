@@ -1,4 +1,4 @@
-//! The client's transport: HTTP/2 settings, and the TCP or TLS connection below them.
+//! The client's transport: HTTP/2 settings, and the connection below them.
 
 use std::error::Error;
 use std::fmt;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tls::{Refreshed, Socket, Tls};
+use tls::{Refreshed, Socket, Stream, Tls, UnixUrl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
@@ -41,20 +41,53 @@ pub(crate) fn tuned(endpoint: Endpoint) -> Endpoint {
         .initial_connection_window_size(CONNECTION_WINDOW)
 }
 
-/// Connects to `host:port`, optionally with TLS. Certificates are reloaded if their files have changed, because a
-/// command may run for longer than they are valid.
+/// The address of an endpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Address {
+    /// `host:port`.
+    Tcp(String),
+    /// A Unix socket.
+    Unix(UnixUrl),
+}
+
+impl Address {
+    /// The authority in the URL of requests.
+    pub fn authority(&self) -> &str {
+        match self {
+            Self::Tcp(authority) => authority,
+            Self::Unix(_) => "localhost",
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(authority) => out.write_str(authority),
+            Self::Unix(url) => url.fmt(out),
+        }
+    }
+}
+
+/// Connects to `address`, optionally with TLS, offering `protocol` through ALPN. Certificates are reloaded if their
+/// files have changed, because a command may run for longer than they are valid.
 ///
 /// # Errors
 /// The connection or the TLS handshake failed. The message is suitable for the user.
-pub async fn dial(address: &str, tls: Option<&Tls>) -> io::Result<Socket> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
+pub async fn dial(address: &Address, tls: Option<&Tls>, protocol: &[u8]) -> io::Result<Socket> {
+    let (stream, host): (Stream, _) = match address {
+        Address::Tcp(authority) => {
+            let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
+            (TcpStream::connect(authority).await?.into(), host)
+        }
+        Address::Unix(url) => (UnixStream::connect(url.path()).await?.into(), url.host()),
+    };
+    stream.set_nodelay()?;
     let Some(tls) = tls else { return Ok(Socket::Plain(stream)) };
     if let Refreshed::Failed(reason) = tls.refresh() {
         writeln!(io::stderr(), "cannot reload the certificates, using the previous ones: {reason}")?;
     }
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    tls.connect(stream, host, &[b"h2"]).await.map_err(|reason| io::Error::other(HandshakeError(reason)))
+    tls.connect(stream, host, &[protocol]).await.map_err(|reason| io::Error::other(HandshakeError(reason)))
 }
 
 /// The server accepted the connection, but the TLS handshake failed.
@@ -140,16 +173,17 @@ impl AsyncWrite for TrackedSocket {
 }
 
 /// The connector of a channel.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Dialler {
+    address: Address,
     tls: Option<Arc<Tls>>,
     rejection: TlsRejection,
 }
 
 impl Dialler {
-    /// Creates a connector that uses TLS if `tls` is given.
-    pub fn new(tls: Option<Arc<Tls>>, rejection: TlsRejection) -> Self {
-        Self { tls, rejection }
+    /// Creates a connector to `address` that uses TLS if `tls` is given.
+    pub fn new(address: Address, tls: Option<Arc<Tls>>, rejection: TlsRejection) -> Self {
+        Self { address, tls, rejection }
     }
 }
 
@@ -162,11 +196,10 @@ impl Service<Uri> for Dialler {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let (tls, rejection) = (self.tls.clone(), self.rejection.clone());
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let Self { address, tls, rejection } = self.clone();
         Box::pin(async move {
-            let address = uri.authority().ok_or_else(|| io::Error::other("the endpoint has no address"))?;
-            let socket = dial(address.as_str(), tls.as_deref()).await?;
+            let socket = dial(&address, tls.as_deref(), b"h2").await?;
             Ok(TokioIo::new(TrackedSocket { socket, has_received: false, rejection }))
         })
     }

@@ -1,6 +1,9 @@
 //! The configuration of a node. The caller parses and validates it from flags and the environment; this crate trusts
 //! it.
 
+mod http;
+
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,11 +14,16 @@ use txn::CommitProtocol;
 
 use crate::access::AccessConfig;
 
+pub use self::http::{AllowList, GatewayUrls, HostName, HttpConfig, WebOrigin};
+
 /// The cluster token if none is given; the same as etcd's.
 pub const INITIAL_CLUSTER_TOKEN: &str = "etcd-cluster";
 
 /// Default of [`Config::slow_request`].
 pub const SLOW_REQUEST: Duration = Duration::from_millis(500);
+
+/// The value of [`Config::socket_mode`] that admits only the owner.
+pub const PRIVATE_SOCKET_MODE: u32 = 0o700;
 
 /// The etcd API version that this release implements. Clients parse it to detect features.
 pub const API_VERSION: &str = "3.7.1";
@@ -44,10 +52,16 @@ pub struct Config {
     pub listen_client: Vec<Listen>,
     /// The client URLs to advertise. Port 0 is replaced by the port that the operating system assigns.
     pub advertise_client_urls: Vec<String>,
+    /// Addresses to bind for the JSON gateway, health checks and metrics, without gRPC.
+    pub listen_client_http: Vec<Listen>,
     /// Addresses to bind for health checks and metrics only.
     pub listen_http: Vec<Listen>,
     /// Addresses to bind for peers.
     pub listen_peer: Vec<Listen>,
+    /// The permission bits of Unix socket files.
+    pub socket_mode: u32,
+    /// How plain HTTP requests of clients are treated.
+    pub http: HttpConfig,
     /// Certificates for clients, health and metrics.
     pub client_tls: Option<tls::Settings>,
     /// Certificates for other members.
@@ -129,20 +143,53 @@ impl Config {
 }
 
 /// An address to bind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listen {
-    /// The IP address and port.
-    pub address: SocketAddr,
+    /// Where to listen.
+    pub address: Address,
     /// Whether the address serves plaintext, TLS or both.
     pub tls_mode: TlsMode,
+}
+
+/// The address of a listening socket.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Address {
+    /// An IP address and a port.
+    Tcp(SocketAddr),
+    /// The path of a Unix socket.
+    Unix(PathBuf),
+}
+
+impl Address {
+    /// Whether the operating system chooses the port.
+    #[must_use]
+    pub fn has_any_port(&self) -> bool {
+        matches!(self, Self::Tcp(address) if address.port() == 0)
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => write!(out, "{address}"),
+            Self::Unix(path) => write!(out, "unix://{}", path.display()),
+        }
+    }
+}
+
+/// Scripts read lists of addresses in this form from the log.
+impl fmt::Debug for Address {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{self}")
+    }
 }
 
 /// Whether the address serves plaintext, TLS or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsMode {
-    /// Plaintext: `http://`.
+    /// Plaintext: `http://` or `unix://`.
     Plain,
-    /// TLS: `https://`.
+    /// TLS: `https://` or `unixs://`.
     Tls,
     /// Either, detected per connection.
     Both,

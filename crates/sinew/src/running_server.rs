@@ -1,8 +1,6 @@
 //! A running server as `serve` and `demo` use it: startup, failure notification and graceful shutdown.
 
-use std::net::SocketAddr;
-
-use server::{Config, Readiness, Server};
+use server::{Address, Config, Readiness, Server};
 use tokio::sync::watch;
 
 /// The target is part of each log line, so it does not follow the module path.
@@ -26,7 +24,7 @@ impl Member {
     }
 
     /// The addresses on which it listens for clients.
-    pub(crate) fn client_addresses(&self) -> &[SocketAddr] {
+    pub(crate) fn client_addresses(&self) -> &[Address] {
         self.server.client_addresses()
     }
 

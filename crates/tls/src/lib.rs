@@ -12,7 +12,9 @@
 //! | [`verify`] | verifies the chain, then the rules; remembers rejected certificates |
 //! | [`messages`] | error messages for failed handshakes that say what to do |
 //! | [`reload`] | the current certificates, read again when the files change |
-//! | [`socket`] | a TCP connection with or without TLS |
+//! | [`socket`] | a connection with or without TLS |
+//! | [`Stream`] | the connection below TLS: TCP or a Unix socket |
+//! | [`UnixUrl`] | `unix://` and `unixs://` URLs, and the name that their certificates need |
 //! | [`Coalesced`] | a stream that buffers small writes until it is flushed |
 //! | [`issue`] | generates an authority and certificates: `sinew cert`, `--auto-tls`, tests |
 //!
@@ -31,6 +33,8 @@ pub mod reload;
 pub mod rules;
 pub mod settings;
 pub mod socket;
+mod stream;
+mod unix;
 mod verify;
 
 pub use certificate::CertificateInfo;
@@ -38,3 +42,5 @@ pub use coalesced::Coalesced;
 pub use reload::{LoadedCertificate, Refreshed, Tls};
 pub use settings::{Allowed, Certificate, Pair, Settings, Suites};
 pub use socket::Socket;
+pub use stream::Stream;
+pub use unix::UnixUrl;

@@ -14,7 +14,6 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, StreamOwned};
-use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -25,6 +24,7 @@ use crate::rejection::Rejection;
 use crate::rules::Rules;
 use crate::settings::{Certificate, Pair, Settings};
 use crate::socket::Socket;
+use crate::stream::Stream;
 use crate::verify::{ClientVerifier, PeerCertificate, ServerVerifier};
 use crate::{files, issue};
 
@@ -80,7 +80,7 @@ pub struct Refused {
     /// What was wrong.
     pub reason: String,
     /// The connection, on which a final message may still have to be sent.
-    pub stream: TcpStream,
+    pub stream: Stream,
 }
 
 /// File metadata that changes when the file is replaced or modified.
@@ -142,7 +142,8 @@ impl Tls {
     ///
     /// # Errors
     /// Why the handshake failed.
-    pub async fn accept(&self, stream: TcpStream, protocols: &[&[u8]]) -> Result<Socket, Refused> {
+    pub async fn accept(&self, stream: impl Into<Stream>, protocols: &[&[u8]]) -> Result<Socket, Refused> {
+        let stream = stream.into();
         let (config, shown) = match self.accepting(protocols) {
             Ok(ready) => ready,
             Err(reason) => return Err(Refused { reason, stream }),
@@ -159,9 +160,9 @@ impl Tls {
     ///
     /// # Errors
     /// Why the handshake failed.
-    pub async fn connect(&self, stream: TcpStream, host: &str, protocols: &[&[u8]]) -> Result<Socket, String> {
+    pub async fn connect(&self, stream: impl Into<Stream>, host: &str, protocols: &[&[u8]]) -> Result<Socket, String> {
         let (config, shown) = self.dialling(protocols)?;
-        match TlsConnector::from(Arc::new(config)).connect(server_name(host)?, stream).await {
+        match TlsConnector::from(Arc::new(config)).connect(server_name(host)?, stream.into()).await {
             Ok(stream) => Ok(Socket::Secure(Box::new(stream.into()))),
             Err(error) => Err(explain(&error, shown.take().as_ref(), Side::Dialling)),
         }
@@ -171,11 +172,11 @@ impl Tls {
     ///
     /// # Errors
     /// Why the handshake failed.
-    pub fn connect_blocking(
+    pub fn connect_blocking<S: std::io::Read + std::io::Write>(
         &self,
-        mut stream: std::net::TcpStream,
+        mut stream: S,
         host: &str,
-    ) -> Result<StreamOwned<ClientConnection, std::net::TcpStream>, String> {
+    ) -> Result<StreamOwned<ClientConnection, S>, String> {
         let (config, shown) = self.dialling(&[])?;
         let connection = ClientConnection::new(Arc::new(config), server_name(host)?);
         let mut connection = connection.map_err(|error| error.to_string())?;

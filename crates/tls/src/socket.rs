@@ -1,26 +1,26 @@
-//! A TCP connection, with TLS or without.
+//! A connection, with TLS or without.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::certificate::CertificateInfo;
 use crate::messages::{Side, explain};
+use crate::stream::Stream;
 
 /// The first byte that a TLS client sends.
 pub const HANDSHAKE: u8 = 0x16;
 
-/// A TCP connection, with or without TLS.
+/// A connection, with or without TLS.
 #[derive(Debug)]
 pub enum Socket {
     /// Not encrypted.
-    Plain(TcpStream),
+    Plain(Stream),
     /// Encrypted, and verified according to the settings.
-    Secure(Box<TlsStream<TcpStream>>),
+    Secure(Box<TlsStream<Stream>>),
 }
 
 impl Socket {

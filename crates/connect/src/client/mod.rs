@@ -430,7 +430,7 @@ impl Client {
         let endpoint = Endpoint::from_shared(target.url()).map_err(|error| root_cause(&error))?;
         Ok((
             transport::tuned(endpoint).connect_timeout(self.dial_timeout),
-            Dialler::new(target.tls, self.tls_rejection.clone()),
+            Dialler::new(target.address, target.tls, self.tls_rejection.clone()),
         ))
     }
 

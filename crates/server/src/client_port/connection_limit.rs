@@ -3,15 +3,44 @@
 //! Without the limit, a flush that finds no file descriptor stops the node, and does so again after each restart, since
 //! the clients reconnect.
 
+use std::sync::Arc;
+
 use base::limits;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{info, warn};
+
+use crate::client_port::admission::Role;
+use crate::client_port::probes;
 
 /// A lower connection limit causes a warning: the API servers of one Kubernetes cluster use several hundred.
 const LOW_LIMIT_THRESHOLD: usize = 1000;
 
+/// The permits for client connections, which all client threads share.
+#[derive(Clone)]
+pub(crate) struct Permits {
+    clients: Arc<Semaphore>,
+    /// For the URLs that serve only HTTP, so that gRPC clients cannot keep health checks out.
+    reserve: Arc<Semaphore>,
+}
+
+impl Permits {
+    /// The permits that a limit of `descriptors` open files allows.
+    pub(crate) fn new(descriptors: u64) -> Self {
+        Self { clients: Arc::new(of_clients(descriptors)), reserve: Arc::new(Semaphore::new(probes::CONNECTIONS_MAX)) }
+    }
+
+    /// A permit for a connection to an address with this role, if one is free.
+    pub(super) fn try_acquire(&self, role: Role) -> Option<OwnedSemaphorePermit> {
+        let from = |permits: &Arc<Semaphore>| Arc::clone(permits).try_acquire_owned().ok();
+        match role {
+            Role::Clients => from(&self.clients),
+            Role::HttpOnly => from(&self.clients).or_else(|| from(&self.reserve)),
+        }
+    }
+}
+
 /// Creates a semaphore with one permit for each client connection that a limit of `descriptors` open files allows.
-pub(crate) fn of_clients(descriptors: u64) -> Semaphore {
+fn of_clients(descriptors: u64) -> Semaphore {
     let permits = count(descriptors);
     if permits < LOW_LIMIT_THRESHOLD {
         warn!(
@@ -35,6 +64,14 @@ fn count(descriptors: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn http_urls_accept_connections_when_the_client_urls_are_full() {
+        let permits = Permits::new(4);
+        let take_all = |role| std::iter::from_fn(|| permits.try_acquire(role)).collect::<Vec<_>>();
+        let clients = take_all(Role::Clients);
+        assert_eq!((clients.len(), take_all(Role::HttpOnly).len()), (2, probes::CONNECTIONS_MAX));
+    }
 
     #[test]
     fn descriptors_are_reserved_for_the_node() {

@@ -13,16 +13,17 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use tls::Stream;
 use tokio::sync::{Semaphore, watch};
 use tracing::{debug, warn};
 
 use crate::client_port::connection;
 use crate::http::Endpoints;
+use crate::shared::listening::Acceptor;
 use crate::shared::port::{Port, PortProtocol};
 
 /// The maximum number of concurrent connections per port; further ones wait until one is closed.
-const CONNECTIONS_MAX: usize = 256;
+pub(super) const CONNECTIONS_MAX: usize = 256;
 /// A connection must send its next request within this time.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait after `accept` fails, for example for lack of file descriptors.
@@ -35,7 +36,7 @@ const PROBES: PortProtocol =
 /// Accepts and serves until `stop` changes.
 pub(crate) async fn serve(
     endpoints: Arc<Endpoints>,
-    listener: TcpListener,
+    listener: Acceptor,
     port: Arc<Port>,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -65,7 +66,7 @@ pub(crate) async fn serve(
     }
 }
 
-async fn serve_connection(endpoints: Arc<Endpoints>, stream: TcpStream, address: SocketAddr, port: &Port) {
+async fn serve_connection(endpoints: Arc<Endpoints>, stream: Stream, address: SocketAddr, port: &Port) {
     let Some(stream) = port.greet(stream, address, HEADER_TIMEOUT, &PROBES).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         let endpoints = Arc::clone(&endpoints);

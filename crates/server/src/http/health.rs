@@ -109,7 +109,7 @@ impl Health {
                     None => text(StatusCode::NOT_FOUND, "no such check\n"),
                 }
             }
-            _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+            _ => super::not_found(),
         }
     }
 
@@ -145,6 +145,11 @@ impl Health {
         if !failed && checks == READYZ && self.quota.is_alarmed_in(&self.topology.get(), &self.stores.held()) {
             // Stay ready: load balancers must keep sending reads here.
             lines.push_str("[+]reads only: alarm NOSPACE is active, and writes that need space are refused\n");
+        }
+        if !failed && checks == READYZ && self.stores.is_importing() {
+            lines.push_str(
+                "[+]reads only: this cluster is a standby, and refuses writes until its import is finished\n",
+            );
         }
         match (failed, query.has("verbose")) {
             (true, _) => text(StatusCode::SERVICE_UNAVAILABLE, &lines),

@@ -1,6 +1,7 @@
 //! The HTTP endpoints for health, version and metrics, with etcd's paths and responses. They are served on the client
-//! ports and on the ports for health and metrics.
+//! ports and on the ports for health and metrics. `guard` protects the client ports from browsers.
 
+mod guard;
 mod health;
 mod metrics;
 
@@ -14,6 +15,8 @@ use crate::request::RequestPath;
 use crate::state::MemberState;
 use health::Health;
 use metrics::Exporter;
+
+pub(crate) use guard::{Cors, Guard, Refusal};
 
 /// The HTTP endpoints of one client thread.
 pub(crate) struct Endpoints {
@@ -31,7 +34,12 @@ impl Endpoints {
         let query = Query::new(request.uri().query().unwrap_or_default());
         let path = request.uri().path();
         if request.method() != Method::GET && request.method() != Method::HEAD {
-            return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served here; the API is gRPC\n");
+            return match path.split('/').nth(1) {
+                Some("health" | "version" | "metrics" | "livez" | "readyz") => {
+                    text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served at this path\n")
+                }
+                _ => not_found(),
+            };
         }
         match path {
             "/health" => self.health.serve_health(&query).await,
@@ -71,6 +79,10 @@ impl<'a> Query<'a> {
 
 fn text(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
     respond(status, "text/plain; charset=utf-8", Bytes::copy_from_slice(body.as_bytes()))
+}
+
+fn not_found() -> Response<Full<Bytes>> {
+    text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
 fn json_response(status: StatusCode, body: &serde_json::Value) -> Response<Full<Bytes>> {

@@ -69,16 +69,12 @@ impl Question {
         }
         let question = Self {
             cluster: ClusterId(reader.varint("cluster id")?),
-            method: text(&mut reader)?,
+            method: reader.text("text")?,
             message: reader.bytes("message")?,
         };
         reader.finish("end of call request")?;
         Ok(question)
     }
-}
-
-fn text(reader: &mut Reader) -> Result<String, DecodeError> {
-    String::from_utf8(reader.bytes("text")?.to_vec()).map_err(|_| reader.error("text"))
 }
 
 pub(crate) fn encode_answer(answer: &Result<Bytes, Status>, out: &mut Vec<u8>) {
@@ -100,10 +96,10 @@ pub(crate) fn decode_answer(body: Bytes) -> Result<Result<Bytes, Status>, Decode
     let mut reader = Reader::new(body);
     let answer = match reader.u8("response tag")? {
         1 => Ok(reader.bytes("message")?),
-        2 => Err(Status::unavailable(text(&mut reader)?)),
+        2 => Err(Status::unavailable(reader.text("text")?)),
         3 => {
             let code = i32::try_from(reader.varint("code")?).map_err(|_| reader.error("code"))?;
-            Err(Status::new(Code::from_i32(code), text(&mut reader)?))
+            Err(Status::new(Code::from_i32(code), reader.text("text")?))
         }
         _ => return Err(reader.error("response tag")),
     };

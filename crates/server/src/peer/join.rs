@@ -8,7 +8,7 @@
 //! group 0 count. See docs/formats/join.md.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use base::codec::{put_bytes, put_list, put_varint};
 use base::{ClusterId, ClusterVersion, DecodeError, NodeId, Reader};
 use bytes::{Bytes, BytesMut};
 use placement::Topology;
+use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::config::{Config, InitialMember};
 use crate::peer::frame;
@@ -166,10 +167,10 @@ impl JoinAnswer {
                     let count = count(&mut reader, "number of members")?;
                     (0..count).map(|_| read_member(&mut reader)).collect::<Result<_, _>>()?
                 },
-                partitioning: matches!(tag, 3 | 5).then(|| text(&mut reader, "partitions")).transpose()?,
+                partitioning: matches!(tag, 3 | 5).then(|| reader.text("partitions")).transpose()?,
                 managed: matches!(tag, 4 | 5).then(|| read_managed(&mut reader)).transpose()?,
             })),
-            2 => Self::Refused(text(&mut reader, "reason")?),
+            2 => Self::Refused(reader.text("reason")?),
             _ => return Err(reader.error("join answer")),
         };
         reader.finish("end of join answer")?;
@@ -184,7 +185,7 @@ fn read_managed(reader: &mut Reader) -> Result<Managed, DecodeError> {
 
 fn read_member(reader: &mut Reader) -> Result<Member, DecodeError> {
     let id = NodeId(reader.varint("node id")?);
-    let name = text(reader, "name")?;
+    let name = reader.text("name")?;
     Ok(Member { id, name, peer_urls: texts(reader, "peer url")?, promotes: false })
 }
 
@@ -202,11 +203,7 @@ fn count(reader: &mut Reader, what: &'static str) -> Result<u64, DecodeError> {
 
 fn texts(reader: &mut Reader, what: &'static str) -> Result<Vec<String>, DecodeError> {
     let count = count(reader, what)?;
-    (0..count).map(|_| text(reader, what)).collect()
-}
-
-fn text(reader: &mut Reader, what: &'static str) -> Result<String, DecodeError> {
-    String::from_utf8(reader.bytes(what)?.to_vec()).map_err(|_| reader.error(what))
+    (0..count).map(|_| reader.text(what)).collect()
 }
 
 /// Queries the members named in the flags, and the members that they name, until a majority agrees. A refusal is final.
@@ -320,26 +317,34 @@ pub(super) fn exchange(
     let mut request = Vec::new();
     frame::put(&mut request, encode);
     let place = PeerUrl::of(url).ok_or("invalid peer URL")?;
-    let addresses = place.authority().to_socket_addrs().map_err(|error| error.to_string())?;
-    let mut failed = String::from("the host name resolves to no address");
-    for address in addresses {
-        match TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT) {
-            Ok(stream) => {
-                stream.set_read_timeout(Some(timeout)).map_err(|error| error.to_string())?;
-                if !place.is_secure() {
-                    return round_trip(stream, &request);
-                }
-                let tls = certificates.peer.as_ref().ok_or(NO_CERTIFICATES)?;
-                return round_trip(tls.connect_blocking(stream, place.host())?, &request);
-            }
-            Err(error) => failed = error.to_string(),
+    let stream = connect(&place).map_err(|error| error.to_string())?;
+    stream.set_read_timeout(Some(timeout)).map_err(|error| error.to_string())?;
+    if !place.is_secure() {
+        return round_trip(stream, &request);
+    }
+    let tls = certificates.peer.as_ref().ok_or(NO_CERTIFICATES)?;
+    round_trip(tls.connect_blocking(stream, place.host())?, &request)
+}
+
+fn connect(url: &PeerUrl) -> io::Result<Socket> {
+    match url {
+        PeerUrl::Tcp(url) => {
+            let unresolved = Err(io::Error::other("the host name resolves to no address"));
+            let connect = |address| TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT).map(Socket::from);
+            url.authority().to_socket_addrs()?.fold(unresolved, |found, address| found.or_else(|_| connect(address)))
+        }
+        PeerUrl::Unix(url) => {
+            let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+            // This also bounds the wait for a listener whose backlog is full.
+            socket.set_write_timeout(Some(ATTEMPT_TIMEOUT))?;
+            socket.connect(&SockAddr::unix(url.path())?)?;
+            Ok(socket)
         }
     }
-    Err(failed)
 }
 
 fn round_trip(mut stream: impl Read + Write, request: &[u8]) -> Result<Bytes, String> {
-    let text = |error: std::io::Error| tls::messages::explain(&error, None, tls::messages::Side::Dialling);
+    let text = |error: io::Error| tls::messages::explain(&error, None, tls::messages::Side::Dialling);
     stream.write_all(request).map_err(text)?;
     let mut input = BytesMut::new();
     loop {

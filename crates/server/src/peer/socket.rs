@@ -4,9 +4,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tls::Socket;
+use tls::{Socket, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Instant;
 
 use crate::peer::frame;
@@ -52,7 +52,10 @@ fn wants_tls(_first: &[u8]) -> Vec<u8> {
 pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socket, String> {
     let text = |error: std::io::Error| error.to_string();
     let place = PeerUrl::of(url).ok_or("invalid peer URL")?;
-    let stream = TcpStream::connect(place.authority()).await.map_err(text)?;
+    let stream: Stream = match &place {
+        PeerUrl::Tcp(url) => TcpStream::connect(url.authority()).await.map_err(text)?.into(),
+        PeerUrl::Unix(url) => UnixStream::connect(url.path()).await.map_err(text)?.into(),
+    };
     set_keepalive(&stream).map_err(text)?;
     if !place.is_secure() {
         return Ok(Socket::Plain(stream));
@@ -71,7 +74,9 @@ pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -
 
 /// Configures keepalive so that unacknowledged data or probes close the connection. Otherwise TCP's retransmission
 /// backoff could delay reconnecting long after the network has recovered.
-pub(crate) fn set_keepalive(stream: &TcpStream) -> std::io::Result<()> {
+pub(crate) fn set_keepalive(stream: &Stream) -> std::io::Result<()> {
+    // A Unix socket loses nothing, and is closed when the other process ends.
+    let Stream::Tcp(stream) = stream else { return Ok(()) };
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
     socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))?;

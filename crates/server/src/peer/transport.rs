@@ -17,9 +17,8 @@ use bytes::BytesMut;
 use node::{Event, PeerMessage};
 use parking_lot::Mutex;
 use storage::starts::Start;
-use tls::Socket;
+use tls::{Socket, Stream};
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc};
 use tracing::{debug, info, warn};
 
@@ -35,6 +34,7 @@ use crate::peer::remote::handover::{self, Detached, Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
 use crate::peer::socket::{self, PEERS, read_frame, read_one_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
+use crate::shared::listening::Acceptor;
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
 
@@ -67,7 +67,7 @@ impl Transport {
         dependencies: Dependencies,
         PeerRecords { known, starts }: PeerRecords,
         own: OwnData,
-        listeners: Vec<(TcpListener, Arc<Port>)>,
+        listeners: Vec<(Acceptor, Arc<Port>)>,
         inbox: Rc<Inbox>,
     ) -> Self {
         let Dependencies {
@@ -310,7 +310,7 @@ async fn send_on_inbound(shared: &Shared, id: NodeId, writer: &mut WriteHalf<Soc
     }
 }
 
-async fn accept(shared: Rc<Shared>, listener: TcpListener, port: Arc<Port>) {
+async fn accept(shared: Rc<Shared>, listener: Acceptor, port: Arc<Port>) {
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
@@ -336,7 +336,7 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener, port: Arc<Port>) {
 }
 
 /// Serves one accepted connection until it ends; returns why.
-async fn serve_inbound(shared: &Shared, stream: TcpStream, address: SocketAddr, port: &Port) -> String {
+async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, port: &Port) -> String {
     if let Err(error) = set_keepalive(&stream) {
         return error.to_string();
     }

@@ -66,7 +66,7 @@ impl Members {
     pub(crate) async fn add(&self, context: &Context, urls: &[String], is_learner: bool) -> Result<NodeId, Error> {
         let peer_urls = checked(urls)?;
         let member_list = &self.member_list;
-        refuse_early_tls(member_list, &peer_urls)?;
+        refuse_unsupported(member_list, &peer_urls)?;
         refuse_taken(member_list, None, &peer_urls)?;
         let id = member_list.new_id(&peer_urls, random());
         let record = MemberRecord { id, peer_urls, promotes: !is_learner, ..MemberRecord::default() };
@@ -135,7 +135,7 @@ impl Members {
         // As in etcd, an unknown member is reported before invalid URLs.
         let exists = || self.node_status.look(|status| is_in(status, id));
         let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { errors::member_not_found() })?;
-        refuse_early_tls(&self.member_list, &peer_urls)?;
+        refuse_unsupported(&self.member_list, &peer_urls)?;
         refuse_taken(&self.member_list, Some(id), &peer_urls)?;
         self.record(context, MemberStep::Update(id, peer_urls)).await
     }
@@ -207,7 +207,11 @@ pub(super) fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
     let is_bare = |url: &str| {
         url.trim().split_once("://").is_some_and(|(_, rest)| !rest.trim_end_matches('/').contains(['/', '?', '@', '#']))
     };
-    let address = |url: &String| PeerUrl::of(url).filter(|address| is_bare(url) && address.is_reachable());
+    let address = |url: &String| {
+        let is_valid =
+            |address: &PeerUrl| matches!(address, PeerUrl::Unix(_)) || is_bare(url) && address.is_reachable();
+        PeerUrl::of(url).filter(is_valid)
+    };
     let addresses: Option<BTreeSet<PeerUrl>> = urls.iter().map(address).collect();
     match addresses.filter(|addresses| !addresses.is_empty() && addresses.len() == urls.len()) {
         Some(addresses) => Ok(addresses.iter().map(PeerUrl::to_string).collect()),
@@ -215,8 +219,12 @@ pub(super) fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
     }
 }
 
-/// Refuses `https://` URLs while some member's version lacks peer TLS and so could not connect to them.
-fn refuse_early_tls(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
+/// Refuses URLs to which some member's version could not connect.
+fn refuse_unsupported(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
+    let has_socket = urls.iter().any(|url| matches!(PeerUrl::of(url), Some(PeerUrl::Unix(_))));
+    if has_socket && member_list.level() < ClusterVersion::UNIX_PEER_URLS {
+        return Err(precondition("upgrade all members before using Unix sockets as peer URLs"));
+    }
     let needs_tls = urls.iter().any(|url| PeerUrl::of(url).is_some_and(|address| address.is_secure()));
     if needs_tls && member_list.level() < ClusterVersion::PEER_PORT_REQUESTS {
         return Err(precondition("upgrade all members before using https:// peer URLs"));

@@ -48,13 +48,13 @@ struct Open {
 
 impl Clients {
     /// Registers a connection until the returned guard is dropped.
-    pub(crate) fn connected(&self, address: SocketAddr) -> Connected<'_> {
+    pub(crate) fn connected(self: &Arc<Self>, address: SocketAddr) -> Connected {
         let mut open = self.0.lock();
         let id = ConnectionId(open.next);
         open.next += 1;
         let connection = Arc::new(Connection { id, address, calls: Mutex::new(Sliding::new(Instant::now())) });
         open.connections.insert(id, Arc::clone(&connection));
-        Connected { clients: self, connection }
+        Connected { clients: Arc::clone(self), connection }
     }
 
     /// How many connections are open.
@@ -78,12 +78,12 @@ impl Clients {
 
 /// A connection while it is open.
 #[derive(Debug)]
-pub(crate) struct Connected<'a> {
-    clients: &'a Clients,
+pub(crate) struct Connected {
+    clients: Arc<Clients>,
     pub(crate) connection: Arc<Connection>,
 }
 
-impl Drop for Connected<'_> {
+impl Drop for Connected {
     fn drop(&mut self) {
         self.clients.0.lock().connections.remove(&self.connection.id);
     }
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn connections_count_for_their_address_while_they_are_open() {
-        let clients = Clients::default();
+        let clients = Arc::new(Clients::default());
         let [one, two, other] = ["10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1"]
             .map(|address| clients.connected(address.parse().expect("an address")));
         let now = Instant::now();

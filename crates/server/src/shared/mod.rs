@@ -10,6 +10,7 @@ pub(crate) mod feed;
 pub(crate) mod hot_prefixes;
 pub(crate) mod key_waits;
 pub(crate) mod leadership;
+pub(crate) mod listening;
 pub(crate) mod locator;
 pub(crate) mod mailbox;
 pub(crate) mod member_list;

@@ -9,9 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tls::{Socket, Tls};
+use tls::{Socket, Stream, Tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
 
@@ -73,7 +72,7 @@ impl Port {
     /// first bytes must arrive within `timeout`.
     pub(crate) async fn greet(
         &self,
-        stream: TcpStream,
+        stream: Stream,
         address: SocketAddr,
         timeout: Duration,
         dialect: &PortProtocol,
@@ -118,10 +117,10 @@ impl Port {
     async fn handshake(
         &self,
         tls: &Tls,
-        stream: TcpStream,
+        stream: Stream,
         machine: IpAddr,
         protocols: &[&[u8]],
-    ) -> Result<Socket, (String, Option<(TcpStream, Vec<u8>)>)> {
+    ) -> Result<Socket, (String, Option<(Stream, Vec<u8>)>)> {
         let _machine_permit = self.machine_permit(machine).await;
         let _permit = self.handshakes.acquire().await.expect("the semaphore is never closed");
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream, protocols)).await {
@@ -145,7 +144,7 @@ impl Port {
     }
 
     /// Whether this refusal is due to be logged as a warning.
-    fn should_warn(&self, from: IpAddr, reason: &str, now: Instant) -> bool {
+    pub(crate) fn should_warn(&self, from: IpAddr, reason: &str, now: Instant) -> bool {
         let mut warned = self.warned.lock();
         if warned.len() >= WARNINGS_MAX {
             warned.retain(|_, at| now.duration_since(*at) < WARNING_INTERVAL);
@@ -162,7 +161,7 @@ impl Port {
 
 /// Sends a refusal and waits until the client has closed: closing a connection with unread input resets it, which may
 /// discard the refusal.
-async fn send_refusal(mut stream: TcpStream, refusal: &[u8]) {
+async fn send_refusal(mut stream: Stream, refusal: &[u8]) {
     let sent = async {
         stream.write_all(refusal).await?;
         stream.shutdown().await?;

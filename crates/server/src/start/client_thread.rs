@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use node::Event;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use super::error::StartError;
 use super::sockets::{Bound, to_async};
 use crate::background;
+use crate::client_port::admission::{Admission, Role};
+use crate::client_port::connection_limit::Permits;
 use crate::client_port::dispatch::Services;
 use crate::client_port::listener;
 use crate::client_port::probes;
@@ -36,12 +38,14 @@ pub(super) struct ClientThread {
     pub(super) node: mpsc::UnboundedSender<Vec<Event>>,
     pub(super) batches: mpsc::UnboundedReceiver<AnswerBatch>,
     pub(super) listeners: Vec<Bound>,
+    /// Listeners that serve the gateway, health and metrics, but not gRPC.
+    pub(super) gateway_listeners: Vec<Bound>,
     /// Listeners that serve only health and metrics.
     pub(super) http_listeners: Vec<Bound>,
     /// Calls from other members; only one thread serves them.
     pub(super) questions: Option<mpsc::Receiver<Asked>>,
     pub(super) remote_calls: RemoteCalls,
-    pub(super) connections: Arc<Semaphore>,
+    pub(super) connections: Permits,
     pub(super) stop: watch::Receiver<bool>,
 }
 
@@ -88,19 +92,22 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                 let services = Arc::new(Services::new(&config, &state, &path, &hub));
                 services.report_health(state.readiness.subscribe()).await;
                 let mut serving = tokio::task::JoinSet::new();
-                let listeners = match to_async(thread.listeners) {
-                    Ok(listeners) => listeners,
-                    Err(fault) => return warn!(%fault, "a client thread cannot accept connections"),
-                };
-                for (listener, port) in listeners {
-                    serving.spawn(listener::serve(
-                        Arc::clone(&services),
-                        listener,
-                        port,
-                        Arc::clone(&thread.connections),
-                        config.max_concurrent_streams,
-                        stop.clone(),
-                    ));
+                for (listeners, role) in [(thread.listeners, Role::Clients), (thread.gateway_listeners, Role::HttpOnly)]
+                {
+                    let listeners = match to_async(listeners) {
+                        Ok(listeners) => listeners,
+                        Err(fault) => return warn!(%fault, "a client thread cannot accept connections"),
+                    };
+                    for (listener, port) in listeners {
+                        serving.spawn(listener::serve(
+                            Arc::clone(&services),
+                            listener,
+                            Arc::new(Admission::new(&config, port, role)),
+                            thread.connections.clone(),
+                            config.max_concurrent_streams,
+                            stop.clone(),
+                        ));
+                    }
                 }
                 let RemoteCalls { outbound, inbound, accepted } = thread.remote_calls;
                 serving.spawn(inbound.serve(accepted, Arc::clone(&path.holder), stop.clone()));

@@ -1,9 +1,9 @@
 //! Errors that prevent a server from starting.
 
-use std::net::SocketAddr;
-
 use base::Fault;
 use thiserror::Error;
+
+use crate::config::Address;
 
 /// The reason why a server did not start. The message describes what to do.
 #[derive(Debug, Error)]
@@ -15,7 +15,7 @@ pub enum StartError {
     #[error("cannot listen on {address} for {who}: {cause}")]
     Listen {
         /// The address.
-        address: SocketAddr,
+        address: Address,
         /// What the address is for, such as "clients".
         who: &'static str,
         /// The operating system's error.

@@ -249,7 +249,7 @@ pub(crate) fn compare(config: &Config, member_list: &MemberList, identity: &Iden
     if let Some(known) = known
         .filter(|known| members.len() > 1 && !configured.is_empty() && !peer_url::same_peer_urls(known, configured))
     {
-        let is_secure = |urls: &[String]| urls.iter().any(|url| url.starts_with("https://"));
+        let is_secure = |urls: &[String]| peer_url::places(urls).iter().any(peer_url::PeerUrl::is_secure);
         let listens_with_tls = config.listen_peer.iter().all(|listen| listen.tls_mode == TlsMode::Tls);
         // The member was changed to TLS and the flag was not: announcing the flag's URL would make it unreachable.
         let is_flag_outdated = listens_with_tls && is_secure(known) && !is_secure(configured);

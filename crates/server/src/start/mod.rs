@@ -2,17 +2,22 @@
 
 mod client_thread;
 mod error;
+pub(crate) mod export;
+mod from_etcd;
 mod host_threads;
 pub(crate) mod identity;
+pub(crate) mod input;
+mod offline_engine;
 mod open_data;
+pub(crate) mod progress;
 pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod saved_keys;
+pub(crate) mod saved_users;
 mod seed_data;
 mod shutdown;
 mod sockets;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
@@ -26,7 +31,7 @@ use crate::access::Access;
 use crate::client_port::connection_limit;
 use crate::client_port::listener::with_ports;
 use crate::clock::random;
-use crate::config::Config;
+use crate::config::{Address, Config};
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::peer::call::QUESTIONS_MAX;
@@ -55,7 +60,7 @@ pub use error::StartError;
 /// A running server.
 #[derive(Debug)]
 pub struct Server {
-    client_addresses: Vec<SocketAddr>,
+    client_addresses: Vec<Address>,
     readiness: watch::Receiver<Readiness>,
     failure: Arc<Failure>,
     maintenance: Arc<Maintenance>,
@@ -91,18 +96,20 @@ impl Server {
         let certificates = Certificates::load(config.client_tls.as_ref(), config.peer_tls.as_ref());
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
+        let listen = |addresses, tls, who| listen(addresses, tls, config.socket_mode, who);
         // Bound first, so that a node with a busy port is not admitted to a cluster.
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
         // Other joining nodes may try this port meanwhile. They must be refused at once, not wait for a response.
         drop(listen(&config.listen_peer, peer_tls, "peers")?);
         let mut http_listeners = listen(&config.listen_http, client_tls, "health and metrics")?;
+        let gateway_listeners = listen(&config.listen_client_http, client_tls, "HTTP clients")?;
         let member = identify(&config, &certificates)?;
         let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         let member_list = Arc::clone(&member.member_list);
         let client_addresses = local_addresses(&client_listeners);
         let client_urls = with_ports(&config.advertise_client_urls, &config.listen_client, &client_addresses);
         member_list.heard_from(member_list.me().id, config.name.clone(), client_urls);
-        let http_addresses = local_addresses(&http_listeners);
+        let http_addresses = [local_addresses(&http_listeners), local_addresses(&gateway_listeners)].concat();
         let opened = open_data::open(&config, &certificates, &member)?;
         let status = open_data::initial_status(&opened);
         let consensus = opened.groups[0].config.protocol;
@@ -170,7 +177,7 @@ impl Server {
             node_side,
         )?;
         let (clients_stop, stop) = watch::channel(false);
-        let connections = Arc::new(connection_limit::of_clients(config.descriptors_max));
+        let connections = connection_limit::Permits::new(config.descriptors_max);
         // A holder may need several requests to its node, such as a lease copy before a proposal.
         let outbound = Arc::new(Connections::new(dials, DEAD_PEER_TIMEOUT, 4 * config.request_timeout()));
         let inbound = Listener::new(DEAD_PEER_TIMEOUT);
@@ -191,6 +198,7 @@ impl Server {
                     node: node_sender.clone(),
                     batches,
                     listeners,
+                    gateway_listeners: clone_all(&gateway_listeners)?,
                     http_listeners,
                     questions: calls.take(),
                     remote_calls: RemoteCalls {
@@ -198,7 +206,7 @@ impl Server {
                         inbound: inbound.clone(),
                         accepted: accepted.remove(0),
                     },
-                    connections: Arc::clone(&connections),
+                    connections: connections.clone(),
                     stop: stop.clone(),
                 },
             )?);
@@ -224,7 +232,7 @@ impl Server {
 
     /// The addresses clients are served on.
     #[must_use]
-    pub fn client_addresses(&self) -> &[SocketAddr] {
+    pub fn client_addresses(&self) -> &[Address] {
         &self.client_addresses
     }
 

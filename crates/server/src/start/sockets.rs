@@ -1,22 +1,22 @@
 //! Sockets that are bound before any thread starts.
 
-use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use base::Fault;
 use tls::Tls;
 
 use super::error::StartError;
-use crate::client_port::listener::bind;
-use crate::config::{Listen, TlsMode};
+use crate::config::{Address, Listen, TlsMode};
+use crate::shared::listening::{Acceptor, Listening};
 use crate::shared::port::Port;
 
 /// A listening socket and its TLS settings.
-pub(super) type Bound<L = TcpListener> = (L, Arc<Port>);
+pub(super) type Bound<L = Listening> = (L, Arc<Port>);
 
 pub(super) fn listen(
     addresses: &[Listen],
     tls: Option<&Arc<Tls>>,
+    socket_mode: u32,
     who: &'static str,
 ) -> Result<Vec<Bound>, StartError> {
     let listen = |Listen { address, tls_mode }: &Listen| {
@@ -25,14 +25,18 @@ pub(super) fn listen(
                 "{address} is configured to use TLS for {who}, but no certificate is configured"
             )));
         }
-        let listener = bind(*address).map_err(|cause| StartError::Listen { address: *address, who, cause })?;
+        let listener = Listening::bind(address, socket_mode).map_err(|cause| StartError::Listen {
+            address: address.clone(),
+            who,
+            cause,
+        })?;
         Ok((listener, Arc::new(Port::new(*tls_mode, tls.cloned()))))
     };
     addresses.iter().map(listen).collect()
 }
 
-pub(super) fn local_addresses(listeners: &[Bound]) -> Vec<SocketAddr> {
-    listeners.iter().filter_map(|(listener, _)| listener.local_addr().ok()).collect()
+pub(super) fn local_addresses(listeners: &[Bound]) -> Vec<Address> {
+    listeners.iter().map(|(listener, _)| listener.address.clone()).collect()
 }
 
 pub(super) fn clone_all(listeners: &[Bound]) -> Result<Vec<Bound>, StartError> {
@@ -43,9 +47,9 @@ pub(super) fn clone_all(listeners: &[Bound]) -> Result<Vec<Bound>, StartError> {
     listeners.iter().map(clone).collect()
 }
 
-pub(super) fn to_async(listeners: Vec<Bound>) -> Result<Vec<Bound<tokio::net::TcpListener>>, Fault> {
-    let convert = |(listener, port)| {
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(|error| Fault::Io {
+pub(super) fn to_async(listeners: Vec<Bound>) -> Result<Vec<Bound<Acceptor>>, Fault> {
+    let convert = |(listener, port): Bound| {
+        let listener = listener.register().map_err(|error| Fault::Io {
             operation: "listen",
             path: String::from("socket"),
             cause: error.to_string(),

@@ -217,7 +217,8 @@ impl Blueprint {
     fn config(&self, number: u16, ports: Ports) -> Config {
         let certificates = self.certificates.as_ref();
         let tls_mode = if certificates.is_some() { TlsMode::Tls } else { TlsMode::Plain };
-        let listen = |port: u16| vec![Listen { address: (Ipv4Addr::LOCALHOST, port).into(), tls_mode }];
+        let address = |port: u16| server::Address::Tcp((Ipv4Addr::LOCALHOST, port).into());
+        let listen = |port| vec![Listen { address: address(port), tls_mode }];
         // The members share the descriptor limit of one process.
         let descriptors_max = rlimit::descriptors() / self.founders.len().max(usize::from(number) + 1) as u64;
         let founder = |(number, ports): (u16, &Ports)| InitialMember {
@@ -230,7 +231,10 @@ impl Blueprint {
             wal_dir: None,
             listen_client: listen(ports.client),
             advertise_client_urls: vec![self.url(ports.client)],
+            listen_client_http: Vec::new(),
             listen_http: Vec::new(),
+            socket_mode: server::PRIVATE_SOCKET_MODE,
+            http: server::HttpConfig::default(),
             listen_peer: listen(ports.peer),
             client_tls: certificates.map(tls_settings),
             peer_tls: certificates.map(tls_settings),

@@ -32,10 +32,7 @@ const PEER_PORTS: &str = "members communicate only through their peer ports; use
 const NO_DISCOVERY: &str = "discovery is not available; list the members with --initial-cluster";
 const NO_PROXY: &str =
     "the v2 proxy is not supported, and this command would start a member; point clients at the members";
-const NO_WHITELIST: &str =
-    "host names are not checked in this version; remove the flag and restrict access by firewall";
 const NO_V2: &str = "the v2 API is not supported; use the v3 API";
-const NO_JSON: &str = "the JSON gateway is not supported; use gRPC";
 const ALWAYS_STRICT: &str = "membership changes that could cause a loss of quorum are always rejected";
 const CHECKSUMS: &str = "checksums always detect corrupt files; use --corrupt-check-time to compare the members' data";
 
@@ -54,8 +51,6 @@ const TABLE: &[Row] = &[
     // A member is identified by its certificate and its handshake, not by its source address.
     ("peer-skip-client-san-verification", Switch, Warn, BOTH),
     ("experimental-peer-skip-client-san-verification", Switch, Warn, BOTH),
-    ("host-whitelist", Value, Refuse(NO_WHITELIST), &["*", ""]),
-    ("cors", Value, Warn, &["*", ""]),
     // Discovery and the v2 API.
     ("discovery", Value, Refuse(NO_DISCOVERY), NONE),
     ("discovery-token", Value, Refuse(NO_DISCOVERY), NONE),
@@ -124,7 +119,6 @@ const TABLE: &[Row] = &[
     ("socket-reuse-port", Switch, Warn, OFF),
     ("socket-reuse-address", Switch, Warn, BOTH),
     ("grpc-keepalive-min-time", Value, Warn, NONE),
-    ("enable-grpc-gateway", Switch, Advise(NO_JSON), OFF),
     ("experimental-stop-grpc-service-on-defrag", Switch, Warn, OFF),
     // Observability.
     ("metrics", Value, Warn, &["basic"]),
@@ -193,9 +187,9 @@ mod tests {
 
     #[test]
     fn harmless_flags_are_reported() {
-        let args = ["--snapshot-count=10", "--pre-vote=false", "--enable-v2", "--cors", "x"];
+        let args = ["--snapshot-count=10", "--pre-vote=false", "--enable-v2", "--metrics", "x"];
         let warnings = parse(&args).expect("accepted");
-        let expected = ["cors", "enable-v2: the v2 API", "pre-vote", "snapshot-count"];
+        let expected = ["enable-v2: the v2 API", "pre-vote", "snapshot-count", "metrics"];
         assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
         for (warning, expected) in warnings.iter().zip(expected) {
             assert!(warning.contains(&format!("--{expected}")), "{warning}");
@@ -210,11 +204,9 @@ mod tests {
 
     #[test]
     fn flags_that_must_not_be_lost_are_refused_with_advice() {
-        for (arg, advice) in [
-            ("--discovery-srv=x", "--initial-cluster"),
-            ("--proxy=on", "point clients at the members"),
-            ("--host-whitelist=a", "firewall"),
-        ] {
+        for (arg, advice) in
+            [("--discovery-srv=x", "--initial-cluster"), ("--proxy=on", "point clients at the members")]
+        {
             let error = parse(&[arg]).expect_err(arg);
             assert!(error.contains(advice), "{arg}: {error}");
         }

@@ -2,7 +2,7 @@
 //!
 //! Each error names the flag, the problem and the fix.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use connect::rlimit;
 use server::{AccessConfig, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, TokenKind};
 
 use super::flags::ServeFlags;
+use super::http_flags;
 use super::join::{self, ThisMachine};
 use super::tls_flags::{self, Urls};
 use super::urls::{self, Addresses, CLIENT_PORT, PEER_PORT, Url};
@@ -41,21 +42,21 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     let Addresses { name, join, listen_peer: peer_urls, advertise_peer, listen_client: client_urls, advertise_client } =
         addresses;
     let listen_client = urls::listen_addresses("listen-client-urls", &client_urls)?;
-    let http_urls = http_urls(flags);
-    let listen_http = listen_http(&http_urls, &listen_client)?;
+    let http = http_flags::settings(&flags.http, &flags.tls, &client_urls, &listen_client)?;
     let listen_peer = urls::listen_addresses("listen-peer-urls", &peer_urls)?;
     for Listen { address: client, .. } in &listen_client {
-        if let Some(Listen { address: peer, .. }) = listen_peer.iter().find(|peer| urls::collide(*client, peer.address))
+        if let Some(Listen { address: peer, .. }) = listen_peer.iter().find(|peer| urls::collide(client, &peer.address))
         {
+            let part = if matches!(client, server::Address::Unix(_)) { "path" } else { "port" };
             return Err(format!(
-                "--listen-client-urls and --listen-peer-urls conflict at {client} ({peer}); give one of them another port"
+                "--listen-client-urls and --listen-peer-urls conflict at {client} ({peer}); give one of them another \
+                 {part}"
             ));
         }
     }
 
-    let probes: Vec<Url> = http_urls.into_iter().flat_map(|(_, urls)| urls).collect();
     let advertised: Vec<Url> = advertise_client.iter().chain(&advertise_peer).cloned().collect();
-    let tls_urls = Urls { client: &client_urls, probes: &probes, peer: &peer_urls, advertised: &advertised };
+    let tls_urls = Urls { client: &client_urls, probes: &http.urls, peer: &peer_urls, advertised: &advertised };
     let (client_tls, peer_tls) = tls_flags::settings(&flags.tls, &tls_urls, &data_dir)?;
 
     Ok(Config {
@@ -65,7 +66,10 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         peer_tls,
         listen_client,
         advertise_client_urls: texts(&advertise_client),
-        listen_http,
+        listen_client_http: http.listen_gateway,
+        listen_http: http.listen_probes,
+        socket_mode: server::PRIVATE_SOCKET_MODE,
+        http: http.config,
         listen_peer,
         initial_advertise_peer_urls: texts(&advertise_peer),
         wal_dir: flags.wal_dir.clone().filter(|path| !path.as_os_str().is_empty()),
@@ -298,46 +302,6 @@ fn cluster_state(text: &str) -> Result<ClusterState, String> {
     }
 }
 
-/// The URLs that serve only health and metrics, by flag. An unusable URL is skipped with a warning: the first release
-/// ignored these flags, so existing members may have any value in them.
-fn http_urls(flags: &ServeFlags) -> Vec<(&'static str, Vec<Url>)> {
-    let usable = |flag: &str, text: &str| {
-        let url = urls::parse(flag, text).and_then(|url| {
-            if url.is_secure() && !flags.tls.has_client_port_certificate() {
-                return Err(format!(
-                    "--{flag}: {url} needs a certificate: set --cert-file and --key-file, or --auto-tls"
-                ));
-            }
-            Ok(url)
-        });
-        url.inspect_err(|problem| tracing::warn!("health and metrics are not served at this URL: {problem}")).ok()
-    };
-    let given = [
-        ("listen-metrics-urls", &flags.listen_metrics_urls),
-        ("listen-client-http-urls", &flags.listen_client_http_urls),
-    ];
-    let by_flag = given.map(|(flag, text)| {
-        let items = text.iter().flat_map(|text| text.split(',')).filter(|item| !item.trim().is_empty());
-        let urls: BTreeSet<Url> = items.filter_map(|item| usable(flag, item)).collect();
-        (flag, urls.into_iter().collect())
-    });
-    by_flag.into()
-}
-
-/// The addresses to bind for those URLs. Client addresses are omitted, because they already serve health and metrics.
-fn listen_http(urls: &[(&str, Vec<Url>)], listen_client: &[Listen]) -> Result<Vec<Listen>, String> {
-    let mut all: Vec<Listen> = Vec::new();
-    for (flag, urls) in urls {
-        for listen in urls::listen_addresses(flag, urls)? {
-            let is_served = listen_client.iter().chain(&all).any(|served| served.address == listen.address);
-            if listen.address.port() == 0 || !is_served {
-                all.push(listen);
-            }
-        }
-    }
-    Ok(all)
-}
-
 fn advertised_client_urls(flags: &ServeFlags, listened: Vec<Url>) -> Result<Vec<Url>, String> {
     const FLAG: &str = "advertise-client-urls";
     if let Some(text) = &flags.advertise_client_urls {
@@ -456,7 +420,7 @@ mod tests {
     }
 
     fn plain(address: &str) -> Listen {
-        Listen { address: address.parse().expect("address"), tls_mode: TlsMode::Plain }
+        Listen { address: server::Address::Tcp(address.parse().expect("address")), tls_mode: TlsMode::Plain }
     }
 
     fn refused(args: &[&str], expected: &str) {
@@ -519,16 +483,6 @@ mod tests {
     }
 
     #[test]
-    fn health_and_metrics_are_served_where_asked() {
-        assert_eq!(convert(&[]).expect("fine").listen_http, []);
-        let args = ["--listen-metrics-urls=http://127.0.0.1:2381", "--listen-client-http-urls=http://127.0.0.1:2382"];
-        let expected = ["127.0.0.1:2381", "127.0.0.1:2382"].map(plain);
-        assert_eq!(convert(&args).expect("fine").listen_http, expected);
-        let where_clients_are = "--listen-metrics-urls=http://127.0.0.1:2379,http://127.0.0.1:2381";
-        assert_eq!(convert(&[where_clients_are, args[0]]).expect("fine").listen_http, expected[..1]);
-    }
-
-    #[test]
     fn a_request_is_slow_when_the_operator_says_so() {
         let slow = |args: &[&str]| convert(args).expect("fine").slow_request.as_millis();
         assert_eq!(slow(&[]), 500);
@@ -587,6 +541,8 @@ mod tests {
         refused(&["--listen-client-urls=http://0.0.0.0:2379"], "--advertise-client-urls must specify");
         refused(&["--initial-cluster=default=http://127.0.0.1:0,b=http://127.0.0.1:1"], "port 0");
         refused(&["--listen-peer-urls=http://127.0.0.1:2379"], "another port");
+        refused(&["--listen-client-urls=unix://a", "--listen-peer-urls=unix:a"], "another path");
+        refused(&["--listen-client-urls=unixs://a"], "needs a certificate");
         refused(&["--listen-client-urls=https://127.0.0.1:2379"], "needs a certificate");
     }
 

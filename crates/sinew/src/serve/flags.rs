@@ -11,6 +11,7 @@ use kernel::Protocol;
 use placement::Factor;
 use server::AccessConfig;
 
+use super::http_flags::HttpFlags;
 use super::tls_flags::TlsFlags;
 
 /// Flags of `sinew serve`.
@@ -20,6 +21,9 @@ Every flag can also be set with an environment variable. For example, --data-dir
 can be set with SINEW_DATA_DIR or ETCD_DATA_DIR. Flags take precedence over
 SINEW_ variables, which take precedence over ETCD_ variables. With
 --config-file, all other flags and variables are ignored.
+
+A URL is http://HOST:PORT, https://HOST:PORT, or for a Unix socket unix://PATH
+or, with TLS, unixs://PATH.
 
 Sinew also recognises the etcd flags that are not listed here. Most have no
 effect and produce a warning. Those that would be unsafe to ignore are rejected.
@@ -71,12 +75,6 @@ pub(crate) struct ServeFlags {
     /// [default: the value of --listen-client-urls]
     #[arg(long, value_name = "URL,...", help_heading = "Addresses")]
     pub(crate) advertise_client_urls: Option<String>,
-    /// Additional URLs that serve only health checks and metrics, with no access to the data
-    #[arg(long, value_name = "URL,...", help_heading = "Addresses")]
-    pub(crate) listen_metrics_urls: Option<String>,
-    /// Equivalent to --listen-metrics-urls; etcd uses it to serve HTTP separately from gRPC
-    #[arg(long, value_name = "URL,...", hide = true)]
-    pub(crate) listen_client_http_urls: Option<String>,
     /// URLs to listen on for traffic from other members [default: http://127.0.0.1:2380; with --join, the address from
     /// which this machine reaches the cluster, and the first free port of 2380, 2390, ...]
     #[arg(long, value_name = "URL,...", help_heading = "Addresses")]
@@ -191,6 +189,9 @@ pub(crate) struct ServeFlags {
     /// Disable fsync. A crash may lose acknowledged writes, so use this only for testing
     #[arg(long, help_heading = "Limits")]
     pub(crate) unsafe_no_fsync: bool,
+
+    #[command(flatten)]
+    pub(crate) http: HttpFlags,
 
     #[command(flatten)]
     pub(crate) tls: TlsFlags,

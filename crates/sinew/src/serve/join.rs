@@ -28,7 +28,7 @@ pub(super) struct ThisMachine;
 
 impl Machine for ThisMachine {
     fn route_to(&self, url: &Url) -> Result<(IpAddr, IpAddr), String> {
-        let remote = *url.resolve()?.first().ok_or_else(|| format!("{url} has no address"))?;
+        let remote = url.resolve()?;
         let any = if remote.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
         // Connecting a UDP socket selects the route and sends nothing, so this works while the cluster is down.
         let local =
@@ -82,24 +82,31 @@ pub(super) fn addresses(
     let advertise_client = given("advertise-client-urls", &flags.advertise_client_urls)?;
     let has_client_default = listen_client.is_none() && advertise_client.is_none();
     // Port 2379 belongs to port 2380, and so on.
-    let (port, is_secure) = (listen_peer[0].port().saturating_sub(1), flags.tls.has_client_port_certificate());
-    let default_client = || Ok(vec![listen_peer[0].with_port(port, is_secure)]);
+    let default_client = || match listen_peer[0].port_below(flags.tls.has_client_port_certificate()) {
+        Some(url) => Ok(vec![url]),
+        None => Err(String::from("--join with a Unix socket as the peer URL needs --listen-client-urls")),
+    };
     let (mut listen_client, advertise_client) = own.complete(listen_client, advertise_client, default_client)?;
-    if has_client_default && !listen_client[0].is_wildcard() && !listen_client[0].is_loopback() {
+    let first = &listen_client[0];
+    if let Some(port) = first.port().filter(|_| has_client_default && !first.is_wildcard() && !first.is_loopback()) {
         // The client commands connect to the loopback address by default.
-        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let (loopback, is_secure) = (SocketAddr::from((Ipv4Addr::LOCALHOST, port)), first.is_secure());
         listen_client.extend(machine.can_bind(loopback).then(|| Url::at(loopback, is_secure)));
     }
     // Names must be unique, and so are peer addresses.
-    let name = if flags.name == DEFAULT_NAME { advertise_peer[0].authority() } else { flags.name.clone() };
+    let name = match flags.name.as_str() {
+        DEFAULT_NAME => advertise_peer[0].location().trim_start_matches('/').replace(['/', '='], "-"),
+        name => name.to_owned(),
+    };
     Ok(Addresses { name, join: cluster, listen_peer, advertise_peer, listen_client, advertise_client })
 }
 
 /// Parses `--join`, keeping its order. An address without a scheme gets that of this member's own peer URLs.
 fn parse_addresses(text: &str, is_secure: bool) -> Result<Vec<Url>, String> {
     let scheme = if is_secure { "https" } else { "http" };
+    let has_scheme = |item: &str| item.contains("://") || item.starts_with("unix:/") || item.starts_with("unixs:/");
     let parse = |item: &str| {
-        let url = if item.contains("://") { item.to_owned() } else { format!("{scheme}://{item}") };
+        let url = if has_scheme(item) { item.to_owned() } else { format!("{scheme}://{item}") };
         match urls::parse("join", &url)? {
             url if url.is_listen_only() => Err(format!("--join: {item} is not an address to connect to")),
             url => Ok(url),
@@ -121,9 +128,9 @@ impl OwnAddress<'_> {
         default: impl FnOnce() -> Result<Vec<Url>, String>,
     ) -> Result<(Vec<Url>, Vec<Url>), String> {
         let replace = |urls: &[Url], is_unusable: &dyn Fn(&Url) -> bool| -> Result<Vec<Url>, String> {
-            let usable = |url: &Url| match is_unusable(url) {
-                true => Ok(Url::at(SocketAddr::new(self.ip()?, url.port()), url.is_secure())),
-                false => Ok(url.clone()),
+            let usable = |url: &Url| match url.port() {
+                Some(port) if is_unusable(url) => Ok(Url::at(SocketAddr::new(self.ip()?, port), url.is_secure())),
+                _ => Ok(url.clone()),
             };
             urls.iter().map(usable).collect()
         };
@@ -144,7 +151,7 @@ impl OwnAddress<'_> {
         let ip = self.ip()?;
         let is_free = |port: &u16| [*port, port - 1].iter().all(|port| self.machine.can_bind((ip, *port).into()));
         let free = || (0..PORTS_MAX).map(|step| PEER_PORT + step * PORT_STEP).find(is_free);
-        let port = self.registered.map(Url::port).or_else(free);
+        let port = self.registered.and_then(Url::port).or_else(free);
         Ok((ip, port.ok_or_else(|| format!("{ip} has no free default port; set --listen-peer-urls"))?).into())
     }
 
@@ -227,6 +234,10 @@ mod tests {
                 "nat:8 10.0.0.1:2 ME:8 nat:8 ME:9 nat:9",
             ),
             (
+                "--join=unix:/a --initial-advertise-peer-urls=unix:///run/b --listen-client-urls=unix://c",
+                "run-b unix:///a unix:///run/b unix:///run/b unix://c unix://c",
+            ),
+            (
                 "--join=10.0.0.1:2 --name=n --peer-auto-tls --listen-client-urls=http://0.0.0.0:5",
                 "n https://10.0.0.1:2 https://ME:2380 https://ME:2380 0.0.0.0:5 ME:5",
             ),
@@ -254,6 +265,9 @@ mod tests {
             ("--join=10.0.0.1", "has no port"),
             ("--join=,", "has no address"),
             ("--join=0.0.0.0:2380", "not an address to connect to"),
+            ("--join=unix://a", "set --listen-peer-urls"),
+            ("--join=unix://a --listen-peer-urls=unix://b", "needs --listen-client-urls"),
+            ("--join=10.0.0.1:1 --listen-peer-urls=unix://b", "cannot connect to unix://b"),
             ("--join=gone:1", "cannot determine the address"),
             ("--join=10.0.0.1:1 --listen-peer-urls=http://10.0.0.4:0", "use a fixed port"),
             ("--join=10.0.0.1:1 --listen-peer-urls=http://localhost:9", "use the address 10.0.0.4"),

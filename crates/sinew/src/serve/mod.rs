@@ -8,6 +8,7 @@ mod compatibility;
 mod config;
 mod file;
 mod flags;
+mod http_flags;
 mod join;
 mod ready;
 mod sources;
@@ -62,11 +63,13 @@ fn print_version() -> Result<(), Failure> {
 }
 
 fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
-    private_files::by_default();
+    let inherited_mode = private_files::by_default();
     let outputs = start_log(flags)?;
     warn_about_ignored_settings(sources);
     rlimit::raise_for_members()?;
     let mut config = config::from_flags(flags).map_err(Failure::Usage)?;
+    // As in etcd, the umask with which the member is started decides who may connect to its Unix sockets.
+    config.socket_mode = inherited_mode;
     let audit = start_audit(flags)?;
     if let Some(file) = &audit {
         let log = AuditLog::start(file.clone()).map_err(|error| Failure::Request(format!("--audit-log: {error}")))?;

@@ -2,13 +2,12 @@
 //!
 //! Invariant: readiness is never reported before requests can succeed. Scripts wait for the text of the log line.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use connect::Failure;
-use server::Readiness;
+use server::{Address, Readiness};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -29,7 +28,7 @@ const CATCHING_UP: &str = "catching up with the other members";
 /// Fails if the thread cannot be spawned.
 pub(super) fn announce(
     readiness: watch::Receiver<Readiness>,
-    clients: Vec<SocketAddr>,
+    clients: Vec<Address>,
     manager: Arc<ServiceManager>,
 ) -> Result<(), Failure> {
     spawn(async move { follow(readiness, &clients, &manager).await })
@@ -60,7 +59,7 @@ fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Result<(), Failure>
     Ok(())
 }
 
-async fn follow(mut readiness: watch::Receiver<Readiness>, clients: &[SocketAddr], manager: &ServiceManager) {
+async fn follow(mut readiness: watch::Receiver<Readiness>, clients: &[Address], manager: &ServiceManager) {
     let mut reported = None;
     loop {
         let now = *readiness.borrow_and_update();

@@ -208,7 +208,8 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
         );
     }
     if let (Some(url), true) = (plain, own.is_some() || is_automatic || group.asks_for_certificate) {
-        tracing::warn!("{url} is served without TLS despite the certificate flags: only https:// URLs use TLS");
+        let scheme = if url.is_unix() { "unixs" } else { "https" };
+        tracing::warn!("{url} is served without TLS despite the certificate flags: only {scheme}:// URLs use TLS");
     }
     let certificate = match own {
         Some(own) => Certificate::Files(own),
@@ -253,7 +254,9 @@ fn pair(
 
 /// The hosts that a self-signed certificate is valid for, including the loopback names.
 fn hosts_of<'a>(urls: impl Iterator<Item = &'a Url>) -> Vec<String> {
-    let named = urls.filter(|url| !url.is_wildcard()).map(|url| url.host().to_owned());
+    let named = urls
+        .filter(|url| if url.is_unix() { url.is_secure() } else { !url.is_wildcard() })
+        .map(|url| url.host().to_owned());
     let mut hosts: Vec<String> = named.chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).collect();
     hosts.sort();
     hosts.dedup();

@@ -1,10 +1,11 @@
-//! Member URLs: comma-separated lists of `http://host:port` or `https://host:port`.
+//! Member URLs: comma-separated lists of `http://host:port`, `https://host:port`, `unix://path` or `unixs://path`.
 //!
-//! Invariant: a [`Url`] has a host and a port, and no path. Errors show the expected form.
+//! Invariant: a [`Url`] has either a host and a port, or the path of a socket. Errors show the expected form.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
-use server::{Listen, TlsMode};
+use server::{Address, Listen, TlsMode};
+use tls::UnixUrl;
 
 /// The default port for clients.
 pub(super) const CLIENT_PORT: u16 = 2379;
@@ -26,52 +27,74 @@ pub(super) struct Addresses {
 
 /// One checked URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Url {
-    host: String,
-    port: u16,
-    /// Whether the scheme is `https`.
-    is_secure: bool,
+pub(super) enum Url {
+    /// `http://host:port`, or `https://host:port` if it is secure.
+    Tcp { host: String, port: u16, is_secure: bool },
+    /// `unix://path` or `unixs://path`.
+    Unix(UnixUrl),
 }
 
 impl Url {
     /// The URL of an IP address and a port.
     pub(super) fn at(address: SocketAddr, is_secure: bool) -> Self {
         let host = if address.is_ipv4() { address.ip().to_string() } else { format!("[{}]", address.ip()) };
-        Self { host, port: address.port(), is_secure }
+        Self::Tcp { host, port: address.port(), is_secure }
     }
 
-    /// The URL of another port on the same host.
-    pub(super) fn with_port(&self, port: u16, is_secure: bool) -> Self {
-        Self { host: self.host.clone(), port, is_secure }
+    /// The URL of the port below this one on the same host; `None` for a Unix socket.
+    pub(super) fn port_below(&self, is_secure: bool) -> Option<Self> {
+        let Self::Tcp { host, port, .. } = self else { return None };
+        Some(Self::Tcp { host: host.clone(), port: port.saturating_sub(1), is_secure })
     }
 
-    pub(super) fn port(&self) -> u16 {
-        self.port
+    /// The port; `None` for a Unix socket.
+    pub(super) fn port(&self) -> Option<u16> {
+        match self {
+            Self::Tcp { port, .. } => Some(*port),
+            Self::Unix(_) => None,
+        }
+    }
+
+    pub(super) fn is_unix(&self) -> bool {
+        matches!(self, Self::Unix(_))
     }
 
     /// Whether only this machine can connect to it.
     pub(super) fn is_loopback(&self) -> bool {
-        self.host == "localhost" || self.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        self.is_unix() || self.host() == "localhost" || self.ip().is_some_and(|address| address.is_loopback())
     }
 
-    /// `host:port`, for the resolver.
-    pub(super) fn authority(&self) -> String {
-        format!("{}:{}", self.host, self.port)
+    /// What follows the scheme: `host:port`, or the path of a Unix socket.
+    pub(super) fn location(&self) -> String {
+        match self {
+            Self::Tcp { host, port, .. } => format!("{host}:{port}"),
+            Self::Unix(url) => url.path().to_owned(),
+        }
     }
 
-    /// Whether the scheme is `https`.
+    /// Whether the scheme is `https` or `unixs`.
     pub(super) fn is_secure(&self) -> bool {
-        self.is_secure
+        match self {
+            Self::Tcp { is_secure, .. } => *is_secure,
+            Self::Unix(url) => url.is_secure(),
+        }
     }
 
     /// The host name or IP address, as certificates have it.
     pub(super) fn host(&self) -> &str {
-        self.host.trim_start_matches('[').trim_end_matches(']')
+        match self {
+            Self::Tcp { host, .. } => host.trim_start_matches('[').trim_end_matches(']'),
+            Self::Unix(url) => url.host(),
+        }
+    }
+
+    fn ip(&self) -> Option<IpAddr> {
+        self.host().parse().ok().filter(|_| !self.is_unix())
     }
 
     /// Whether the host is the wildcard address, which other machines cannot connect to.
     pub(super) fn is_wildcard(&self) -> bool {
-        self.host().parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
+        self.ip().is_some_and(|address| address.is_unspecified())
     }
 
     /// Whether the URL is usable only for listening, because it has a wildcard address or port 0.
@@ -81,24 +104,27 @@ impl Url {
 
     /// Whether the operating system chooses the port.
     pub(super) fn has_any_port(&self) -> bool {
-        self.port == 0
+        self.port() == Some(0)
     }
 
-    /// The addresses behind the URL, IPv4 first.
-    pub(super) fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
-        let found = self.authority().to_socket_addrs();
-        let mut addresses: Vec<SocketAddr> =
-            found.map_err(|error| format!("{self}: cannot resolve the host name: {error}"))?.collect();
-        addresses.sort_by_key(|address| (!address.is_ipv4(), *address));
-        addresses.dedup();
-        Ok(addresses)
+    /// The first IP address behind the URL, preferring IPv4.
+    pub(super) fn resolve(&self) -> Result<SocketAddr, String> {
+        if self.is_unix() {
+            return Err(format!("{self} is a Unix socket"));
+        }
+        let found = self.location().to_socket_addrs();
+        let addresses = found.map_err(|error| format!("{self}: cannot resolve the host name: {error}"))?;
+        addresses.min_by_key(|address| (!address.is_ipv4(), *address)).ok_or_else(|| format!("{self} has no address"))
     }
 }
 
 impl std::fmt::Display for Url {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let scheme = if self.is_secure { "https" } else { "http" };
-        write!(formatter, "{scheme}://{}:{}", self.host, self.port)
+        match self {
+            Self::Tcp { is_secure: false, .. } => write!(formatter, "http://{}", self.location()),
+            Self::Tcp { is_secure: true, .. } => write!(formatter, "https://{}", self.location()),
+            Self::Unix(url) => url.fmt(formatter),
+        }
     }
 }
 
@@ -114,13 +140,14 @@ pub(super) fn parse(flag: &str, text: &str) -> Result<Url, String> {
     if text.starts_with(['"', '\'']) || text.ends_with(['"', '\'']) {
         return Err(wrong("contains literal quotes; remove them"));
     }
+    let wrong_socket = |what| format!("--{flag}: '{text}' {what}; use for example unix:///run/sinew/sinew.sock");
+    if let Some(url) = UnixUrl::parse(text).map_err(wrong_socket)? {
+        return Ok(Url::Unix(url));
+    }
     let scheme = text.split_once("://").map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest));
     let (is_secure, rest) = match scheme.as_ref().map(|(scheme, rest)| (&**scheme, *rest)) {
         Some(("http", rest)) => (false, rest),
         Some(("https", rest)) => (true, rest),
-        Some(("unix" | "unixs", _)) => {
-            return Err(format!("--{flag}: unix sockets are not supported; use http://host:port instead of '{text}'"));
-        }
         Some(_) => return Err(wrong("has an unknown scheme")),
         None => return Err(wrong("has no scheme")),
     };
@@ -140,7 +167,7 @@ pub(super) fn parse(flag: &str, text: &str) -> Result<Url, String> {
     if host.contains(['@', ' ', '?', '#']) {
         return Err(wrong("must consist only of scheme, host and port"));
     }
-    Ok(Url { host: host.to_lowercase(), port, is_secure })
+    Ok(Url::Tcp { host: host.to_lowercase(), port, is_secure })
 }
 
 /// Parses the comma-separated list of `flag`. The result is non-empty, sorted and free of duplicates.
@@ -162,9 +189,11 @@ pub(super) fn parse_list(flag: &str, text: &str) -> Result<Vec<Url>, String> {
 pub(super) fn listen_addresses(flag: &str, urls: &[Url]) -> Result<Vec<Listen>, String> {
     let mut bound: Vec<Listen> = Vec::new();
     for url in urls {
-        let addresses = url.resolve().map_err(|reason| format!("--{flag}: {reason}"))?;
-        let address = *addresses.first().ok_or_else(|| format!("--{flag}: {url} has no address"))?;
-        let tls_mode = if url.is_secure { TlsMode::Tls } else { TlsMode::Plain };
+        let address = match url {
+            Url::Tcp { .. } => Address::Tcp(url.resolve().map_err(|reason| format!("--{flag}: {reason}"))?),
+            Url::Unix(url) => Address::Unix(url.path().into()),
+        };
+        let tls_mode = if url.is_secure() { TlsMode::Tls } else { TlsMode::Plain };
         match bound.iter_mut().find(|known| known.address == address) {
             Some(known) if known.tls_mode != tls_mode => known.tls_mode = TlsMode::Both,
             Some(_) => {}
@@ -175,8 +204,9 @@ pub(super) fn listen_addresses(flag: &str, urls: &[Url]) -> Result<Vec<Listen>, 
 }
 
 /// Whether two addresses cannot be bound at the same time.
-pub(super) fn collide(one: SocketAddr, other: SocketAddr) -> bool {
-    let everywhere = |address: SocketAddr| address.ip().is_unspecified();
+pub(super) fn collide(one: &Address, other: &Address) -> bool {
+    let (Address::Tcp(one), Address::Tcp(other)) = (one, other) else { return one == other };
+    let everywhere = |address: &SocketAddr| address.ip().is_unspecified();
     let same_family = one.is_ipv4() == other.is_ipv4();
     one.port() != 0
         && one.port() == other.port()
@@ -185,12 +215,12 @@ pub(super) fn collide(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// The loopback URL with `port`.
 pub(super) fn loopback(port: u16) -> Url {
-    Url { host: Ipv4Addr::LOCALHOST.to_string(), port, is_secure: false }
+    Url::Tcp { host: Ipv4Addr::LOCALHOST.to_string(), port, is_secure: false }
 }
 
 /// The URL etcd advertises by default.
 pub(super) fn localhost(port: u16) -> Url {
-    Url { host: "localhost".to_owned(), port, is_secure: false }
+    Url::Tcp { host: "localhost".to_owned(), port, is_secure: false }
 }
 
 #[cfg(test)]
@@ -213,13 +243,15 @@ mod tests {
         assert_eq!(show("http://127.0.0.1:2379"), Ok("http://127.0.0.1:2379".to_owned()));
         assert_eq!(show(" HTTP://Host.Example:1/ "), Ok("http://host.example:1".to_owned()));
         assert_eq!(show("http://[::1]:2379"), Ok("http://[::1]:2379".to_owned()));
+        assert_eq!(show("unix:/run/A"), Ok("unix:///run/A".to_owned()));
+        assert!(!parse("flag", "unix://0.0.0.0:0").expect("a file name").is_listen_only());
     }
 
     #[test]
     fn wrong_urls_say_what_to_write() {
         for (text, expected) in [
             ("127.0.0.1:2379", "no scheme"),
-            ("unix:///tmp/x", "unix sockets"),
+            ("unix:///tmp/", "does not name a socket file"),
             ("ftp://a:1", "unknown scheme"),
             ("http://a", "no port"),
             ("http://a:x", "up to 65535"),
@@ -241,8 +273,8 @@ mod tests {
     fn hosts_are_resolved_ipv4_first() {
         let url = parse("flag", "http://localhost:2379").expect("fine");
         let addresses = listen_addresses("flag", &[url]).expect("localhost resolves");
-        let address = "127.0.0.1:2379".parse().expect("address");
-        assert_eq!(addresses, [Listen { address, tls_mode: TlsMode::Plain }]);
+        let address = Address::Tcp("127.0.0.1:2379".parse().expect("address"));
+        assert_eq!(addresses, [Listen { address: address.clone(), tls_mode: TlsMode::Plain }]);
         let both = parse_list("flag", "https://127.0.0.1:2379,http://localhost:2379").expect("fine");
         assert_eq!(listen_addresses("flag", &both), Ok(vec![Listen { address, tls_mode: TlsMode::Both }]));
         assert!(parse("flag", "http://0.0.0.0:1").expect("fine").is_wildcard());
@@ -252,11 +284,11 @@ mod tests {
 
     #[test]
     fn wildcards_collide_with_everything_on_their_port() {
-        let address = |text: &str| text.parse::<SocketAddr>().expect("address");
-        assert!(collide(address("0.0.0.0:1"), address("127.0.0.1:1")));
-        assert!(collide(address("127.0.0.1:1"), address("127.0.0.1:1")));
-        assert!(!collide(address("127.0.0.1:1"), address("127.0.0.1:2")));
-        assert!(!collide(address("127.0.0.1:1"), address("127.0.0.2:1")));
-        assert!(!collide(address("127.0.0.1:0"), address("127.0.0.1:0")), "the system picks two ports");
+        let address = |text: &str| Address::Tcp(text.parse().expect("address"));
+        assert!(collide(&address("0.0.0.0:1"), &address("127.0.0.1:1")));
+        assert!(collide(&address("127.0.0.1:1"), &address("127.0.0.1:1")));
+        assert!(!collide(&address("127.0.0.1:1"), &address("127.0.0.1:2")));
+        assert!(!collide(&address("127.0.0.1:1"), &address("127.0.0.2:1")));
+        assert!(!collide(&address("127.0.0.1:0"), &address("127.0.0.1:0")), "the system picks two ports");
     }
 }

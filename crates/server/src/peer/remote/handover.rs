@@ -5,12 +5,10 @@
 
 use std::cell::Cell;
 use std::io;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use base::NodeId;
 use tls::Socket;
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Precedes the hello of a call connection: "SINEWR" and the format version.
@@ -34,7 +32,7 @@ impl Detached {
             Socket::Plain(stream) => stream,
             Socket::Secure(secure) => secure.get_mut().0,
         };
-        *stream = TcpStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+        stream.move_to_this_runtime()?;
         Ok(socket)
     }
 }

@@ -70,11 +70,11 @@ impl Pair {
         [&outbound, &inbound].into_iter().for_each(|stream| stream.set_nodelay(true).unwrap());
         self.connections.start_connecting(NodeId(2));
         let dial = self.node.dials.recv().await.unwrap();
-        assert!(dial.result.send(Ok(Detached::new(Socket::Plain(outbound)))).is_ok());
+        assert!(dial.result.send(Ok(Detached::new(Socket::Plain(outbound.into())))).is_ok());
         while !self.connections.is_open(NodeId(2)) {
             tokio::task::yield_now().await;
         }
-        Socket::Plain(inbound)
+        Socket::Plain(inbound.into())
     }
 
     async fn connected(call_timeout: Duration) -> Self {
