@@ -27,11 +27,26 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("explore", &["base", "kernel", "node", "placement", "txn"]),
     ("storage", &["base", "kernel", "mvcc", "fuzz"]),
     ("api", &[]),
+    ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
     ("client", &["api"]),
     ("tls", &["base"]),
     (
         "server",
-        &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "jobs", "storage", "api", "tls", "fuzz"],
+        &[
+            "base",
+            "kernel",
+            "mvcc",
+            "txn",
+            "node",
+            "watch_hub",
+            "placement",
+            "jobs",
+            "storage",
+            "api",
+            "tls",
+            "etcd_files",
+            "fuzz",
+        ],
     ),
     ("sim", &["base", "kernel", "mvcc", "txn", "placement", "node", "watch_hub", "jobs", "storage", "check"]),
     // For tests only.
@@ -65,14 +80,27 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "fake_server",
             "xtask",
             "client",
+            "etcd_files",
         ],
     ),
     ("xtask", &[]),
 ];
 
 /// Crates that may use sockets, tasks and protobuf.
-const ASYNC_CRATES: &[&str] =
-    &["api", "bench", "check_cluster", "client", "connect", "ctl", "fake_server", "server", "sinew", "tls", "xtask"];
+const ASYNC_CRATES: &[&str] = &[
+    "api",
+    "bench",
+    "check_cluster",
+    "client",
+    "connect",
+    "ctl",
+    "etcd_files",
+    "fake_server",
+    "server",
+    "sinew",
+    "tls",
+    "xtask",
+];
 
 /// Libraries that only those crates may use; `tonic-health` and the like count as `tonic`.
 const ASYNC_LIBRARIES: &[&str] = &["tokio", "tonic", "prost", "hyper", "h2", "tower", "axum"];

@@ -20,6 +20,7 @@ const LAYERED_CRATES: &[&str] = &[
     "client",
     "connect",
     "ctl",
+    "etcd_files",
     "explore",
     "fake_server",
     "fuzz",
