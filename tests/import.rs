@@ -195,6 +195,22 @@ fn a_restart_after_the_finish_continues_above_the_cursor() {
     });
 }
 
+/// A write is marked with an index of group 0, in the position where a command has its kind.
+#[test]
+fn a_write_is_not_taken_for_an_import_at_any_index_of_group_0() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--partitions=2"]).await;
+        let client = cluster.client(0);
+        for _ in 0..64 {
+            client.grant(600).await.expect("a lease");
+            put(&client, KEY, "v").await;
+        }
+    });
+}
+
 /// Reads until `is_done`: every state is one of the source, and none is ahead of a later linearizable read.
 async fn read_meanwhile(client: &Client, source: &Source, is_done: &Cell<bool>) {
     while !is_done.get() {

@@ -16,7 +16,9 @@ use super::transactions::Transactions;
 use crate::config::PartitionConfig;
 use crate::group::{Groups, Pace, Queued, Reader};
 use crate::protocol::{Effect, PeerMessage, ReplyTo, Response};
-use crate::revision_oracle::{Action, Allocator, AuthIndex, End, Extension, Leadership, Message, RevisionOracle, To};
+use crate::revision_oracle::{
+    Action, Allocator, AuthIndex, End, Extension, Leadership, Message, RevisionOracle, To, split_authorized,
+};
 use crate::turn::Turn;
 
 /// How long a request waits for its response before it is resent. It doubles each time, so that a slow response is
@@ -154,8 +156,10 @@ impl OracleDriver {
     /// Whether a command for a partition goes into the log without a revision. On a standby, which issues none, that
     /// includes every command that can do without.
     pub(crate) fn is_bypassed_by(&self, payload: &Bytes) -> bool {
-        mvcc::is_import(payload)
-            || self.oracle.is_standby() && Command::decode(payload.clone()).is_ok_and(|it| !it.needs_revision())
+        // The mark of a client's write is not part of the command, and only `append` removes it.
+        let (None, command) = split_authorized(payload) else { return false };
+        mvcc::is_import(&command)
+            || self.oracle.is_standby() && Command::decode(command).is_ok_and(|it| !it.needs_revision())
     }
 
     /// Starts a request for a revision that no write gets.
