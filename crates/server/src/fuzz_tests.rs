@@ -1,12 +1,16 @@
-//! Fuzz tests for network input: peer frames and handshakes, client requests, and certificates.
+//! Fuzz tests for network input: peer frames and handshakes, client requests in protobuf and JSON, and certificates.
 
 use api::etcdserverpb as pb;
 use bytes::{Bytes, BytesMut};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use mvcc::{Command, Limits, Op};
 use prost::Message;
 
 use crate::client_port::gzip;
 use crate::client_port::unary::PREFIX_BYTES;
+use crate::gateway::requests::Requests;
+use crate::gateway::routes::Routes;
+use crate::gateway::{decode, encode};
 use crate::grpc::convert;
 use crate::peer::frame;
 use crate::peer::hello::{Hello, Welcome};
@@ -100,6 +104,66 @@ fn a_clients_request_is_translated_or_refused() {
             assert_round_trips(&Command::Txn(txn));
         }
     });
+}
+
+/// Requests with the features of the JSON mapping, each for several methods, since unknown fields are ignored.
+const JSON_SEEDS: [&str; 4] = [
+    r#"{"key":"a2V5","value":"dmFs\ndWU=","lease":"7","prevKv":true,"range_end":"AA","sort_order":"DESCEND"}"#,
+    r#"{"compare":[{"key":"aw==","target":"MOD","result":1,"mod_revision":2e1}],
+        "success":[{"request_put":{"key":"aw=="}}],
+        "failure":[{"requestTxn":{"success":[{"request_range":{"key":"-_8","sort_target":null}},{}]}}]}"#,
+    r#"{"create_request":{"key":"aw==","filters":["NOPUT",1],"start_revision":-1}}
+        {"cancel_request":{"watch_id":"0"}}"#,
+    r#"{"job":{"name":"\u00e9\"\\","after":["a"]},"tasks":[{},{"key":"aw=="}],"other":[[{"a":[1.5,null,false]}]]}"#,
+];
+
+#[test]
+fn a_json_request_is_converted_or_refused() {
+    let routes = Routes::new();
+    let paths = ["/v3/kv/put", "/v3/kv/range", "/v3/kv/txn", "/v3/watch", "/v3/sinew/jobs/submit"];
+    let descriptors = paths.map(|path| &routes.find(path).expect("a route").request);
+    let fuzz =
+        JSON_SEEDS.iter().fold(fuzz::Fuzz::new("json", env!("CARGO_MANIFEST_DIR")), |fuzz, seed| fuzz.seed(*seed));
+    let mut converted = 0;
+    fuzz.slow(2).run(|input| {
+        for descriptor in descriptors {
+            let Ok(message) = decode::message(descriptor, input) else { continue };
+            let mut json = Vec::new();
+            encode::message(descriptor, &message.slice(PREFIX_BYTES..), &mut json).expect("a valid message");
+            assert_eq!(decode::message(descriptor, &json), Ok(message), "the JSON form does not mean the same");
+            converted += 1;
+        }
+    });
+    assert!(converted > JSON_SEEDS.len() * paths.len(), "only {converted} inputs were valid");
+}
+
+#[test]
+fn a_stream_of_json_requests_is_split_or_refused() {
+    let descriptor = Routes::new().find("/v3/watch").expect("a route").request.clone();
+    let fuzz = fuzz::Fuzz::new("json_streams", env!("CARGO_MANIFEST_DIR")).seed(JSON_SEEDS.join("\n"));
+    fuzz.seed(JSON_SEEDS[2]).slow(4).run(|input| {
+        let read = |piece_bytes| {
+            let pieces: Vec<_> = input.chunks(piece_bytes).map(Bytes::copy_from_slice).collect();
+            let input = stream::iter(pieces).map(Ok).boxed();
+            let mut requests = Requests::new(input, descriptor.clone(), <_>::default(), 1024);
+            let next = || requests.next().now_or_never().expect("all input has arrived").ok().flatten();
+            std::iter::from_fn(next).collect::<Vec<_>>()
+        };
+        assert_eq!(read(7), read(4096), "the requests depend on how the stream arrives");
+    });
+}
+
+/// Mutations of small seeds do not reach the limits, so these inputs are built for them.
+#[test]
+fn the_memory_of_a_json_request_is_bounded() {
+    let descriptor = Routes::new().find("/v3/kv/txn").expect("a route").request.clone();
+    let list = |element: &str, count| format!(r#"{{"success":[{}{{}}]}}"#, element.repeat(count));
+    let fuzz = fuzz::Fuzz::new("large_json", env!("CARGO_MANIFEST_DIR"))
+        .seed(list(r#"{"request_put":{"lease":1}},"#, 33_000))
+        .seed(list(r#"{"request_put":{"lease":1}},"#, 140_000))
+        .seed(list("{},", 1_300_000))
+        .seed("[".repeat(4_000_000));
+    fuzz.allocating(48 << 20).slow(10_000).run(|input| drop(decode::message(&descriptor, input)));
 }
 
 #[test]

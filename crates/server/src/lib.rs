@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`start`] | starts and stops all threads; determines this member's identity; restores snapshots |
 //! | [`client_port`] | accepts client connections; decodes calls and encodes responses |
+//! | [`gateway`] | the JSON gateway: transcodes HTTP and WebSocket requests to gRPC calls |
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
 //! | [`jobs`] | the `Jobs` service: assigns tasks to workers, and does the housekeeping of jobs |
 //! | [`grpc`] | one file for each other gRPC service: converts wire types and delegates |
@@ -32,6 +33,7 @@ pub mod config;
 mod errors;
 #[cfg(test)]
 mod fuzz_tests;
+mod gateway;
 mod grpc;
 mod host;
 mod http;
@@ -47,12 +49,17 @@ mod watch;
 
 pub use access::{AccessConfig, AuditLog, CertificateName, TokenKind};
 pub use config::{
-    API_VERSION, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, SLOW_REQUEST, TlsMode,
+    API_VERSION, Address, AllowList, AutoCompaction, ClientPing, ClusterState, Config, GatewayUrls, HostName,
+    HttpConfig, InitialMember, Listen, PRIVATE_SOCKET_MODE, SLOW_REQUEST, TlsMode, WebOrigin,
 };
 pub use shared::peer_url::same_peer_urls;
 pub use shared::readiness::Readiness;
+pub use start::export::{Exported, export_to_etcd};
 pub use start::identity::{first_peer_url, knows_its_cluster};
+pub use start::input::{Input, InputOptions, Summary, summary};
+pub use start::progress::Progress;
 pub use start::recover::{RecoverOptions, Recovered, RecoverySource, recover};
-pub use start::restore::{Summary, restore, summary};
+pub use start::restore::{RestoreOptions, Restored, restore};
 pub use start::saved_keys::SavedKeys;
+pub use start::saved_users::saved_users;
 pub use start::{Server, StartError};

@@ -1,13 +1,51 @@
-//! The body of a response to a client.
+//! The bodies of a client's request and of its response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
 use tonic::Status;
 
 use crate::client_port::unary::UnaryBody;
+
+/// The body of a request. An enum, so that the services are compiled for one type and gRPC needs no box.
+pub(crate) enum RequestBody {
+    /// The bytes that the client sends.
+    Direct(Incoming),
+    /// The messages that the gateway has converted.
+    Json(tonic::body::Body),
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        match &mut *self {
+            Self::Direct(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
+            Self::Json(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Direct(body) => body.is_end_stream(),
+            Self::Json(body) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Direct(body) => body.size_hint(),
+            Self::Json(body) => body.size_hint(),
+        }
+    }
+}
 
 /// The body of a response.
 pub(crate) enum AnswerBody {

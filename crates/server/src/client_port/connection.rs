@@ -9,15 +9,18 @@ use std::time::Duration;
 use base::limits::REQUEST_HEADER_BYTES_MAX;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use tls::Socket;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client_port::authority::AnyAuthority;
+use crate::client_port::presence::{Monitored, Presence};
 use crate::config::ClientPing;
 use crate::shared::port::PortProtocol;
 
-/// A connection must finish its first request's headers in this time.
+/// A connection must send its first bytes, and complete a TLS handshake, in this time.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// An HTTP/1 connection must send the headers of its next request in this time. It is far longer than the intervals of
+/// polling clients: one that reuses a connection just as it is closed cannot know whether its write was applied.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes a client may send ahead on one call: a large value arrives without waiting for a window update.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 /// The flow control window for all calls of a connection together. No memory is allocated for it, but `h2` derives from
@@ -42,9 +45,10 @@ const CANCELLED_AHEAD_MAX: usize = 65_536;
 /// the client was still sending when its response was complete.
 const REFUSED_STREAMS_MAX: usize = 100_000;
 
-/// Wraps a client's socket for HTTP.
-pub(crate) fn io(stream: Socket) -> impl AsyncRead + AsyncWrite + Unpin {
-    AnyAuthority::new(tls::Coalesced::new(stream))
+/// Wraps a client's socket for HTTP. Each HTTP/1 request on it needs the [`Presence`] as an extension.
+pub(crate) fn io<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> (impl AsyncRead + AsyncWrite + Unpin, Presence) {
+    let presence = Presence::default();
+    (Monitored::new(AnyAuthority::new(tls::Coalesced::new(stream)), presence.clone()), presence)
 }
 
 /// The protocols of the client port.
@@ -92,9 +96,10 @@ pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecut
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
+        .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(REQUEST_HEADER_BYTES_MAX as usize)
-        // A probe made of a shell and `nc` closes its sending side before it reads the response.
+        // A probe made of a shell and `nc` closes its sending side before it reads the response. See
+        // `presence` for the requests that end when their client does so.
         .half_close(true);
     builder
 }

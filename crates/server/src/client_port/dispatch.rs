@@ -7,6 +7,7 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::kv_server::Kv as _;
 use api::etcdserverpb::lease_server::Lease as _;
+use api::sinew::v1::import_server::ImportServer;
 use api::sinew::v1::insight_server::InsightServer;
 use api::sinew::v1::jobs_server::JobsServer;
 use api::sinew::v1::nodes_server::NodesServer;
@@ -14,6 +15,7 @@ use api::sinew::v1::partitions_server::PartitionsServer;
 use api::v3electionpb::election_server::ElectionServer;
 use api::v3lockpb::lock_server::LockServer;
 use base::limits;
+use futures_util::future::Either;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use tokio::sync::watch;
@@ -27,16 +29,17 @@ use tonic_prost::ProstCodec;
 use tower::Service as _;
 
 use crate::access::Access;
-use crate::client_port::body::AnswerBody;
+use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::call_options::{CallOptions, LeaderWait};
 use crate::client_port::counted::{self, Received};
 use crate::client_port::open_calls::{self, OpenBody, OpenCalls};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
-use crate::client_port::{gzip, streaming, unary};
+use crate::client_port::{gzip, json_calls, streaming, unary};
 use crate::config::{ClientPing, Config};
 use crate::errors;
+use crate::gateway::{self, Gateway};
 use crate::grpc::{
-    AuthService, ClusterService, ElectionService, InsightService, KvService, LeaseService, LockService,
+    AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService, LockService,
     MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
 };
 use crate::http::Endpoints;
@@ -57,6 +60,7 @@ const CLUSTER: &str = "/etcdserverpb.Cluster/";
 const LOCK: &str = "/v3lockpb.Lock/";
 const ELECTION: &str = "/v3electionpb.Election/";
 const AUTH: &str = "/etcdserverpb.Auth/";
+const IMPORT: &str = "/sinew.v1.Import/";
 const INSIGHT: &str = "/sinew.v1.Insight/";
 const PARTITIONS: &str = "/sinew.v1.Partitions/";
 const NODES: &str = "/sinew.v1.Nodes/";
@@ -84,9 +88,10 @@ pub(crate) struct Services {
     leader_wait: LeaderWait,
     slow_log: Arc<SlowLog>,
     endpoints: Endpoints,
+    pub(super) gateway: Gateway,
     watches: Arc<WatchService>,
     calls: Arc<Calls>,
-    open: OpenCalls,
+    pub(super) open: OpenCalls,
     /// The largest message of a request, in bytes.
     receive_max: usize,
     kv_calls: KvService,
@@ -98,6 +103,7 @@ pub(crate) struct Services {
     lock: LockServer<LockService>,
     election: ElectionServer<ElectionService>,
     auth: pb::auth_server::AuthServer<AuthService>,
+    import: ImportServer<ImportService>,
     insight: InsightServer<InsightService>,
     partitions: PartitionsServer<PartitionsService>,
     nodes: NodesServer<NodesService>,
@@ -128,6 +134,9 @@ impl Services {
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
         let auth = pb::auth_server::AuthServer::new(AuthService::new(state, path)).accept_compressed(GZIP);
+        let import = ImportServer::new(ImportService::new(config, state, path))
+            .max_decoding_message_size(ImportService::request_bytes_max(config))
+            .accept_compressed(GZIP);
         let insight = InsightServer::new(InsightService::new(state, path)).accept_compressed(GZIP);
         let partitions = PartitionsServer::new(PartitionsService::new(state, path)).accept_compressed(GZIP);
         let nodes = NodesServer::new(NodesService::new(state, path)).accept_compressed(GZIP);
@@ -145,6 +154,7 @@ impl Services {
             leader_wait: LeaderWait::new(config, state),
             slow_log: Arc::new(SlowLog::new(config, state)),
             endpoints: Endpoints::new(state, path),
+            gateway: Gateway::new(receive_max),
             watches: Arc::new(WatchService::new(config, state, path, hub)),
             calls,
             open: OpenCalls::default(),
@@ -158,6 +168,7 @@ impl Services {
             lock,
             election,
             auth,
+            import,
             insight,
             partitions,
             nodes,
@@ -178,6 +189,20 @@ impl Services {
         self: Arc<Self>,
         connection: &Arc<Connection>,
         request: Request<Incoming>,
+    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
+        if gateway::is_path(request.uri().path()) {
+            // Boxed, so that it does not enlarge the future of every gRPC call.
+            Either::Left(Box::pin(json_calls::respond(self, Arc::clone(connection), request)))
+        } else {
+            Either::Right(self.call(connection, request.map(RequestBody::Direct)))
+        }
+    }
+
+    /// Serves a gRPC call, or a request for one of the [`Endpoints`].
+    pub(super) fn call(
+        self: Arc<Self>,
+        connection: &Arc<Connection>,
+        request: Request<RequestBody>,
     ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
         let open = self.open.begin(&request);
         let is_grpc = request.method() == http::Method::POST;
@@ -200,7 +225,7 @@ impl Services {
     fn dispatch(
         self: Arc<Self>,
         connection: ConnectionId,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         call: Option<Call>,
     ) -> ResponseFuture {
         if request.method() != http::Method::POST {
@@ -228,7 +253,7 @@ impl Services {
     /// Serves one of the most frequent calls.
     fn unary<M, R>(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         call: Option<Call>,
         handler: Handler<M, R>,
     ) -> ResponseFuture
@@ -255,7 +280,7 @@ impl Services {
     fn watch(
         self: Arc<Self>,
         connection: ConnectionId,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         call: Option<Call>,
     ) -> ResponseFuture {
         Box::pin(async move {
@@ -278,9 +303,9 @@ impl Services {
         })
     }
 
-    fn other(self: Arc<Self>, request: Request<Incoming>, call: Option<Call>) -> ResponseFuture {
+    fn other(self: Arc<Self>, request: Request<RequestBody>, call: Option<Call>) -> ResponseFuture {
         Box::pin(async move {
-            let grpc = request.method() == http::Method::POST;
+            let grpc = request.method() == http::Method::POST && (is_grpc(&request) || self.has_method(&request));
             let options = if grpc { CallOptions::read(request.headers()) } else { None };
             let request = request.map(|body| counted::request(call.as_ref(), body));
             let serving = async {
@@ -306,7 +331,17 @@ impl Services {
         })
     }
 
-    async fn any(&self, request: Request<Received<Incoming>>, grpc: bool) -> Result<Response<AnswerBody>, Infallible> {
+    /// Whether the path of a request names a gRPC method.
+    fn has_method<B>(&self, request: &Request<B>) -> bool {
+        let path = request.uri().path();
+        path.starts_with(HEALTH) || path.starts_with(REFLECTION) || self.gateway.is_grpc_path(path)
+    }
+
+    async fn any(
+        &self,
+        request: Request<Received<RequestBody>>,
+        grpc: bool,
+    ) -> Result<Response<AnswerBody>, Infallible> {
         let path = request.uri().path();
         let response = if grpc && path.starts_with(KV) {
             self.kv.clone().call(request).await?
@@ -322,6 +357,8 @@ impl Services {
             self.election.clone().call(request).await?
         } else if grpc && path.starts_with(AUTH) {
             self.auth.clone().call(request).await?
+        } else if grpc && path.starts_with(IMPORT) {
+            self.import.clone().call(request).await?
         } else if grpc && path.starts_with(INSIGHT) {
             self.insight.clone().call(request).await?
         } else if grpc && path.starts_with(PARTITIONS) {
@@ -335,7 +372,7 @@ impl Services {
         } else if is_grpc(&request) {
             tonic::Status::from(errors::unknown_method(path)).into_http()
         } else {
-            self.endpoints.serve(&request).await.map(Body::new)
+            self.endpoints.serve(&request.map(drop)).await.map(Body::new)
         };
         Ok(response.map(AnswerBody::from))
     }
@@ -365,7 +402,7 @@ fn health_and_reflection() -> (Routes, HealthReporter) {
     (routes, reporter)
 }
 
-fn is_grpc<B>(request: &Request<B>) -> bool {
+pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }

@@ -14,6 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
 use crate::client_port::body::AnswerBody;
+use crate::client_port::presence::Required;
 use crate::client_port::slow_calls::TimedCall;
 use crate::errors;
 
@@ -39,7 +40,7 @@ impl OpenCalls {
 impl OpenCall {
     /// Keeps the call open until the end of `response`.
     pub(crate) fn hold<B>(self, response: Response<B>, timed: Option<TimedCall>) -> Response<OpenBody<B>> {
-        response.map(|inner| OpenBody { inner, _call: Some(self), _timed: timed })
+        response.map(|inner| OpenBody { inner, _call: Some(self), _timed: timed, _required: None })
     }
 }
 
@@ -51,11 +52,7 @@ impl Drop for OpenCall {
 
 /// The response to a call that exceeds the limit.
 pub(crate) fn refusal() -> Response<OpenBody<AnswerBody>> {
-    Status::from(errors::overloaded()).into_http().map(|body| OpenBody {
-        inner: AnswerBody::Unary(body),
-        _call: None,
-        _timed: None,
-    })
+    Status::from(errors::overloaded()).into_http().map(OpenBody::uncounted)
 }
 
 /// A response body that keeps its call counted as open.
@@ -63,6 +60,19 @@ pub(crate) struct OpenBody<B> {
     inner: B,
     _call: Option<OpenCall>,
     _timed: Option<TimedCall>,
+    _required: Option<Required>,
+}
+
+impl<B> OpenBody<B> {
+    /// A body that belongs to no open call.
+    pub(crate) const fn uncounted(inner: B) -> Self {
+        Self { inner, _call: None, _timed: None, _required: None }
+    }
+
+    /// Requires the client to be present until the end of the body.
+    pub(crate) fn requiring(self, required: Option<Required>) -> Self {
+        Self { _required: required, ..self }
+    }
 }
 
 impl<B: Body + Unpin> Body for OpenBody<B> {

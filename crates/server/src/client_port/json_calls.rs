@@ -1,0 +1,50 @@
+//! Connects the JSON gateway to the dispatch of gRPC calls.
+//!
+//! Invariant: a call of the gateway counts as one open call from its headers on, and ends when its client leaves.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use http::{Request, Response};
+use hyper::body::Incoming;
+use tonic::body::Body;
+
+use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::dispatch::Services;
+use crate::client_port::open_calls::{OpenBody, OpenCall};
+use crate::client_port::presence::Presence;
+use crate::errors;
+use crate::gateway::{self, Dispatch};
+use crate::shared::clients::Connection;
+
+/// Serves a request for one of the gateway's paths.
+pub(super) async fn respond(
+    services: Arc<Services>,
+    connection: Arc<Connection>,
+    mut request: Request<Incoming>,
+) -> Result<Response<OpenBody<AnswerBody>>, Infallible> {
+    let required = request.extensions_mut().remove::<Presence>().map(Presence::require);
+    let response = match services.open.begin(&request) {
+        Some(receiving) => {
+            let call = JsonCall { services: Arc::clone(&services), connection, receiving };
+            services.gateway.serve(request, call).await
+        }
+        None => gateway::refusal(&errors::overloaded().into()),
+    };
+    Ok(response.map(|body| OpenBody::uncounted(body.into()).requiring(required)))
+}
+
+struct JsonCall {
+    services: Arc<Services>,
+    connection: Arc<Connection>,
+    /// Counts the call until the dispatch does.
+    receiving: OpenCall,
+}
+
+impl Dispatch for JsonCall {
+    async fn call(self, request: Request<Body>) -> Response<Body> {
+        drop(self.receiving);
+        let Ok(response) = self.services.call(&self.connection, request.map(RequestBody::Json)).await;
+        response.map(Body::new)
+    }
+}
