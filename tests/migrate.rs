@@ -2,13 +2,14 @@
 
 use std::fs::{self, File};
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, TxnRequest};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::auth::{Admin, sign_in, sign_in_with};
-use crate::client::{Client, put_op};
+use crate::client::{Client, create_request, put_op};
 use crate::cluster::{Cluster, binary, is_reference};
 use crate::snapshot::{restore_words, sinew};
 use crate::watch::{Stream, compact, from, prefix, put};
@@ -168,15 +169,16 @@ fn users_are_copied_from_a_source_with_gaps_only_when_they_change() {
     run(async {
         let source = Cluster::start_with(1, &["--partitions", "4", "--bcrypt-cost", "4"]).await;
         put(&source.client(0), "k", "v").await;
+        let mut admin = Admin::new(source.client(0).channel());
+        admin.add_user("bob", None).await;
         let target = standby_of(&source, 1, &[]).await;
         // A failed transaction may consume a revision without an event.
-        source.client(0).txn(crate::client::create_request("k", "w")).await.expect("a transaction");
+        source.client(0).txn(create_request("k", "w")).await.expect("a transaction");
         let line = migrate(&source, &target);
         let follower = Follower::start(&line, &[("SINEW_USER", "root:root"), ("SINEW_FROM_USER", "root:root")]);
         follower.prints("Caught up at revision").await;
         assert!(!follower.output().contains("snapshot"), "{}", follower.output());
 
-        let mut admin = Admin::new(source.client(0).channel());
         admin.add_user("alice", None).await;
         admin.enable().await;
         let copy = target.client(0);
@@ -211,11 +213,12 @@ fn the_finish_refuses_client_writes_but_not_expiring_leases() {
         let source = Cluster::start(1).await;
         let client = source.client(0);
         let mut leases = Vec::new();
-        for number in 0..40 {
+        for number in 0..60 {
             leases.push(client.grant(600).await.expect("a lease"));
             client.put_leased(&format!("leased/{number}"), leases[number]).await;
         }
-        let target = standby_of(&source, 1, &[]).await;
+        let target = standby_of(&source, 1, &["--partitions", "4"]).await;
+        let follower = Follower::start(&migrate(&source, &target), &[]);
         let finish = format!("{} --finish", migrate(&source, &target));
         let write = async {
             loop {
@@ -232,10 +235,11 @@ fn the_finish_refuses_client_writes_but_not_expiring_leases() {
         let expire = async {
             for &id in &leases[1..] {
                 client.leases().lease_revoke(LeaseRevokeRequest { id }).await.expect("a revocation");
-                tokio::time::sleep(std::time::Duration::from_millis(40)).await;
+                tokio::time::sleep(Duration::from_millis(40)).await;
             }
         };
         tokio::join!(check(0, &finish, "The import is finished"), expire);
+        follower.succeeds("The import is finished").await;
         let copy = target.client(0);
         assert_eq!(copy.keep_alive(leases[0]).await.expect("a renewal"), 600);
         assert_eq!(copy.keep_alive(leases[1]).await.expect("a renewal"), 0);

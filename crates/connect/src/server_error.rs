@@ -45,12 +45,14 @@ pub enum ServerError {
     Compacted,
     /// The range is too large to delete in one request.
     DeleteTooLarge,
+    /// The finish of an import has begun, so it accepts no more changes.
+    ImportFrozen,
     /// The server does not implement the method.
     Unimplemented,
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 19] = [
+const PREFIXES: [(&str, ServerError); 20] = [
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
     ("etcdserver: revision of auth store is old", ServerError::StaleToken),
@@ -69,6 +71,7 @@ const PREFIXES: [(&str, ServerError); 19] = [
     ("etcdserver: mvcc: required revision has been compacted", ServerError::Compacted),
     // Sent only by Sinew.
     ("etcdserver: too much to delete", ServerError::DeleteTooLarge),
+    ("sinew: the import is being finished", ServerError::ImportFrozen),
     ("no leader in ", ServerError::PartitionsWithoutLeader),
     // The gRPC code, as `describe` formats it.
     ("rpc error: code = Unimplemented", ServerError::Unimplemented),

@@ -80,7 +80,7 @@ impl<'a, 'b> Copier<'a, 'b> {
         Ok(())
     }
 
-    /// Waits for changes and copies them, with those that have arrived meanwhile. Returns false if the cursor has moved.
+    /// Waits for changes and copies them, with those that arrive meanwhile. Returns false if the cursor has moved.
     async fn copy_next(&mut self) -> Result<bool, Error> {
         let mut next = match self.first.take() {
             Some(update) => Some(update),

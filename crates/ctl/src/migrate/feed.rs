@@ -1,6 +1,6 @@
 //! A watch of all keys of a store, and how far it is known to be complete.
 //!
-//! Invariant: [`Update::complete`] never passes an event that is still to come. Before etcd 3.4.31 and 3.5.13 a progress
+//! Invariant: [`Update::complete`] never passes an undelivered event. Before etcd 3.4.31 and 3.5.13 a progress
 //! notification may overtake events, so none is requested from 3.4 or 3.5. Those releases do not need any, because each
 //! of their revisions has an event. Sinew's revisions may have gaps, which only progress notifications close.
 
@@ -123,8 +123,8 @@ impl<'a> Feed<'a> {
 /// The error if `store` no longer has the changes after `revision`.
 pub(super) fn compacted(store: &Store, revision: i64) -> Error {
     Error::fatal(format!(
-        "{} has compacted its history beyond revision {revision}, so the changes since then cannot be read. Restore the \
-         target from a newer snapshot, and make the source retain its history until `sinew migrate` has caught up \
+        "{} has compacted its history beyond revision {revision}, so the changes since then cannot be read. Restore \
+         the target from a newer snapshot, and make the source retain its history until `sinew migrate` has caught up \
          (--auto-compaction-retention; in Kubernetes, the API server's --etcd-compaction-interval)",
         store.name()
     ))

@@ -10,6 +10,7 @@ use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use api::sinew::v1::ImportFinishRequest;
 use connect::Failure;
+use connect::server_error::ServerError;
 use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
@@ -37,6 +38,14 @@ struct Observation {
 
 /// Finishes the import, and returns the last imported revision.
 pub(super) async fn run(context: &Context<'_>, assumes_same_passwords: bool) -> Result<i64, Error> {
+    match finish_if_quiet(context, assumes_same_passwords).await {
+        // An earlier finish was interrupted after it had fixed the last revision.
+        Err(error) if error.is(ServerError::ImportFrozen) => force(&context.target).await,
+        result => result,
+    }
+}
+
+async fn finish_if_quiet(context: &Context<'_>, assumes_same_passwords: bool) -> Result<i64, Error> {
     let status = context.status().await?;
     let first = observe(context).await?;
     let quiet_at = Instant::now() + QUIET_TIME;
@@ -53,8 +62,8 @@ pub(super) async fn run(context: &Context<'_>, assumes_same_passwords: bool) -> 
         let last = observe(context).await?;
         if let Some(write) = first_write(context, &first, &last).await? {
             return Err(Error::fatal(format!(
-                "the source is still being written to: {write}. Stop all its clients and repeat the command; the target \
-                 is still a standby"
+                "the source is still being written to: {write}. Stop all its clients and repeat the command; the \
+                 target is still a standby"
             )));
         }
         let cursor = cursor.max(copier.catch_up(last.revision).await?);
@@ -85,9 +94,9 @@ pub(super) async fn check_afterwards(context: &Context<'_>, cursor: i64) -> Resu
     match write.await {
         Ok(None) => Ok(()),
         Ok(Some(write)) => Err(Failure::Request(format!(
-            "THE SOURCE CHANGED AFTER THE SWITCH: {write}, and the target has only the changes up to revision {cursor}. \
-             Stop the clients that still use the source. This command lists what they wrote: sinew watch \"\" --prefix \
-             --rev {} --endpoints SOURCE",
+            "THE SOURCE CHANGED AFTER THE SWITCH: {write}, and the target has only the changes up to revision \
+             {cursor}. Stop the clients that still use the source. This command lists what they wrote: sinew watch \
+             \"\" --prefix --rev {} --endpoints SOURCE",
             cursor + 1
         ))),
         Err(error) => Err(Failure::Request(format!(

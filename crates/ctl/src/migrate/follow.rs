@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use connect::server_error::ServerError;
 use tokio::time::{Instant, sleep};
 
 use super::changes::Copier;
@@ -36,8 +37,14 @@ pub(super) async fn run(context: &Context<'_>) -> Result<i64, Error> {
         {
             return Ok(status.cursor);
         }
-        let Error::Unavailable(reason) = error else { return Err(error) };
-        context.report(&format!("Warning: {reason}; retrying"))?;
+        match error {
+            Error::Unavailable(reason) => context.report(&format!("Warning: {reason}; retrying"))?,
+            // With several partitions the finish has several steps, and leases keep expiring at the source.
+            error if error.is(ServerError::ImportFrozen) => {
+                context.report("Waiting for the finish to complete; if it was interrupted, repeat it")?;
+            }
+            error => return Err(error),
+        }
         sleep(RESTART_BACKOFF).await;
     }
 }

@@ -94,7 +94,9 @@ pub(crate) async fn run(
     tokio::select! {
         result = migrate(arguments, &context, out) => result,
         () = signals::stop() => match arguments.finish {
-            true => Err(Failure::Request("interrupted; the import may or may not be finished: repeat the command".to_owned())),
+            true => Err(Failure::Request(
+                "interrupted; the import may or may not be finished: repeat the command".to_owned(),
+            )),
             false => Ok(context.report("Interrupted. Repeat the command to resume")?),
         },
     }

@@ -33,10 +33,13 @@ impl UsersState {
     pub(super) async fn is_copied(&self, context: &Context<'_>) -> Result<bool, Error> {
         Ok(match self {
             Self::Versioned(version) => {
-                let (status, is_enabled) = tokio::try_join!(context.status(), context.target.is_auth_enabled())?;
+                let (status, own) = tokio::try_join!(context.status(), context.target.auth_version())?;
+                let Some(own) = own else { return Ok(false) };
+                // Until users are imported, a standby has the auth revision of the snapshot that it was restored from.
+                let copied = if status.auth_revision == 0 { own.revision } else { status.auth_revision };
                 // Without users there are no hashes, and the revisions need not be known.
-                is_enabled == version.is_enabled
-                    && (status.auth_revision == version.revision || has_same_roles_and_no_users(context).await?)
+                own.is_enabled == version.is_enabled
+                    && (copied == version.revision || has_same_roles_and_no_users(context).await?)
             }
             Self::Listed(users) => *users == context.target.users().await?,
         })

@@ -226,7 +226,8 @@ impl Store {
         Ok(link)
     }
 
-    /// Reads the revision at one member. Afterwards that member has applied everything that was committed before, including leases and users.
+    /// Reads the revision at one member. Afterwards that member has applied everything that was committed before,
+    /// including leases and users.
     pub(crate) async fn revision_at(&self, link: &Link) -> Result<i64, Error> {
         // This range is almost certainly empty, but reading it involves every partition.
         let (key, range_end) = (Bytes::from_static(b"health"), Bytes::from_static(b"health!"));

@@ -84,7 +84,7 @@ async fn verify(arguments: &VerifyArgs, this: &Store, other: &Store) -> Result<R
     };
     let revisions = arguments.rev.or(common).map_or(latest, |revision| (revision, revision));
     let mut report = Report::new(revisions, latest, arguments.limit);
-    // A higher revision is harmless, for example after a restore with a bump. A lower one breaks clients that move here.
+    // A higher revision is harmless, for example after a restore with a bump. A lower one breaks moving clients.
     if revisions.0 < revisions.1 {
         report.add(Difference::revision(revisions.0, revisions.1));
     }
