@@ -186,7 +186,8 @@ impl From<serde_json::Error> for Invalid {
     fn from(error: serde_json::Error) -> Self {
         let (line, column, text) = (error.line(), error.column(), error.to_string());
         let reason = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
-        Self { line, column, reason: reason.chars().take(REASON_CHARS_MAX).collect() }
+        // The parser reports column 0 for an error before the first character of a line.
+        Self { line, column: column.max(1), reason: reason.chars().take(REASON_CHARS_MAX).collect() }
     }
 }
 
