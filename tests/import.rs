@@ -422,3 +422,34 @@ fn imported_users_authenticate_and_only_root_imports() {
         assert_refused(client.kv().put(with(alice, put_request(KEY, "v"))).await, Code::PermissionDenied, "denied");
     });
 }
+
+#[test]
+fn steps_are_audited_and_have_their_own_size_limit() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (mut cluster, mut source) = (standby(1, &["--partitions=2"]).await, Source::new(8));
+        let log = cluster.nodes[0].data_dir.with_extension("audit");
+        cluster.kill(0);
+        cluster.nodes[0].flags.extend([format!("--audit-log={}", log.display()), "--max-request-bytes=4096".into()]);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        let client = cluster.client(0);
+        let bytes_max = usize::try_from(client.import_status().await.request_bytes_max).expect("a size");
+        let batch = source.put(&[KEY.to_owned()], 0);
+        let sized = |bytes| {
+            let mut batch = batch.clone();
+            batch.events[0].kv.as_mut().expect("a pair").value = vec![0; bytes].into();
+            batch
+        };
+        assert_refused(client.import().changes(sized(bytes_max)).await, Code::OutOfRange, &bytes_max.to_string());
+        assert_eq!(client.import_changes(&sized(bytes_max - 100)).await, source.revision);
+        assert_eq!(client.get(KEY).await.expect("a read").kvs[0].value.len(), bytes_max - 100);
+        eventually("the step is audited", || async {
+            let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+            if text.contains("Import/Changes") { Ok(()) } else { Err(text) }
+        })
+        .await;
+    });
+}
