@@ -61,6 +61,7 @@ impl Exporter {
         let gauges = Gauges {
             member: me,
             is_learner: self.node_status.is_learner(),
+            is_standby: self.stores.is_importing(),
             keys: state.as_ref().map_or(0, |state| state.keys),
             has_leader: status.leader.is_some(),
             partitions: (!leaders.is_empty()).then(|| (self.stores.groups(Reach::All).len(), lacking)),
