@@ -318,7 +318,7 @@ def maintenance(curl: Curl) -> None:
     curl.call("invalid version", "maintenance/downgrade", {"action": "VALIDATE", "version": "none"})
     pieces = [json.loads(line)["result"] for line in curl.send("/v3/maintenance/snapshot", {}).text.splitlines()]
     blobs = [base64.b64decode(piece["blob"]) for piece in pieces]
-    show("snapshot: several blobs, and none remaining", [len(blobs) > 1, "remaining_bytes" not in pieces[-1]])
+    show("snapshot: every piece has data, and nothing remains", [all(blobs), "remaining_bytes" not in pieces[-1]])
 
 
 def authentication(curl: Curl) -> None:
@@ -366,7 +366,7 @@ def tokens(anonymous: Curl) -> None:
     alice.call("not root", "auth/user/list", {})
     alice.call("error in a stream", "maintenance/snapshot", {})
     with alice.stream("watch", {"create_request": {"key": encode("curl/a")}}) as messages:
-        show("watch without permission", comparable(next(messages)))
+        show("watch without permission", comparable(next(messages), ("header",)))
     # etcd 3.5 does not recognize the token of a WebSocket, so there is nothing to compare with.
     if "SINEW" not in os.environ:
         return

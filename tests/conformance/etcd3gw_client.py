@@ -118,8 +118,9 @@ def leases(client: Etcd3Client, peer: Etcd3Client) -> None:
 
 def watches(client: Etcd3Client, peer: Etcd3Client) -> None:
     events: queue.Queue[Event] = queue.Queue()
-    # The constructor returns once the response has begun, that is, after the watch was created.
-    watcher = Watcher(client, "gw/w/", events.put, range_end="gw/w0", prev_kv=True)
+    # The constructor does not wait until the watch has been created.
+    now = int(client.transaction({})["header"]["revision"])
+    watcher = Watcher(client, "gw/w/", events.put, range_end="gw/w0", start_revision=now + 1, prev_kv=True)
     peer.put("gw/w/a", "1")
     # The client parses chunk by chunk, so even a large message must be a single one.
     large = pair("gw/w/b", "x" * 200_000)

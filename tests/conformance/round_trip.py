@@ -21,6 +21,9 @@ INVALID_ARGUMENT, PERMISSION_DENIED, OUT_OF_RANGE = 3, 7, 11
 # The exit code of `sinew verify`.
 STORES_DIFFER = 4
 
+# What a store holds, by kind and name.
+Contents = dict[tuple[str, str], object]
+
 
 def churn(store: Store, generator: random.Random, leases: list[int]) -> int:
     """Writes a random history across directories, and returns its last revision."""
@@ -88,19 +91,24 @@ def access(endpoint: str, user: str) -> list[tuple[str, bool]]:
     return found
 
 
-def contents(store: Store, floor: int) -> dict[tuple[str, str], object]:
-    """Everything in a store, by kind and name."""
-    found: dict[tuple[str, str], object] = {}
-    pairs = store.call("kv/range", prefix(""))["kvs"]
-    found |= {("key", each["key"]): each for each in pairs}
-    found |= {("old key", each["key"]): each for each in store.call("kv/range", prefix("", revision=floor))["kvs"]}
+def history(store: Store, floor: int) -> Contents:
+    """The keys at the compaction floor, and all later events."""
+    found: Contents = {("old key", it["key"]): it for it in store.call("kv/range", prefix("", revision=floor))["kvs"]}
     below_floor = {"key": encode("last"), "revision": floor - 1}
     found["floor", "readable below"] = succeeds(store, "kv/range", below_floor, OUT_OF_RANGE)
+    last = int(store.call("kv/range", {"key": encode("last")})["kvs"][0]["mod_revision"])
     # With several partitions, the events of one revision have no defined order.
-    for event in store.events(floor + 1, max(int(each["mod_revision"]) for each in pairs)):
+    for event in store.events(floor + 1, last):
         name = ("event", f"{event['kv']['mod_revision']} {event['kv']['key']}")
         same(f"{name} is repeated", False, name in found)
         found[name] = event
+    return found
+
+
+def contents(store: Store, floor: int | None) -> Contents:
+    """Everything in a store, with its history if the compaction floor is given."""
+    found = history(store, floor) if floor else {}
+    found |= {("key", each["key"]): each for each in store.call("kv/range", prefix(""))["kvs"]}
     for lease in store.call("lease/leases")["leases"]:
         details = store.call("lease/timetolive", {"ID": lease["ID"], "keys": True})
         found["lease", lease["ID"]] = (details["grantedTTL"], int(details["TTL"]) > 0, sorted(details.get("keys", [])))
@@ -116,61 +124,70 @@ def contents(store: Store, floor: int) -> dict[tuple[str, str], object]:
     return found
 
 
-def differences(left: dict[tuple[str, str], object], right: dict[tuple[str, str], object]) -> list[tuple[str, str]]:
+def differences(left: Contents, right: Contents) -> list[tuple[str, str]]:
     return sorted(name for name in left.keys() | right.keys() if left.get(name, ...) != right.get(name, ...))
 
 
-def compare(step: str, expected: dict[tuple[str, str], object], actual: dict[tuple[str, str], object]) -> None:
+def compare(step: str, expected: Contents, actual: Contents) -> None:
     names = differences(expected, actual)
     for name in names[:10]:
         print(f"{name}\n- {expected.get(name)!s:.300}\n+ {actual.get(name)!s:.300}", file=sys.stderr)
     same(f"{step}: the number of differences", 0, len(names))
-    print(f"    {step}: {len(expected)} keys, events, leases, users and roles match", flush=True)
+    print(f"    {step}: {len(expected)} items match", flush=True)
 
 
-def main() -> None:
-    generator = random.Random(1)
-    source, copy, sinew, back = Cluster("source", 1), Cluster("copy", 1), Cluster("sinew", 3), Cluster("back", 1)
-    with source.serving(PROGRAMS / "etcd"):
-        floor = populate(Store(source.endpoints), generator)
-        original = contents(source.root(), floor)
-        run(PROGRAMS / "etcdctl", *source.flags(), "snapshot", "save", DATA / "etcd.db")
-        sinew.restore(SINEW, DATA / "etcd.db", "--partitions=8")
-        with sinew.serving(SINEW, "serve"):
-            store = sinew.root()
-            compare("etcd's snapshot in Sinew", original, contents(store, floor))
-            verify = [SINEW, "verify", *sinew.flags(), f"--against={source.endpoints}", f"--against-user={ROOT}"]
-            run(*verify)
-            # The way back must also carry what only Sinew has written.
-            store.call("lease/grant", {"ID": 4, "TTL": TTL_SECONDS})
-            store.add_user("carol", PASSWORDS[3], [prefix("")])
-            store.call("auth/user/changepw", {"name": "bob", "password": PASSWORDS[3]})
-            last = churn(store, generator, [1, 4])
-            run(*verify, exit_code=STORES_DIFFER)
-            changed = contents(sinew.root(1), floor)
-            run(SINEW, "snapshot", "save", DATA / "sinew.snap", *sinew.flags())
+def change(store: Store, generator: random.Random) -> None:
+    """The way back must also carry what only Sinew has written."""
+    store.call("lease/grant", {"ID": 4, "TTL": TTL_SECONDS})
+    store.add_user("carol", PASSWORDS[3], [prefix("")])
+    store.call("auth/user/changepw", {"name": "bob", "password": PASSWORDS[3]})
+    churn(store, generator, [1, 4])
 
-    copy.restore(SINEW, DATA / source.names[0])
-    with copy.serving(SINEW, "serve"):
-        compare("etcd's data directory in Sinew", original, contents(copy.root(), floor))
 
-    run(SINEW, "snapshot", "export", DATA / "sinew.snap", DATA / "exported.db", "--format=etcd")
-    back.restore(PROGRAMS / "etcdutl", DATA / "exported.db")
-    with back.serving(PROGRAMS / "etcd"):
-        store = back.root()
-        returned = contents(store, floor)
-        compare("Sinew's export in etcd", changed, returned)
-        history = [name for name in differences(original, returned) if name in original and name[0] == "event"]
-        same("original events that were lost", [], history)
-
+def go_back(name: str, sinew: Cluster, floor: int | None) -> None:
+    """Exports a running cluster, and compares it with an etcd that starts from the export."""
+    expected = contents(sinew.root(-1), floor)
+    last = int(sinew.root().call("kv/range", {"key": encode("last")})["kvs"][0]["mod_revision"])
+    snapshot, exported = DATA / f"{name}.snap", DATA / f"{name}.db"
+    run(SINEW, "snapshot", "save", snapshot, *sinew.flags())
+    run(SINEW, "snapshot", "export", snapshot, exported, "--format=etcd")
+    etcd = Cluster(f"{name}-back", 1)
+    etcd.restore(PROGRAMS / "etcdutl", exported)
+    with etcd.serving(PROGRAMS / "etcd"):
+        store = etcd.root()
+        compare("back in etcd", expected, contents(store, floor))
         # Planted differences, which also show that etcd can write to the exported database.
         revision = store.call("kv/put", pair("last", ""))["header"]["revision"]
         same("revisions continue", True, int(revision) > last)
         store.call("lease/grant", {"ID": 5, "TTL": TTL_SECONDS})
         store.call("auth/user/changepw", {"name": "alice", "password": PASSWORDS[2]})
         store.call("auth/role/grant", {"name": "unused", "perm": prefix("dir2/")})
-        kinds = [kind for kind, _ in differences(changed, contents(store, floor))]
-        same("planted differences", ["event", "key", "lease", "password", "role"], kinds)
+        kinds = [kind for kind, _ in differences(expected, contents(store, floor))]
+        same("planted differences", [*(["event"] if floor else []), "key", "lease", "password", "role"], kinds)
+
+
+def main() -> None:
+    generator = random.Random(1)
+    source, partitioned, single = Cluster("source", 1), Cluster("partitioned", 3), Cluster("single", 1)
+    with source.serving(PROGRAMS / "etcd"):
+        floor = populate(Store(source.endpoints), generator)
+        original = contents(source.root(), floor)
+        run(PROGRAMS / "etcdctl", *source.flags(), "snapshot", "save", DATA / "etcd.db")
+        partitioned.restore(SINEW, DATA / "etcd.db", "--partitions=8")
+        with partitioned.serving(SINEW, "serve"):
+            compare("etcd's snapshot in 8 partitions", original, contents(partitioned.root(), floor))
+            verify = [SINEW, "verify", *partitioned.flags(), f"--against={source.endpoints}", f"--against-user={ROOT}"]
+            run(*verify)
+            change(partitioned.root(), generator)
+            run(*verify, exit_code=STORES_DIFFER)
+            # A snapshot of several partitions has no history.
+            go_back("partitioned", partitioned, None)
+
+    single.restore(SINEW, DATA / source.names[0])
+    with single.serving(SINEW, "serve"):
+        compare("etcd's data directory in one partition", original, contents(single.root(), floor))
+        change(single.root(), generator)
+        go_back("single", single, floor)
 
 
 if __name__ == "__main__":

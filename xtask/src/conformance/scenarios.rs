@@ -23,7 +23,7 @@ const POSTGRESQL: [&str; 3] = ["postgresql-15", "postgresql-client-15", "libpq5"
 /// Two for each database server: PostgreSQL's and Patroni's.
 const PATRONI_PORTS: usize = 4;
 /// Two for each member that a migration script starts.
-const MIGRATION_PORTS: usize = 12;
+const MIGRATION_PORTS: usize = 14;
 
 /// Runs Patroni against a cluster with partitions.
 pub(super) fn patroni(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
