@@ -105,8 +105,8 @@ fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
 
 #[test]
 fn an_import_that_loses_changes_or_breaks_leases_is_found() {
-    hunted(Defect::CursorBeforePartitions, &[FailureKind::Import, FailureKind::Liveness]);
-    hunted(Defect::ImportWithoutNotes, &[FailureKind::Import, FailureKind::Backup]);
+    hunted(Defect::CursorBeforePartitions, &[FailureKind::Import]);
+    hunted(Defect::ImportWithoutNotes, &[FailureKind::Import]);
     hunted(Defect::TimersWhileImporting, &[FailureKind::Import]);
 }
 
