@@ -21,7 +21,7 @@
 //! | [`store`] | the engine interface, the layout of rows, the key prefix of each group, the sweep after a compaction |
 //! | [`read`] | ranges, watch history, key counts and hashes, of one partition or of several |
 //! | [`metadata`] | leases, alarms, members, users, partition rules, reservations and the progress of an import |
-//! | [`apply`] | the state machine, imports, and transactions within one partition or [across several](cross_partition) |
+//! | [`apply`] | the state machine, imports, and transactions within or [across partitions](cross_partition) |
 //! | [`snapshot`] | merges partitions into a snapshot, splits one into partitions, restores and verifies it |
 //!
 //! The crate is in layer 1: it uses no clock, file, thread or randomness.

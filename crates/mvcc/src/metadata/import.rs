@@ -1,7 +1,7 @@
 //! The rows of a store that imports another: its cursor, and the changes that it has received but not applied.
 //!
-//! Invariant: a store imports exactly while it has the row of [`ImportState`]. No log entry creates that row, so a store
-//! that has stopped importing never starts again. `apply::machine::import` writes the rows.
+//! Invariant: a store imports exactly while it has the row of [`ImportState`]. No log entry creates that row, so a
+//! store that has stopped importing never starts again. `apply::machine::import` writes the rows.
 
 use base::codec::{put_varint, put_varint_signed};
 use base::{DecodeError, Fault, LeaseId, Reader, Revision};

@@ -230,7 +230,8 @@ proptest! {
             let (from, before) = (cursor_of(&store), store.machine.clone());
             let event = |(key, ahead, age, version, lease)| {
                 let (key, revision) = (Bytes::from(vec![key]), from.revision.0 + ahead);
-                let (create_revision, mod_revision, lease) = (Revision(revision - age), Revision(revision), LeaseId(lease));
+                let (create_revision, mod_revision) = (Revision(revision - age), Revision(revision));
+                let lease = LeaseId(lease);
                 let pair = mvcc::KeyValue { key, create_revision, mod_revision, version, lease, value: Bytes::new() };
                 if version == 0 { ImportEvent::Delete(pair.key, mod_revision) } else { ImportEvent::Put(pair) }
             };

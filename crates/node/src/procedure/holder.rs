@@ -68,8 +68,8 @@ impl Store {
     }
 }
 
-/// The store of one partition, once it has reached `cursor` or the end of its import. A read barrier alone would not do,
-/// because it knows only complete revisions.
+/// The store of one partition, once it has reached `cursor` or the end of its import. A read barrier alone would not
+/// do, because it knows only complete revisions.
 async fn imported_to<H: Host>(host: &H, partitions: &[GroupId], cursor: ImportCursor) -> Result<Store, H::Error> {
     let &[partition] = partitions else {
         let message = "sinew: a step of an import must name one partition".to_owned();

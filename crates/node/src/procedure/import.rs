@@ -5,8 +5,8 @@
 //! finish    group 0 freezes ─► group 0 notes the partitions of each lease ─► every partition opens ─► group 0 finishes
 //! ```
 //!
-//! Invariant: every partition has reached the cursor of group 0, and is ahead of it by at most the recorded changes. Any
-//! member can therefore complete an interrupted step without the source, and no revision is left half imported.
+//! Invariant: every partition has reached the cursor of group 0, and is ahead of it by at most the recorded changes.
+//! Any member can therefore complete an interrupted step without the source, and no revision is left half imported.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Applies the steps of an import (docs/decisions/0025-import.md). `import_leases` has those that concern leases.
 //!
-//! Invariant: while a store imports, only these steps change its keys, leases and users, and its revision is that of the
-//! cursor. Everything readable at a revision is then what the source had at that revision.
+//! Invariant: while a store imports, only these steps change its keys, leases and users, and its revision is that of
+//! the cursor. Everything readable at a revision is then what the source had at that revision.
 
 use std::sync::Arc;
 

@@ -75,7 +75,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Ends the import of a partition. It gets a copy of each lease of its keys, with the number that `number_of` returns.
+    /// Ends the import of a partition. It gets a copy of each lease of its keys, numbered by `number_of`.
     pub(super) fn open_partition(&mut self, number_of: impl Fn(LeaseId) -> Result<u64, Fault>) -> Result<(), Fault> {
         let attached = lease::attached_leases(&self.staged, LeaseId(i64::MIN), usize::MAX)?;
         for copy in lease::leases(&self.staged)? {

@@ -24,7 +24,7 @@ pub(crate) const NUMBER_MAX: i64 = 1 << 61;
 
 /// A step of an import. Its outcome is the cursor after it.
 ///
-/// Clients send the first four. With several partitions, `node::procedure` carries them out with the help of the others.
+/// Clients send the first four. With several partitions, `node::procedure` carries them out using the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Import {
     /// Applies changes if they begin at the cursor, and does nothing otherwise.
@@ -35,8 +35,8 @@ pub enum Import {
     Users(ImportUsers),
     /// Ends the import, if this is the revision of the cursor. The events of an incomplete revision are discarded.
     Finish(Revision),
-    /// In group 0: stores changes that are about to be sent to the partitions, if they begin at the cursor and no others
-    /// are stored. They are deleted when the cursor advances.
+    /// In group 0: stores changes that are about to be sent to the partitions, if they begin at the cursor and no
+    /// others are stored. They are deleted when the cursor advances.
     Record(ImportChanges),
     /// In group 0: accepts no more changes, if this is the revision of the cursor and none are recorded.
     Freeze(Revision),
