@@ -9,13 +9,16 @@ use base::Fault;
 use mvcc::{Batch, Engine, View};
 use storage::{EngineOptions, LsmEngine};
 
+/// Larger than a member's write buffer: compactions take most of the time of a restore, and this makes them rarer.
+const MEMTABLE_BYTES: u64 = 16 << 20;
+
 /// An engine whose writer also flushes and compacts.
 pub(super) struct OfflineEngine(LsmEngine);
 
 impl OfflineEngine {
     /// Opens or creates the engine in the directory `root`.
     pub(super) fn open(root: impl Into<PathBuf>) -> Result<Self, Fault> {
-        LsmEngine::open(root, EngineOptions::default()).map(Self)
+        LsmEngine::open(root, EngineOptions { memtable_bytes: MEMTABLE_BYTES, ..EngineOptions::default() }).map(Self)
     }
 }
 
