@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use api::etcdserverpb::LeaseGrantRequest;
 use base::Revision;
 use etcd_files::{Metadata, Options, Source};
 use mvcc::Event;
@@ -129,6 +130,23 @@ fn snapshots_of_earlier_releases_are_exported() {
     let (metadata, _) = contents(&path_in(&folder, "second"));
     assert!(metadata.auth.is_enabled && metadata.auth.users["alice"].password.is_some(), "{metadata:?}");
     assert!(metadata.leases.iter().any(|lease| (lease.id.0, lease.ttl_s) == (0x12e5_67bb_e96b_a5af, 600_000)));
+}
+
+#[test]
+fn a_lease_that_etcd_may_drop_causes_a_warning() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let (saved, exported) = (path_in(&folder, "saved"), path_in(&folder, "exported"));
+        let cluster = Cluster::start(1).await;
+        cluster.client(0).leases().lease_grant(LeaseGrantRequest { id: -5, ttl: 600 }).await.expect("a lease");
+        done(&["snapshot", "save", &saved, "--endpoints", &cluster.nodes[0].endpoint()]);
+        let output = done(&export_words(&saved, &exported));
+        assert!(output.contains("Warning: lease -5 has a negative ID"), "{output}");
+        assert_eq!(contents(&exported).0.leases[0].id.0, -5);
+    });
 }
 
 #[test]

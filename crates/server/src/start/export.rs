@@ -104,7 +104,14 @@ fn convert(file: &Path, scratch: &Path, part: &Path, progress: &dyn Progress) ->
              --quota-backend-bytes, or it refuses writes"
         )
     });
-    Ok(Exported { revision: metadata.revision, keys, warnings: quota.into_iter().collect() })
+    let negative = metadata.leases.iter().find(|lease| lease.id.0 < 0).map(|lease| {
+        format!(
+            "lease {} has a negative ID: some releases of etcd, such as 3.5.1, drop such leases when they start, and \
+             their keys then never expire",
+            lease.id.0
+        )
+    });
+    Ok(Exported { revision: metadata.revision, keys, warnings: quota.into_iter().chain(negative).collect() })
 }
 
 fn metadata(store: &dyn View) -> Result<Metadata, Fault> {
