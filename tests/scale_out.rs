@@ -42,17 +42,21 @@ fn measure(benchmark: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(benchmark);
 }
 
-/// Runs `sinew bench` against these nodes, and returns its measurement.
+/// Runs `sinew bench` against these nodes, and returns its measurement. No request may fail.
 async fn bench(endpoints: Vec<String>, flags: &str) -> Value {
+    let measurement = run_bench(endpoints, flags).await;
+    assert_eq!(measurement["failed"], 0, "{measurement}");
+    measurement
+}
+
+async fn run_bench(endpoints: Vec<String>, flags: &str) -> Value {
     let mut command = Command::new(binary());
     command.args(["bench", "-w", "json", "--warmup=0", "--endpoints", &endpoints.join(",")]).args(flags.split(' '));
     command.arg(format!("--connections={}", 2 * endpoints.len()));
     let output = tokio::task::spawn_blocking(move || command.output()).await.expect("a thread").expect("it starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).expect("a JSON report");
-    let measurement = report["results"][0]["measurements"][0].clone();
-    assert_eq!(measurement["failed"], 0, "{measurement}");
-    measurement
+    report["results"][0]["measurements"][0].clone()
 }
 
 fn number(value: &Value) -> f64 {
@@ -109,8 +113,10 @@ async fn report_throttled(cluster: &Cluster, label: &str, keys: &str) {
         set(group, "cgroup.procs", cluster.pid(at).to_string());
     }
     let size = cluster.nodes.len();
-    let load = bench(cluster.endpoints(), &format!("{keys} --clients={} --duration=8s", 256 * size)).await;
-    say(&format!("{size} nodes, {label}, with a CPU quota: {:.0} puts per second", number(&load["ops_per_second"])));
+    let load = format!("{keys} --clients={} --duration=5s", 256 * size);
+    let rate = async || number(&bench(cluster.endpoints(), &load).await["ops_per_second"]);
+    let rounds = [rate().await, rate().await, rate().await];
+    say(&format!("{size} nodes, {label}, with a CPU quota: {rounds:.0?} puts per second"));
     for (at, group) in groups.iter().enumerate() {
         set(Path::new(CPU_CGROUPS), "cgroup.procs", cluster.pid(at).to_string());
         std::fs::remove_dir(group).expect("an empty cgroup");
@@ -118,7 +124,7 @@ async fn report_throttled(cluster: &Cluster, label: &str, keys: &str) {
 }
 
 #[test]
-#[ignore = "a benchmark of five minutes; see the head of this file"]
+#[ignore = "a benchmark of ten minutes; see the head of this file"]
 fn work_per_node() {
     measure(async {
         for size in [3, 6, 9] {
@@ -145,13 +151,15 @@ async fn list(cluster: &Cluster) -> ListNodesResponse {
     listed.expect("the list of nodes").into_inner()
 }
 
-/// Writes this many bytes that do not compress.
-async fn fill(cluster: &Cluster, bytes: u64) {
+/// Writes this many bytes that do not compress, and returns the number of puts that failed.
+async fn fill(cluster: &Cluster, bytes: u64) -> f64 {
     let keys = bytes / LARGE_VALUE_BYTES;
     // Among so many keys, hardly any is written twice.
     let values = format!("--prefix=large/ --value-size={LARGE_VALUE_BYTES} --keys=1000000000000 --total={keys}");
-    let load = bench(cluster.endpoints(), &format!("{SPREAD} {values} --clients=12 --duration=1h --timeout=1m")).await;
-    assert_eq!(load["operations"], keys);
+    let flags = format!("{SPREAD} {values} --clients=12 --duration=1h --timeout=1m");
+    let load = run_bench(cluster.endpoints(), &flags).await;
+    say(&format!("large puts: errors {}, latency in microseconds {}", load["errors"], load["latency_us"]));
+    keys as f64 - number(&load["operations"])
 }
 
 async fn count_large_values(cluster: &Cluster) -> u64 {
@@ -164,7 +172,7 @@ async fn count_large_values(cluster: &Cluster) -> u64 {
 fn latency_during_moves() {
     measure(async {
         let mut cluster = start(3, &[PARTITIONS, "--replication-factor=3"]).await;
-        fill(&cluster, 1 << 29).await;
+        assert_eq!(fill(&cluster, 1 << 29).await, 0.0);
         let founders = cluster.endpoints();
         let peak = number(&bench(founders.clone(), &format!("{SPREAD} --duration=10s")).await["ops_per_second"]);
         let half = format!("{SPREAD} --rate={:.0} --clients=256 --duration=2s", peak / 2.0);
@@ -202,14 +210,14 @@ async fn report_sizes(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "needs 60 GiB of disk space and ten minutes; see the head of this file"]
+#[ignore = "needs 60 GiB of disk space and half an hour; see the head of this file"]
 fn more_data_than_any_node_holds() {
     measure(async {
         let space = rustix::fs::statvfs(std::env::temp_dir()).expect("the temporary directory");
         assert!(space.f_bavail * space.f_frsize > 60 << 30, "less than 60 GiB are free: set TMPDIR to a larger disk");
         let mut cluster = start(6, &[PARTITIONS, "--replication-factor=3", "--quota-backend-bytes=10737418240"]).await;
         let started = Instant::now();
-        fill(&cluster, 9 << 30).await;
+        let failed = fill(&cluster, 9 << 30).await;
         let keys = count_large_values(&cluster).await;
         say(&format!("{keys} keys with {} MiB written in {:.0?}", (keys * LARGE_VALUE_BYTES) >> 20, started.elapsed()));
         report_sizes(&cluster).await;
@@ -228,5 +236,7 @@ fn more_data_than_any_node_holds() {
         say(&format!("rebuilt {:.0?} after the kill, with a grace period of 10 s", killed.elapsed()));
         report_sizes(&cluster).await;
         assert_eq!(count_large_values(&cluster).await, keys);
+        // Checked last, so that a long run yields its other figures.
+        assert_eq!(failed, 0.0, "puts failed");
     });
 }

@@ -107,7 +107,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 2 * CALLS_PER_THREAD_MAX as u32;
 /// Headers of one request, each with 32 bytes more; above it HTTP status 431. gRPC's metadata is in them: tokens, and
 /// what tracing adds.
 pub const REQUEST_HEADER_BYTES_MAX: u32 = 256 * 1024;
-/// Open files that a node keeps for itself: 256 tables, as many runs of a compaction as may wait (about 130), two
+/// Open files that a node keeps for itself: 256 tables, as many runs of a compaction as may wait (about 150), two
 /// connections for each peer, segments of the log, and the descriptors that its threads poll with.
 pub const DESCRIPTORS_RESERVED: u64 = 512;
 /// Watches of one stream.

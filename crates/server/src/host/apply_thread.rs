@@ -36,6 +36,7 @@ impl ApplyThread {
                 ApplyJob::Apply(decided) => {
                     let mut round = vec![decided];
                     next = gather(&mut round, jobs);
+                    std::thread::sleep(self.applier.write_delay(&round));
                     if self.wait_for_flushes().is_break() {
                         // No more commands: the next batch depends on this one. The next start applies both from the
                         // log.

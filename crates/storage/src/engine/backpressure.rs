@@ -1,12 +1,25 @@
 //! Write stalls: when writers must slow down or wait because flushes or compactions fall behind.
+//!
+//! One compaction of a large tree can take longer than a request timeout. Writers are therefore delayed more and more
+//! as level 0 fills up, so that its remaining runs last until the compaction ends, instead of being stopped at once.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::store::Store;
 
-/// Runs in level 0 that show that compaction falls behind, and that it is far behind.
+/// Runs in level 0 that show that compaction falls behind, and that it is far behind. The tree stores the number
+/// of runs in one byte, so it must stay well below 256.
 const LEVEL0_RUNS_HIGH: usize = 80;
-const LEVEL0_RUNS_FULL: usize = 112;
+const LEVEL0_RUNS_FULL: usize = 144;
+/// The total delay of the writes that fill one buffer, at [`LEVEL0_RUNS_HIGH`].
+const BUFFER_DELAY: Duration = Duration::from_millis(50);
+/// That delay doubles with this many further runs.
+const RUNS_PER_DOUBLING: f64 = 4.0;
+/// The limit of that delay, so that small writes stay fast while large ones are slowed down.
+const BUFFER_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The longest delay of one write: well below a request timeout, since a request may wait for the previous write too.
+const WRITE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Sealed buffers that may wait in memory for space on the disk.
 const SEALED_MAX_ON_FULL_DISK: usize = 32;
 
@@ -24,7 +37,7 @@ pub enum Pressure {
 impl Store {
     pub(super) fn pressure(&self) -> Pressure {
         let (sealed, runs) = (self.sealed_count(), self.level0_runs.load(Ordering::Relaxed));
-        let is_full = sealed > self.options.sealed_max || runs >= LEVEL0_RUNS_FULL;
+        let is_full = sealed > self.options.sealed_max || self.is_level0_full();
         if is_full && self.disk_full.is_short() && sealed <= SEALED_MAX_ON_FULL_DISK {
             // Waiting would not help, and reads wait for what was written before them.
             Pressure::High
@@ -37,8 +50,44 @@ impl Store {
         }
     }
 
+    pub(super) fn write_delay(&self, bytes: usize) -> Duration {
+        // Without disk space no compaction would end the delays.
+        if self.disk_full.is_short() {
+            return Duration::ZERO;
+        }
+        delay(self.level0_runs.load(Ordering::Relaxed), bytes as f64 / self.options.memtable_bytes as f64)
+    }
+
+    pub(super) fn is_level0_full(&self) -> bool {
+        self.level0_runs.load(Ordering::Relaxed) >= LEVEL0_RUNS_FULL
+    }
+
     /// Buffers take more memory than was granted.
     pub(super) fn overfull(&self) -> bool {
         self.sealed_count() > self.options.sealed_max + 1 && !self.disk_full.is_short()
+    }
+}
+
+/// The delay of a write that fills this fraction of a buffer, while level 0 has `runs`.
+fn delay(runs: usize, buffers: f64) -> Duration {
+    let Some(excess) = runs.min(LEVEL0_RUNS_FULL).checked_sub(LEVEL0_RUNS_HIGH) else { return Duration::ZERO };
+    let buffer_delay = BUFFER_DELAY.mul_f64((excess as f64 / RUNS_PER_DOUBLING).exp2()).min(BUFFER_DELAY_MAX);
+    buffer_delay.mul_f64(buffers).min(WRITE_DELAY_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_stretch_the_last_runs_over_a_long_compaction() {
+        // The worst case: each write fills a whole buffer.
+        let per_run = |runs| delay(runs, 1.0);
+        assert_eq!(per_run(LEVEL0_RUNS_HIGH - 1), Duration::ZERO);
+        let delays: Vec<Duration> = (LEVEL0_RUNS_HIGH..LEVEL0_RUNS_FULL).map(per_run).collect();
+        assert!(delays.is_sorted(), "{delays:?}");
+        assert!(delays.iter().sum::<Duration>() > Duration::from_secs(90), "{delays:?}");
+        assert_eq!(delay(usize::MAX, 1000.0), WRITE_DELAY_MAX);
+        assert!(delay(usize::MAX, 1e-4) < Duration::from_millis(2));
     }
 }

@@ -206,6 +206,12 @@ impl LsmEngine {
         self.store().pressure()
     }
 
+    /// How long a writer should wait before it writes this many bytes, so that compaction can keep up.
+    #[must_use]
+    pub fn write_delay(&self, bytes: usize) -> std::time::Duration {
+        self.store().write_delay(bytes)
+    }
+
     /// Whether the last flush failed because the disk is full.
     #[must_use]
     pub fn waits_for_room(&self) -> bool {
@@ -315,10 +321,16 @@ impl LsmEngine {
     ) -> Result<(), Fault> {
         *writer = Some(space);
         drop(writer);
-        let done = self.store().replace(space, new);
+        let done = self.limit_level0().and_then(|()| self.store().replace(space, new));
         *self.writer.lock() = None;
         self.replaced.notify_all();
         done
+    }
+
+    /// Each replacement adds a run to level 0, and many may follow each other during one long compaction.
+    fn limit_level0(&self) -> Result<(), Fault> {
+        while self.store().is_level0_full() && self.compact()? {}
+        Ok(())
     }
 
     /// Replaces the current tree. The caller holds the writer lock.

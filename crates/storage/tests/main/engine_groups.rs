@@ -222,6 +222,19 @@ fn a_snapshot_with_rows_that_a_group_cannot_have_is_refused() {
     }
 }
 
+#[test]
+fn more_installations_than_level_0_can_record_need_no_other_compaction() {
+    const INSTALLATIONS: u64 = 260;
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let engine = LsmEngine::open(dir.path(), TINY).expect("open");
+    // Each one changes the mark, so all their runs overlap.
+    let state = state_at(0, 1, 1);
+    (1..=INSTALLATIONS).for_each(|at| install(&engine, 1, &state, at));
+    assert!(engine.stats().level0_runs <= u64::from(u8::MAX), "{:?}", engine.stats());
+    drop(engine);
+    assert_eq!(persisted(&LsmEngine::open(dir.path(), TINY).expect("open again"), 1), INSTALLATIONS);
+}
+
 const CHILD: &str = "SINEW_TEST_GROUPS_DIRECTORY";
 
 /// Not a test of its own: the process that the next test kills. It says what it does, so that it dies at all stages.
