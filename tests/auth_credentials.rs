@@ -117,7 +117,7 @@ fn status_without_a_user_names_the_flag() {
 }
 
 #[test]
-fn a_restricted_user_can_explain_a_transaction_but_not_list_those_of_others() {
+fn a_restricted_user_can_explain_and_see_the_status_but_not_list_transactions_or_nodes() {
     if is_reference() {
         return;
     }
@@ -134,6 +134,8 @@ fn a_restricted_user_can_explain_a_transaction_but_not_list_those_of_others() {
         command.args(["explain", "--user", "alice:alice", "--endpoints", endpoint]).stdin(file);
         says(run_to_end(command), true, "spanned several partitions");
         says(ctl(endpoint, "alice:alice", &["txn", "list"]), false, DENIED);
+        says(ctl(endpoint, "alice:alice", &["status", "-w", "json"]), true, r#""partitions":4"#);
+        says(ctl(endpoint, "alice:alice", &["node", "list"]), false, DENIED);
     });
 }
 

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use api::sinew::v1::node::{Role, State};
 use api::sinew::v1::partition_placement::Health;
-use api::sinew::v1::{ListNodesRequest, ListNodesResponse, Node, PartitionPlacement, PlacementSettings, ReplicaMove};
+use api::sinew::v1::{
+    AvailabilityRequest, ListNodesRequest, ListNodesResponse, Node, PartitionPlacement, PlacementSettings, ReplicaMove,
+};
 use connect::client::Kind;
 use connect::server_error::ServerError;
 use connect::{Client, Failure};
@@ -33,9 +35,18 @@ impl Listing {
 
     /// Like [`Listing::fetch`]; `None` if the server is etcd or an older release.
     pub(crate) async fn fetch_if_supported(client: &Client) -> Result<Option<Self>, Failure> {
-        match Self::fetch(client).await {
+        Self::if_supported(client.call(Kind::Read, ListNodesRequest {}).await)
+    }
+
+    /// Like [`Listing::fetch_if_supported`], but only the part that every user may see.
+    pub(crate) async fn fetch_availability(client: &Client) -> Result<Option<Self>, Failure> {
+        Self::if_supported(client.call(Kind::Read, AvailabilityRequest {}).await)
+    }
+
+    fn if_supported(response: Result<ListNodesResponse, Failure>) -> Result<Option<Self>, Failure> {
+        match response {
             Err(failure) if failure.server_error() == Some(ServerError::Unimplemented) => Ok(None),
-            other => other.map(Some),
+            other => other.map(|response| Some(Self { response })),
         }
     }
 

@@ -3,7 +3,7 @@
 //! Invariant: a response carries a hint, or a fact of a committed log that never becomes false. Any message may
 //! therefore be lost, duplicated or delayed.
 
-use base::codec::{put_varint, put_varint_signed};
+use base::codec::{put_list, put_varint, put_varint_signed};
 use base::{DecodeError, GroupId, LeaseId, NodeId, Reader, Revision};
 use mvcc::LeaseInstance;
 use txn::TxnId;
@@ -70,7 +70,7 @@ impl Message {
             Self::Leaders { newest, led } => {
                 out.push(LEADERS);
                 put_varint_signed(out, newest.0);
-                put_list(out, led, |out, (group, round)| {
+                put_list(out, led.iter().copied(), |out, (group, round)| {
                     put_varint(out, group.0);
                     put_varint(out, round);
                 });
@@ -78,7 +78,7 @@ impl Message {
             Self::QueryFinished { group, txns } => {
                 out.push(QUERY_FINISHED);
                 put_varint(out, group.0);
-                put_list(out, txns, |out, (id, begin)| {
+                put_list(out, txns.iter().copied(), |out, (id, begin)| {
                     put_txn(out, id);
                     put_varint_signed(out, begin.0);
                 });
@@ -86,8 +86,8 @@ impl Message {
             Self::Finished { group, finished, unfinished } => {
                 out.push(FINISHED);
                 put_varint(out, group.0);
-                put_list(out, finished, put_txn);
-                put_list(out, unfinished, put_txn);
+                put_list(out, finished.iter().copied(), put_txn);
+                put_list(out, unfinished.iter().copied(), put_txn);
             }
             Self::Abandoned(id) => {
                 out.push(ABANDONED);
@@ -96,12 +96,12 @@ impl Message {
             Self::QueryEnded { group, copies } => {
                 out.push(QUERY_ENDED);
                 put_varint(out, group.0);
-                put_list(out, copies, put_copy);
+                put_list(out, copies.iter().copied(), put_copy);
             }
             Self::Ended { group, copies } => {
                 out.push(ENDED);
                 put_varint(out, group.0);
-                put_list(out, copies, put_copy);
+                put_list(out, copies.iter().copied(), put_copy);
             }
         }
     }
@@ -126,11 +126,6 @@ impl Message {
             _ => return Err(reader.error("holder message kind")),
         })
     }
-}
-
-fn put_list<T: Copy>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, T)) {
-    put_varint(out, items.len() as u64);
-    items.iter().for_each(|item| put(out, *item));
 }
 
 fn put_txn(out: &mut Vec<u8>, id: TxnId) {

@@ -141,6 +141,38 @@ impl NodeList {
     }
 }
 
+/// The part of a list that every user may see. Fields are named one by one, so that a new field stays hidden.
+pub(super) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesResponse {
+    let node = |pb::Node { id, name, state, reachable, role, replicas, leaders, .. }| pb::Node {
+        id,
+        name,
+        state,
+        reachable,
+        role,
+        replicas,
+        leaders,
+        ..Default::default()
+    };
+    let partition = |pb::PartitionPlacement { number, voters, learners, leader, health, moves, .. }| {
+        pb::PartitionPlacement { number, voters, learners, leader, health, moves, ..Default::default() }
+    };
+    let settings = |pb::PlacementSettings { managed, replication_factor, .. }| pb::PlacementSettings {
+        managed,
+        replication_factor,
+        ..Default::default()
+    };
+    pb::ListNodesResponse {
+        member_id: listed.member_id,
+        settings: listed.settings.map(settings),
+        nodes: listed.nodes.into_iter().map(node).collect(),
+        partitions: listed.partitions.into_iter().map(partition).collect(),
+        waiting: listed.waiting,
+        settled: listed.settled,
+        leader: listed.leader,
+        ..Default::default()
+    }
+}
+
 pub(super) fn settings(topology: &Topology) -> pb::PlacementSettings {
     pb::PlacementSettings {
         managed: topology.is_managed,

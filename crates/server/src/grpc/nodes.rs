@@ -114,6 +114,13 @@ impl pb::nodes_server::Nodes for NodesService {
         Ok(Response::new(self.list.describe(&cluster)))
     }
 
+    async fn availability(
+        &self,
+        _: Request<pb::AvailabilityRequest>,
+    ) -> Result<Response<pb::ListNodesResponse>, Status> {
+        Ok(self.list(Request::new(pb::ListNodesRequest {})).await?.map(node_list::availability))
+    }
+
     async fn token(&self, request: Request<pb::JoinTokenRequest>) -> Result<Response<pb::JoinTokenResponse>, Status> {
         let ttl_ms = Some(request.get_ref().ttl_ms).filter(|ttl_ms| *ttl_ms > 0).unwrap_or(TOKEN_TTL_MS);
         let token = join_token::generate().map_err(|_| Error::internal("the system provides no random numbers"))?;
