@@ -7,6 +7,7 @@ use std::process::Command;
 
 use api::etcdserverpb::AuthUserAddRequest;
 use api::etcdserverpb::auth_client::AuthClient;
+use api::sinew::v1::ImportLeasesRequest;
 use tonic::Code;
 
 use crate::background::Background;
@@ -68,6 +69,11 @@ fn rolling_upgrade(old: &Path, old_level: u32, flags: &[&str]) {
                 assert_eq!(format(&node.data_dir), format!("sinew-data {old_level}"), "{}", node.name);
             }
             start_as(&mut cluster, at, program).await;
+            if at == 1 {
+                // An import step in the log would stop the member that runs the old release.
+                let refused = cluster.client(at).import().leases(ImportLeasesRequest::default()).await;
+                assert_eq!(refused.expect_err("it is not a standby").code(), Code::FailedPrecondition);
+            }
             load.progress(200).await;
         }
         wait_for_format(&cluster, 3).await;

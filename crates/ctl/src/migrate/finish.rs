@@ -118,6 +118,9 @@ async fn finish_at(target: &Store, cursor: i64) -> Result<Option<i64>, Error> {
     }
     // An attempt with an unknown outcome may have succeeded.
     let status = context::status(target).await?;
+    if status.importing && status.cursor == cursor {
+        return Err(error);
+    }
     Ok((!status.importing).then_some(status.cursor))
 }
 

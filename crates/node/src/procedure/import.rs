@@ -87,7 +87,8 @@ impl<H: Host> Importer<'_, H> {
     }
 
     async fn check(&self, partition: GroupId, part: ImportChanges) -> Step<(), H> {
-        if part.events.is_empty() {
+        // A part without events may still complete a revision whose earlier events the partition holds.
+        if part.events.is_empty() && part.from.events == 0 {
             return Ok(());
         }
         execute(self.host, &[partition], &Query::CheckImport(part)).await.map_err(Stop::Failed)

@@ -88,6 +88,22 @@ fn changes_that_one_partition_would_reject_reach_none() {
 }
 
 #[test]
+fn held_events_that_would_be_rejected_do_not_block_the_finish() {
+    for member in MEMBERS {
+        let cluster = Cluster::standby();
+        let [key, _] = keys(&cluster, "a");
+        let held = ImportCursor { revision: Revision(1), events: 1 };
+        let events = vec![ImportEvent::Delete(key, Revision(2))];
+        let first = ImportChanges { from: ImportCursor::after(Revision(1)), to: held, events };
+        assert_eq!(import(&cluster, member, Import::Changes(first)), Ok(OutcomeResult::Import(held)));
+        let last = ImportChanges { from: held, to: ImportCursor::after(Revision(2)), events: Vec::new() };
+        let result = import(&cluster, member, Import::Changes(last));
+        assert_eq!(result, Ok(OutcomeResult::Rejected(Reject::ImportDiverged)));
+        assert_eq!(import(&cluster, member, Import::Finish(Revision(1))), reached(1));
+    }
+}
+
+#[test]
 fn a_holder_that_is_out_of_space_refuses_changes() {
     let cluster = Cluster::standby();
     cluster.full.set(Some(3));

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use base::Revision;
-use mvcc::{Command, Import, ImportCursor, OutcomeResult, View};
+use mvcc::{Command, Import, ImportCursor, OutcomeResult, Reject, View};
 use placement::Reach;
 
 use super::{Context, NodeClient, OnLearner, Writer, run_to_completion};
@@ -35,6 +35,14 @@ impl Importer {
 
     /// Executes a step, and returns the cursor after it.
     pub(crate) async fn execute(&self, context: Context, step: Import) -> Result<ImportCursor, Error> {
+        if !self.stores.is_importing() {
+            // A new member of a standby may not have received group 0 yet.
+            self.node.read_point(OnLearner::Reject).await?;
+        }
+        // The step must not reach the log of another cluster, whose members may be of a release that cannot decode it.
+        if !self.stores.is_importing() {
+            return Err(Reject::NotImporting.into());
+        }
         let (writer, command) = (Arc::clone(&self.writer), Command::Import(Box::new(step)));
         let written = run_to_completion(async move { writer.write(&context, &command).await }).await?;
         let (_, OutcomeResult::Import(cursor)) = written else { return Err(errors::mismatched_response()) };
