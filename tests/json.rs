@@ -60,6 +60,9 @@ fn json_calls_have_the_messages_errors_and_metrics_of_etcd() {
         }
         http.write("GET /v3/kv/put HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         assert_eq!(http.reply().await.status, 405);
+        http.send("/v3/kv/put", &[], put("a", "2")).await;
+        http.finish_sending().await;
+        http.reply().await.ok();
 
         let metrics = metrics(&cluster, 0).await;
         for code in ["OK", "NotFound"] {

@@ -59,6 +59,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http<S> {
         Self(BufReader::new(stream))
     }
 
+    /// Closes the sending side, as `nc -N` does.
+    pub(crate) async fn finish_sending(&mut self) {
+        self.0.shutdown().await.expect("an open connection");
+    }
+
     pub(crate) async fn write(&mut self, text: &str) {
         self.0.write_all(text.as_bytes()).await.expect("written");
         self.0.flush().await.expect("flushed");

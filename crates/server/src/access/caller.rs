@@ -40,12 +40,17 @@ const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 /// The header set by a JSON-to-gRPC proxy. The proxy's certificate does not identify the caller.
 const PROXY_HEADER: &str = "grpcgateway-accept";
 
+/// Removes `Bearer`, which HTTP clients may write in any case.
+fn without_scheme(value: &str) -> &str {
+    value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer")).map_or(value, |(_, token)| token)
+}
+
 impl Caller {
     pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
         let token = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name));
         // A value that is not text must count as an invalid token, not as a missing one.
         let token = token.map(|value| value.to_str().unwrap_or("?"));
-        let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).into());
+        let token = token.map(|token| without_scheme(token).into());
         let certificate = extensions.get::<CertificateName>().filter(|_| !headers.contains_key(PROXY_HEADER));
         Self {
             token,

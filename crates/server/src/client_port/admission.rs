@@ -87,7 +87,9 @@ impl Admission {
             None => Verdict::Serve(cors),
             Some(reason) if is_grpc => respond(tonic::Status::unimplemented(reason).into_http()),
             Some(reason) => {
-                let mut response = Refusal { status: StatusCode::NOT_FOUND, reason: reason.to_owned() }.response();
+                // APISIX ignores the status, and recognizes a missing gateway by these words.
+                let reason = format!("404 page not found: {reason}");
+                let mut response = Refusal { status: StatusCode::NOT_FOUND, reason }.response();
                 cors.add_to(response.headers_mut());
                 respond(response)
             }

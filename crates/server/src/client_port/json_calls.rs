@@ -1,6 +1,7 @@
 //! Connects the JSON gateway to the dispatch of gRPC calls.
 //!
-//! Invariant: a call of the gateway counts as one open call from its headers on, and ends when its client leaves.
+//! Invariant: a call of the gateway counts as one open call from its headers on. One that could continue
+//! indefinitely ends when its client leaves; any other responds even to a client that has closed its sending side.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ pub(super) async fn respond(
     connection: Arc<Connection>,
     mut request: Request<Incoming>,
 ) -> Result<Response<OpenBody<AnswerBody>>, Infallible> {
-    let required = request.extensions_mut().remove::<Presence>().map(Presence::require);
+    let presence = request.extensions_mut().remove::<Presence>();
+    let required = presence.filter(|_| services.gateway.is_open_ended(request.uri().path())).map(Presence::require);
     let response = match services.open.begin(&request) {
         Some(receiving) => {
             let call = JsonCall { services: Arc::clone(&services), connection, receiving };

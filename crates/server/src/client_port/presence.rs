@@ -1,8 +1,8 @@
 //! Notices that an HTTP/1 client has closed its connection while it waits for a response.
 //!
 //! `hyper` does not read from a connection between a request and the end of its response if half-closed connections
-//! are allowed, which health probes need. An idle watch or a waiting lock would then outlive its client. So during a
-//! call of the gateway this wrapper reads ahead each time `hyper` flushes, which it does whenever its task is woken.
+//! are allowed, which health probes need. An idle watch or a waiting lock would then outlive its client. So during
+//! such a call this wrapper reads ahead each time `hyper` flushes, which it does whenever its task is woken.
 //!
 //! Invariant: bytes that are read ahead reach `hyper` unchanged and in order.
 

@@ -1,5 +1,5 @@
 //! Converts a JSON request to a gRPC message. `prost-reflect` implements the mapping; this file adds the limits, and
-//! the two points in which etcd's parser differs from it.
+//! the points in which etcd's parser differs from it.
 //!
 //! Invariant: an invalid request is refused with a line and a column, and the limits are checked before memory is
 //! allocated for its values.
@@ -25,6 +25,8 @@ const _: () = assert!(3 * (TXN_DEPTH_MAX + 2) <= DEPTH_MAX);
 /// The number of fields and array elements in one request. The size alone does not bound memory well, because a few
 /// bytes of JSON can decode to a message of several hundred.
 const VALUES_MAX: usize = 100_000;
+/// From 2^53 on, a float stands for several integers, so a lease ID would silently become another.
+const EXACT_FLOAT_LIMIT: f64 = (1u64 << 53) as f64;
 /// The length of the reason in an error, which may quote the request.
 const REASON_CHARS_MAX: usize = 200;
 
@@ -42,10 +44,12 @@ pub(crate) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
     if matches!(json.trim_ascii(), b"" | b"null") {
         return Ok(Bytes::from_static(&[0; PREFIX_BYTES]));
     }
-    check_limits(json)?;
-    // Most requests have neither unknown fields nor wrapped base64, and are parsed once.
-    let message =
-        parse(descriptor, json, true).or_else(|_| parse(descriptor, &normalized(descriptor, json)?, false))?;
+    let has_float = check_limits(json)?.has_float;
+    // Most requests have no floats, unknown fields or wrapped base64, and are parsed once.
+    let message = match parse(descriptor, json, true) {
+        Ok(message) if !has_float => message,
+        _ => parse(descriptor, &normalized(descriptor, json)?, false)?,
+    };
     let length = message.encoded_len();
     let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
     framed.push(0);
@@ -55,13 +59,13 @@ pub(crate) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
     Ok(framed.into())
 }
 
-fn check_limits(json: &[u8]) -> Result<(), Invalid> {
+fn check_limits(json: &[u8]) -> Result<Scanner, Invalid> {
     let mut scanner = Scanner::default();
     let exceeded = json.iter().position(|byte| {
         scanner.step(*byte);
         scanner.depth > DEPTH_MAX || scanner.values > VALUES_MAX
     });
-    let Some(offset) = exceeded else { return Ok(()) };
+    let Some(offset) = exceeded else { return Ok(scanner) };
     let reason = if scanner.depth > DEPTH_MAX {
         format!("objects and arrays are nested deeper than {DEPTH_MAX} levels")
     } else {
@@ -82,8 +86,8 @@ fn parse(descriptor: &MessageDescriptor, json: &[u8], is_strict: bool) -> serde_
 /// Prepares `json` for the library's lenient mode, which ignores unknown fields as etcd does.
 ///
 /// That mode also ignores unknown enum names, so a misspelled comparison would silently become `EQUAL`: they are
-/// refused here. And it refuses the line breaks that the `base64` program inserts, which etcd accepts: they are
-/// replaced with spaces after the string, so that the positions in later errors remain correct.
+/// refused here, as are floats that may be rounded integers. And it refuses the line breaks that the `base64` program
+/// inserts, which etcd accepts: they are replaced with spaces after the string, so that later positions remain correct.
 fn normalized<'a>(descriptor: &MessageDescriptor, json: &'a [u8]) -> serde_json::Result<Cow<'a, [u8]>> {
     let mut wrapped = Vec::new();
     let walk = Walk { kind: &Kind::Message(descriptor.clone()), wrapped: &mut wrapped };
@@ -110,7 +114,7 @@ fn remove_line_breaks(text: &mut [u8]) {
     text[written..].fill(b' ');
 }
 
-/// Visits a value of one kind, or a list of them. It checks enum names, and collects base64 strings with escapes.
+/// Visits a value of one kind, or a list of them. It checks enum names and floats, and collects base64 with escapes.
 struct Walk<'a, 'json> {
     kind: &'a Kind,
     wrapped: &'a mut Vec<&'json str>,
@@ -121,7 +125,7 @@ impl<'json> DeserializeSeed<'json> for Walk<'_, 'json> {
 
     fn deserialize<D: Deserializer<'json>>(self, parser: D) -> Result<(), D::Error> {
         match self.kind {
-            Kind::Message(_) | Kind::Enum(_) => parser.deserialize_any(self),
+            Kind::Message(_) | Kind::Enum(_) | Kind::Int64 | Kind::Uint64 => parser.deserialize_any(self),
             Kind::Bytes => {
                 let text = <&RawValue>::deserialize(parser)?.get();
                 self.wrapped.extend(text.contains('\\').then_some(text));
@@ -142,7 +146,8 @@ impl<'json> Visitor<'json> for Walk<'_, 'json> {
                 let names: Vec<_> = names.values().map(|value| value.name().to_owned()).collect();
                 write!(formatter, "one of {}", names.join(", "))
             }
-            _ => formatter.write_str("an object"),
+            Kind::Message(_) => formatter.write_str("an object"),
+            _ => formatter.write_str("an exact integer; send large ones as strings"),
         }
     }
 
@@ -158,9 +163,14 @@ impl<'json> Visitor<'json> for Walk<'_, 'json> {
         Ok(())
     }
 
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<(), E> {
+        let is_exact = number.abs() < EXACT_FLOAT_LIMIT;
+        is_exact.then_some(()).ok_or_else(|| E::invalid_value(de::Unexpected::Float(number), &self))
+    }
+
     fn visit_str<E: de::Error>(self, name: &str) -> Result<(), E> {
-        let value = self.kind.as_enum().and_then(|names| names.get_value_by_name(name));
-        value.map(drop).ok_or_else(|| E::invalid_value(de::Unexpected::Str(name), &self))
+        let is_known = self.kind.as_enum().is_none_or(|names| names.get_value_by_name(name).is_some());
+        is_known.then_some(()).ok_or_else(|| E::invalid_value(de::Unexpected::Str(name), &self))
     }
 
     fn visit_seq<A: SeqAccess<'json>>(self, mut list: A) -> Result<(), A::Error> {
@@ -248,6 +258,7 @@ mod tests {
             ("[]", "line 1, column 1: invalid type: sequence"),
             (r#"{"compare":[{"key":"a!"}]}"#, "line 1, column 23: invalid base64"),
             (r#"{"compare":[{"key":"YQ\n==","version":"x"}]}"#, "line 1, column 41: invalid digit"),
+            (r#"{"compare":[{"lease":3.7e+18}]}"#, "line 1, column 28: invalid value: floating point"),
             (r#"{"compare":[{"version":1,"lease":2}]}"#, "line 1, column 35: multiple fields provided for oneof"),
             (
                 r#"{"other":1,"compare":[{"result":"GRATER"}]}"#,

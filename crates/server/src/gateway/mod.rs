@@ -76,6 +76,11 @@ impl Gateway {
         self.routes().has_method(path)
     }
 
+    /// Whether a call at this HTTP path may continue until its client leaves.
+    pub(crate) fn is_open_ended(&self, path: &str) -> bool {
+        self.routes().find(path).is_some_and(|route| route.is_open_ended)
+    }
+
     /// Serves a request whose path satisfies [`is_path`].
     pub(crate) async fn serve(&self, request: Request<Incoming>, dispatch: impl Dispatch) -> Response<Body> {
         let Some(route) = self.routes().find(request.uri().path()) else {

@@ -85,6 +85,8 @@ pub(crate) struct Route {
     pub(super) sends_many: bool,
     /// The method is `Range`, which clients may repeat after any error.
     pub(super) is_range: bool,
+    /// A call may continue indefinitely after its last request.
+    pub(super) is_open_ended: bool,
 }
 
 /// The methods by path.
@@ -102,6 +104,11 @@ impl Routes {
                 receives_many: method.is_client_streaming(),
                 sends_many: method.is_server_streaming(),
                 is_range: method.full_name() == "etcdserverpb.KV.Range",
+                is_open_ended: match method.full_name() {
+                    "v3lockpb.Lock.Lock" | "v3electionpb.Election.Campaign" => true,
+                    "etcdserverpb.Lease.LeaseKeepAlive" => false,
+                    _ => method.is_server_streaming(),
+                },
             });
             routes.extend(paths_of(&method).into_iter().map(|path| (path, Arc::clone(&route))));
         }
