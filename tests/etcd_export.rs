@@ -168,4 +168,10 @@ fn an_export_never_overwrites_and_leaves_nothing_after_an_error() {
     refused(&export_words(&whole, &path_in(&folder, "missing/new")), "No such file");
     assert!(files_in(folder.path()) == before, "something was changed or left behind");
     assert_eq!(before.len(), 3);
+
+    fs::create_dir(path_in(&folder, "new.exporting")).expect("a directory");
+    let inside = path_in(&folder, "new.exporting/whole");
+    fs::write(&inside, &bytes).expect("a file");
+    refused(&export_words(&inside, &new), "move the input elsewhere");
+    assert_eq!(fs::read(&inside).expect("the input"), bytes);
 }

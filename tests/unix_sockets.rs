@@ -82,8 +82,8 @@ fn socket_files_are_replaced_only_if_stale_and_removed_at_shutdown() {
     run(async {
         let directory = Directory::new();
         let flags = "--listen-client-urls=unix://localhost:0,unix://$DIR/Client --listen-peer-urls=unix://peer:0 \
-                     --listen-metrics-urls=unix://$DIR/metrics --listen-client-http-urls=unix://json \
-                     --client-threads=2";
+                     --listen-metrics-urls=unix://$DIR/metrics,unix://missing/skipped \
+                     --listen-client-http-urls=unix://json --client-threads=2";
         let all = ["Client", "json", "localhost:0", "metrics", "peer:0"];
         let member = directory.start("one", flags);
         directory.until("--endpoints=unix://localhost:0 put k kept", "OK").await;

@@ -88,7 +88,8 @@ impl<R: Read> SnapshotFile<R> {
         let found = file.fill(&mut magic)?;
         if found < magic.len() || &magic != SNAPSHOT_FILE_MAGIC {
             return Err(Fault::Refused(format!(
-                "{place} is not a snapshot: specify a file from `sinew snapshot save` or `etcdctl snapshot save`"
+                "{place} is not a snapshot: specify an uncompressed file from `sinew snapshot save` or `etcdctl snapshot \
+                 save`. Only `restore` reads etcd's snapshots from a pipe"
             )));
         }
         Ok(file)

@@ -16,7 +16,7 @@ use storage::disk::sync_name;
 use super::input::{etcd_kind, io, read, unusable};
 use super::offline_engine::OfflineEngine;
 use super::progress::Progress;
-use super::restore::remove;
+use super::restore::{refuse_input_in, remove};
 use super::saved_users;
 
 /// The suffix of the working directory, which is next to the output file.
@@ -49,6 +49,7 @@ pub fn export_to_etcd(file: &Path, output: &Path, progress: &dyn Progress) -> Re
     let mut staging = output.to_owned().into_os_string();
     staging.push(STAGING_SUFFIX);
     let staging = PathBuf::from(staging);
+    refuse_input_in(&staging, file)?;
     if staging.is_dir() {
         // It is left over from an export that was killed, unless that one still holds the lock.
         let _lock = DataDir::lock(&staging)?;

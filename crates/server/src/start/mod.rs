@@ -101,8 +101,9 @@ impl Server {
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
         // Other joining nodes may try this port meanwhile. They must be refused at once, not wait for a response.
         drop(listen(&config.listen_peer, peer_tls, "peers")?);
-        let mut http_listeners = listen(&config.listen_http, client_tls, "health and metrics")?;
-        let gateway_listeners = listen(&config.listen_client_http, client_tls, "HTTP clients")?;
+        let listen_http = |addresses, who| sockets::listen_if_possible(addresses, client_tls, config.socket_mode, who);
+        let mut http_listeners = listen_http(&config.listen_http, "health and metrics")?;
+        let gateway_listeners = listen_http(&config.listen_client_http, "HTTP clients")?;
         let member = identify(&config, &certificates)?;
         let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         let member_list = Arc::clone(&member.member_list);

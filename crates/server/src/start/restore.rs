@@ -74,13 +74,16 @@ pub fn restore(
     let target = &config.data_dir;
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;
     let staging = if target.exists() {
-        clear(target)?;
         target.join(STAGING_NAME)
     } else {
         let mut staging = target.clone().into_os_string();
         staging.push(STAGING_NAME);
         PathBuf::from(staging)
     };
+    refuse_input_in(&staging, &input.path)?;
+    if target.exists() {
+        clear(target)?;
+    }
     remove(&staging)?;
     let member = initial_member(config, &member_list, options.layout.clone());
     let restore = Restore { path: &input.path, options, start, progress };
@@ -96,6 +99,17 @@ pub fn restore(
         sync_name(target)?;
     }
     Ok(Restored { member: member_list.me().id, revision: start, warnings })
+}
+
+/// Refuses an input that would be deleted with the working directory `staging`.
+pub(super) fn refuse_input_in(staging: &Path, input: &Path) -> Result<(), Fault> {
+    match (staging.canonicalize(), input.canonicalize()) {
+        (Ok(directory), Ok(path)) if path.starts_with(&directory) => Err(Fault::Refused(format!(
+            "{} is needed as a working directory and would be deleted, with the input: move the input elsewhere",
+            staging.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// The revision at which the new cluster begins.

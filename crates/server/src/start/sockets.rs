@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base::Fault;
 use tls::Tls;
+use tracing::warn;
 
 use super::error::StartError;
 use crate::config::{Address, Listen, TlsMode};
@@ -33,6 +34,23 @@ pub(super) fn listen(
         Ok((listener, Arc::new(Port::new(*tls_mode, tls.cloned()))))
     };
     addresses.iter().map(listen).collect()
+}
+
+/// Like [`listen`], but skips a Unix socket that cannot be bound. Earlier releases started with such URLs for HTTP.
+pub(super) fn listen_if_possible(
+    addresses: &[Listen],
+    tls: Option<&Arc<Tls>>,
+    socket_mode: u32,
+    who: &'static str,
+) -> Result<Vec<Bound>, StartError> {
+    let mut bound = Vec::new();
+    for address in addresses.chunks(1) {
+        match listen(address, tls, socket_mode, who) {
+            Err(error @ StartError::Listen { address: Address::Unix(_), .. }) => warn!("skipping a URL: {error}"),
+            listeners => bound.extend(listeners?),
+        }
+    }
+    Ok(bound)
 }
 
 pub(super) fn local_addresses(listeners: &[Bound]) -> Vec<Address> {

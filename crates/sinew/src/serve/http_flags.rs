@@ -70,6 +70,12 @@ pub(super) fn settings(
     listen_probes.extend(take(urls::listen_addresses(HTTP_URLS, &other_urls)?, &mut taken));
     let requested = urls::listen_addresses(HTTP_URLS, &gateway_urls)?;
     let includes_client_url = requested.iter().any(|listen| is_among(listen, listen_client));
+    for listen in requested.iter().filter(|listen| is_among(listen, &listen_probes)) {
+        tracing::warn!(
+            "--{HTTP_URLS}: {} does not serve the gateway, because it is also a metrics URL",
+            listen.address
+        );
+    }
     let listen_gateway = take(requested, &mut taken);
     let gateway = match flags.enable_grpc_gateway {
         Some(false) => GatewayUrls::None,
