@@ -10,7 +10,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Every proto file, relative to `proto/`.
-const PROTOS: [&str; 16] = [
+const PROTOS: [&str; 17] = [
     "authpb/auth.proto",
     "etcdserverpb/auth.proto",
     "etcdserverpb/cluster.proto",
@@ -20,6 +20,7 @@ const PROTOS: [&str; 16] = [
     "etcdserverpb/maintenance.proto",
     "etcdserverpb/watch.proto",
     "mvccpb/kv.proto",
+    "sinew/import.proto",
     "sinew/insight.proto",
     "sinew/jobs.proto",
     "sinew/members.proto",

@@ -51,7 +51,8 @@ pub struct NodeArgs {
 enum NodeCommand {
     /// List the nodes with their state, zone, replicas and size, and the replicas that are moving
     List {
-        /// First wait until nothing is moving, for example after a node has joined
+        /// First wait until nothing is moving, for example after a node has joined. This does not wait for the grace
+        /// period of an unreachable node
         #[arg(long)]
         wait: bool,
     },

@@ -202,7 +202,7 @@ impl Progress {
         let time_left = if fraction <= 0.0 {
             "time left unknown".to_owned()
         } else if fraction >= 1.0 {
-            "finishing".to_owned()
+            "switching replicas".to_owned()
         } else {
             let seconds = (elapsed.as_secs_f64() * (1.0 - fraction) / fraction).ceil();
             format!("about {} left", duration(Duration::from_secs(seconds as u64)))
@@ -260,7 +260,7 @@ mod tests {
         check(&[20_000, 60_000], 0, Some("0 B of 80 kB, time left unknown, 0 of 2 moves"));
         check(&[60_000], 30, Some("20 kB of 80 kB, about 1m30s left, 1 of 2 moves"));
         check(&[60_000, 80_000], 40, Some("20 kB of 160 kB, about 4m40s left, 1 of 3 moves"));
-        check(&[0], 50, Some("160 kB of 160 kB, finishing, 2 of 3 moves"));
+        check(&[0], 50, Some("160 kB of 160 kB, switching replicas, 2 of 3 moves"));
         check(&[], 60, None);
     }
 

@@ -108,7 +108,7 @@ impl Console {
         if Duration::from_millis(list(&self.members)?.settings().grace_period_ms) == placement::GRACE_PERIOD {
             let grace_period_ms = Some(GRACE_PERIOD.as_millis() as u64);
             change(&self.members, ConfigureNodesRequest { grace_period_ms, ..Default::default() })?;
-            report(&format!("set the grace period for lost nodes to {GRACE_PERIOD:?}"));
+            report(&format!("this demo rebuilds the replicas of a lost node after {GRACE_PERIOD:?}"));
         }
         let token = change(&self.members, JoinTokenRequest { ttl_ms: TOKEN_TTL.as_millis() as u64 })?.token;
         let (name, url) = self.members.lock().add(zone.to_owned(), token)?;
