@@ -12,13 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use api::etcdserverpb::RangeRequest;
 use api::sinew::v1::node::State;
 use api::sinew::v1::nodes_client::NodesClient;
-use api::sinew::v1::{ConfigureNodesRequest, ListNodesRequest, ListNodesResponse};
+use api::sinew::v1::partitions_client::PartitionsClient;
+use api::sinew::v1::{ConfigureNodesRequest, ListNodesRequest, ListNodesResponse, ListPartitionsRequest};
 use serde_json::Value;
 
-use crate::client::prefix_request;
 use crate::cluster::{Cluster, binary};
 use crate::metrics::metrics;
 use crate::scale::say;
@@ -162,9 +161,10 @@ async fn fill(cluster: &Cluster, bytes: u64) -> f64 {
     keys as f64 - number(&load["operations"])
 }
 
-async fn count_large_values(cluster: &Cluster) -> u64 {
-    let count = RangeRequest { count_only: true, ..prefix_request("large") };
-    cluster.client(0).range(count).await.expect("a count").count.unsigned_abs()
+/// The number of keys that the partitions record. Counting them with a range would read all the values.
+async fn count_keys(cluster: &Cluster) -> u64 {
+    let listed = PartitionsClient::new(cluster.client(0).channel()).list(ListPartitionsRequest::default()).await;
+    listed.expect("the partitions").into_inner().partitions.iter().map(|partition| partition.keys).sum()
 }
 
 #[test]
@@ -216,9 +216,9 @@ fn more_data_than_any_node_holds() {
         let space = rustix::fs::statvfs(std::env::temp_dir()).expect("the temporary directory");
         assert!(space.f_bavail * space.f_frsize > 60 << 30, "less than 60 GiB are free: set TMPDIR to a larger disk");
         let mut cluster = start(6, &[PARTITIONS, "--replication-factor=3", "--quota-backend-bytes=10737418240"]).await;
-        let started = Instant::now();
+        let (started, small_keys) = (Instant::now(), count_keys(&cluster).await);
         let failed = fill(&cluster, 9 << 30).await;
-        let keys = count_large_values(&cluster).await;
+        let keys = count_keys(&cluster).await - small_keys;
         say(&format!("{keys} keys with {} MiB written in {:.0?}", (keys * LARGE_VALUE_BYTES) >> 20, started.elapsed()));
         report_sizes(&cluster).await;
 
@@ -235,7 +235,7 @@ fn more_data_than_any_node_holds() {
         }
         say(&format!("rebuilt {:.0?} after the kill, with a grace period of 10 s", killed.elapsed()));
         report_sizes(&cluster).await;
-        assert_eq!(count_large_values(&cluster).await, keys);
+        assert_eq!(count_keys(&cluster).await, small_keys + keys);
         // Checked last, so that a long run yields its other figures.
         assert_eq!(failed, 0.0, "puts failed");
     });

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::Fault;
 use bytes::Bytes;
@@ -36,6 +36,13 @@ use super::resident::{GROUPS, ResidentGroup, ResidentRows};
 use super::row_cache::RowCache;
 use super::{EngineOptions, EngineStats, MARK_KEY, Pressure};
 use crate::disk::{io_fault, is_full};
+
+/// In a tree above this size, a compaction waits for the views of the tables that it has replaced, so that it deletes
+/// them itself.
+const SLOW_DELETION_BYTES: u64 = 256 << 20;
+/// How long it waits, and how often it checks. Most views are open for less than a millisecond.
+const OLDER_VIEWS_TIMEOUT: Duration = Duration::from_secs(1);
+const OLDER_VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Longest row key: the tree stores the length in 16 bits.
 pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
@@ -434,13 +441,29 @@ impl Store {
         snapshots.layers = Arc::new(snapshots.layers.without(flushed.len(), resident));
     }
 
-    /// Lets new views see the newest version of the tree, so that older ones, and the files they hold, can go.
-    fn settle_versions(&self) -> Result<(), Fault> {
+    /// Lets new views see the version of the tree that a compaction has made, and deletes the tables that it replaced.
+    ///
+    /// A table's file is deleted with its last handle, and deleting gigabytes takes seconds. The handles in `before`
+    /// outlive those of the tree, which drops its own under a lock that every read needs.
+    fn settle_versions(&self, before: Vec<Table>) -> Result<(), Fault> {
         self.disk_full.learn(self.tree.current_version().iter_tables().map(Table::id));
         let writer = self.writer.lock();
-        self.snapshots.lock().published = self.seqno.get();
+        let published = self.seqno.get();
+        self.snapshots.lock().published = published;
         drop(writer);
-        self.remove_versions()
+        if self.tree.disk_space() > SLOW_DELETION_BYTES {
+            let deadline = Instant::now() + OLDER_VIEWS_TIMEOUT;
+            while self.watermark() < published && Instant::now() < deadline {
+                std::thread::sleep(OLDER_VIEWS_POLL_INTERVAL);
+            }
+        }
+        let removed = self.remove_versions();
+        drop(before);
+        removed
+    }
+
+    fn current_tables(&self) -> Vec<Table> {
+        self.tree.current_version().iter_tables().cloned().collect()
     }
 
     /// Removes the versions of the tree that no view needs, and the tables that only they contain.
@@ -475,10 +498,11 @@ impl Store {
             frugal_strategy()
         };
         let (before, oldest) = (self.tree.current_version().id(), self.oldest_level0_table());
+        let tables = self.current_tables();
         self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;
         let worked = self.tree.current_version().id() != before;
         if worked {
-            self.settle_versions()?;
+            self.settle_versions(tables)?;
             // Deeper levels may be compacted first, which saves scans nothing.
             if self.oldest_level0_table() != oldest {
                 self.extra_seeks.store(0, Ordering::Relaxed);
@@ -494,8 +518,9 @@ impl Store {
             if self.tree.table_count() == 0 {
                 return Ok(());
             }
+            let tables = self.current_tables();
             self.tree.major_compact(TABLE_BYTES, self.watermark()).map_err(|error| self.fault("compact", &error))?;
-            self.settle_versions()?;
+            self.settle_versions(tables)?;
             self.extra_seeks.store(0, Ordering::Relaxed);
             Ok(())
         })
