@@ -1,14 +1,15 @@
 //! Which partition holds a key: keys → directories → partitions.
 //!
-//! Invariant: the result depends only on the key, the number of partitions and the rules, and never changes between
-//! releases: it determines where data is stored. Tests pin the hashes.
+//! Invariant: the result depends only on the key, the founding partitions, the splits and the rules, and never changes
+//! between releases: it determines where data is stored. Tests pin the hashes.
 //!
 //! A key belongs to a *directory*, the key's prefix up to its first `/`, or up to a later one where a
 //! [`Rule`] says so. All keys of a directory are stored in one partition, so a list, a watch or a transaction inside it
 //! concerns one replicated group.
 //!
 //! - `partition`: how many partitions there are, and their numbers.
-//! - `rule`: which keys are colocated below a prefix.
+//! - `rule`: which keys are colocated below a prefix, and `rule_set`: the rules in force.
+//! - `split`: how the keys of a partition are divided among new ones.
 //! - `lane`: jobs that are colocated with their target keys.
 //! - `map`: the lookup of keys and ranges.
 //! - `partitioning`: the settings that all members agree on.
@@ -32,6 +33,8 @@ mod partitioning;
 mod planner;
 mod report;
 mod rule;
+mod rule_set;
+mod split;
 mod table;
 mod topology;
 
@@ -42,7 +45,9 @@ pub use partitioning::{BadPartitioning, Partitioning};
 pub use planner::{Planner, Timing};
 pub use report::{LeaderReport, ReplicaReport, Report};
 pub use rule::{BadRule, Rule, Split};
+pub use split::{BadSplit, Divider, Division, PartitionSplit};
 pub use table::Table;
 pub use topology::{
-    BadFactor, Factor, GRACE_PERIOD, Intent, JoinToken, NodeRecord, Recovery, Replica, Row, Topology, WEIGHT,
+    Attempt, BadFactor, Factor, GRACE_PERIOD, Growth, Intent, JoinToken, NodeRecord, Recovery, Replica, Role, Row,
+    Topology, WEIGHT,
 };

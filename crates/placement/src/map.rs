@@ -1,13 +1,20 @@
-//! The map from keys and ranges to partitions.
+//! The map from keys and ranges to partitions: a tree whose roots are the founding partitions, and in which each
+//! split has replaced a leaf by its targets.
 //!
-//! Invariant: every key of a range is in one of the partitions returned for that range.
+//! Invariant: every key of a range is in one of the partitions returned for that range. A split moves only the keys of
+//! its source.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::lane::{JOBS_PREFIX, directory_beside};
-use crate::partition::{PartitionCount, PartitionId};
-use crate::rule::{Rule, Split, leading_parts};
+use crate::lane::JOBS_PREFIX;
+use crate::partition::{PARTITIONS_MAX, PartitionCount, PartitionId};
+use crate::rule::{Rule, Split};
+use crate::rule_set::{RuleSet, is_default};
+use crate::split::{BadSplit, Divider, PartitionSplit};
 
 /// Maximum rules per cluster. Each key is compared with all of them.
 const RULES_MAX: usize = 64;
@@ -15,12 +22,17 @@ const RULES_MAX: usize = 64;
 /// Maps a cluster's keys to partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionMap {
-    count: PartitionCount,
-    /// Longest prefix first; the last one is for all keys.
-    rules: Vec<Rule>,
-    /// The rules from the cluster's creation, without those added later. They place the lanes of jobs, which therefore
-    /// never move.
+    founding_count: PartitionCount,
+    /// The rules from the cluster's creation, and those that were added for empty prefixes. Both apply at every level.
     founded: Vec<Rule>,
+    added: Vec<Rule>,
+    splits: Vec<PartitionSplit>,
+    /// The rules that choose a founding partition, and those after the last split, whose directories are the smallest.
+    root_rules: Arc<RuleSet>,
+    rules: Arc<RuleSet>,
+    /// The inner nodes of the tree, by source.
+    dividers: BTreeMap<PartitionId, Divider>,
+    leaves: BTreeSet<PartitionId>,
 }
 
 /// An invalid set of rules.
@@ -38,6 +50,12 @@ pub enum BadRules {
     /// Rules without partitions.
     #[error("{0} has no effect with one partition: leave the rule out, or ask for more partitions")]
     OnePartition(Rule),
+    /// The first rule of a split would keep keys together that the second has placed apart.
+    #[error("{0} would join keys that {1} keeps apart, and a split can only divide them: take more parts, or keys")]
+    Joins(Rule, Rule),
+    /// The first rule, which is to be added, covers the prefix of the second, which belongs to a split.
+    #[error("{0} covers the keys that were split by {1}: choose a longer or another prefix")]
+    CoversSplit(Rule, Rule),
 }
 
 /// The partitions that a range of keys can touch.
@@ -73,86 +91,150 @@ impl PartitionMap {
     /// # Errors
     /// Rules contradict each other, or are not allowed.
     pub fn new(count: PartitionCount, rules: Vec<Rule>) -> Result<Self, BadRules> {
-        let mut all: Vec<Rule> = Vec::with_capacity(rules.len() + 2);
-        if rules.len() > RULES_MAX {
-            return Err(BadRules::TooMany(rules.len()));
-        }
-        for rule in rules {
-            if count == PartitionCount::ONE {
-                return Err(BadRules::OnePartition(rule));
-            }
-            if rule.prefix().starts_with(JOBS_PREFIX) {
-                return Err(BadRules::Jobs(rule));
-            }
-            if let Some(other) = all.iter().find(|other| other.prefix() == rule.prefix()) {
-                return Err(BadRules::Twice(other.clone(), rule));
-            }
-            all.push(rule);
-        }
-        let built_in = |prefix, parts| Rule::new(prefix, Split::Parts(parts)).expect("a built-in rule is valid");
-        all.push(built_in(JOBS_PREFIX, 2));
-        if all.iter().all(|rule| !rule.prefix().is_empty()) {
-            all.push(built_in(b"", 1));
-        }
-        all.sort_by_key(|rule| std::cmp::Reverse(rule.prefix().len()));
-        Ok(Self { count, founded: all.clone(), rules: all })
+        check_rules(&rules, count != PartitionCount::ONE)?;
+        Ok(Self::build(count, in_order(rules), Vec::new(), &[]))
     }
 
-    /// This map with more rules, which do not move what exists.
+    /// This map with more rules, which do not move what exists. A cluster that was founded with one partition needs
+    /// its splits first. See [`Self::check_addition`] for a rule that is not in force yet.
     ///
     /// # Errors
     /// Rules contradict each other, or are not allowed.
     pub fn with_added(&self, added: impl IntoIterator<Item = Rule>) -> Result<Self, BadRules> {
-        let all = Self::new(self.count, self.rules().cloned().chain(added).collect())?;
-        Ok(Self { founded: self.founded.clone(), ..all })
+        let added: Vec<Rule> = self.added.iter().cloned().chain(added).collect();
+        check_rules(&[&self.founded[..], &added].concat(), self.has_several())?;
+        Ok(Self::build(self.founding_count, self.founded.clone(), in_order(added), &self.splits))
     }
 
-    /// The number of partitions.
+    /// The map with the same founding partitions and added rules after exactly these splits, oldest first.
+    ///
+    /// # Errors
+    /// A split does not follow from the ones before it.
+    pub fn with_splits(&self, splits: &[PartitionSplit]) -> Result<Self, BadSplit> {
+        let mut map = Self::build(self.founding_count, self.founded.clone(), self.added.clone(), &[]);
+        for split in splits {
+            map.apply(map.divider(split)?);
+        }
+        Ok(map)
+    }
+
+    /// The function that divides the keys of a live partition among the targets of `split`. This map must have all
+    /// earlier splits and all added rules.
+    ///
+    /// # Errors
+    /// The source is not live, or the targets are too few, too many or not new.
+    pub fn divider(&self, split: &PartitionSplit) -> Result<Divider, BadSplit> {
+        let is_valid = self.is_live(split.source)
+            && split.targets.len() >= 2
+            && split.targets.is_sorted_by(|a, b| a < b)
+            && self.leaves.last() < split.targets.first()
+            && self.leaves.len() - 1 + split.targets.len() <= usize::from(PARTITIONS_MAX);
+        if is_valid { Ok(self.unchecked_divider(split)) } else { Err(BadSplit(split.source)) }
+    }
+
+    /// Checks a rule that an operator wants to add for a prefix without keys.
+    ///
+    /// # Errors
+    /// It contradicts another rule, or is not allowed.
+    pub fn check_addition(&self, rule: &Rule) -> Result<(), BadRules> {
+        check_rules(&self.rules().chain([rule]).cloned().collect::<Vec<_>>(), self.has_several())?;
+        self.with_added([rule.clone()])?;
+        // It would apply above that split too, and scatter its directories.
+        let mut of_splits = self.splits.iter().flat_map(|split| split.division.rules());
+        match of_splits.find(|other| other.prefix().starts_with(rule.prefix())) {
+            Some(other) => Err(BadRules::CoversSplit(rule.clone(), other.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the rules of a new split. They may only divide directories, so that each still lies in one partition.
+    pub(crate) fn check_division(&self, rules: &[Rule]) -> Result<(), BadRules> {
+        check_rules(rules, true)?;
+        for rule in rules {
+            let present = self.rule_of(rule.prefix());
+            let divides = match (present.split(), rule.split()) {
+                (_, Split::Keys) => true,
+                (Split::Keys, Split::Parts(_)) => false,
+                (Split::Parts(before), Split::Parts(after)) => after >= before,
+            };
+            if !divides {
+                return Err(BadRules::Joins(rule.clone(), present.clone()));
+            }
+        }
+        let count = self.rules.with(rules).given().count();
+        if count > RULES_MAX { Err(BadRules::TooMany(count)) } else { Ok(()) }
+    }
+
+    /// The number of partitions that the cluster was founded with.
     #[must_use]
-    pub const fn count(&self) -> PartitionCount {
-        self.count
+    pub const fn founding_count(&self) -> PartitionCount {
+        self.founding_count
     }
 
-    /// Whether there is more than one.
+    /// The live partitions, in ascending order.
+    pub fn partitions(&self) -> impl ExactSizeIterator<Item = PartitionId> + Clone {
+        self.leaves.iter().copied()
+    }
+
+    /// Whether keys are routed to this partition.
+    #[must_use]
+    pub fn is_live(&self, partition: PartitionId) -> bool {
+        self.leaves.contains(&partition)
+    }
+
+    /// Whether there is more than one live partition.
     #[must_use]
     pub fn has_several(&self) -> bool {
-        self.count != PartitionCount::ONE
+        self.leaves.len() > 1
     }
 
-    /// The rules that operators have given, as far as they change anything; longest prefix first.
+    /// The finished splits, oldest first.
+    #[must_use]
+    pub fn splits(&self) -> &[PartitionSplit] {
+        &self.splits
+    }
+
+    /// The live partitions that hold the keys that `partition` has or had, in ascending order: itself if it is live,
+    /// and none if it never was.
+    #[must_use]
+    pub fn successors(&self, partition: PartitionId) -> Vec<PartitionId> {
+        let (mut found, mut pending) = (Vec::new(), vec![partition]);
+        while let Some(next) = pending.pop() {
+            match self.dividers.get(&next) {
+                Some(divider) => pending.extend(&divider.split.targets),
+                None => found.extend(self.leaves.get(&next)),
+            }
+        }
+        found.sort_unstable();
+        found
+    }
+
+    /// The rules that operators have given, as far as they change anything; longest prefix first. A rule of a split
+    /// replaces an earlier one for the same prefix.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
-        let is_built_in = |rule: &&Rule| {
-            rule.prefix() == JOBS_PREFIX || (rule.prefix().is_empty() && rule.split() == Split::Parts(1))
-        };
-        self.rules.iter().filter(move |rule| !is_built_in(rule))
+        self.rules.given()
     }
 
     /// The rule that applies to a key.
     #[must_use]
     pub fn rule_of(&self, key: &[u8]) -> &Rule {
-        rule_among(&self.rules, key)
+        self.rules.rule_of(key)
     }
 
     /// The directory of a key, or `None` if the key is hashed on its own.
     #[must_use]
     pub fn directory_of<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
-        directory_by(self.rule_of(key), key)
+        self.rules.directory_of(key)
     }
 
     /// The partition that holds a key.
     #[must_use]
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
-        if self.count == PartitionCount::ONE {
-            return PartitionId(0);
+        let mut partition = self.root_of(key);
+        while let Some(divider) = self.dividers.get(&partition) {
+            partition = divider.target_of(key);
         }
-        let directory = self.directory_of(key).unwrap_or(key);
-        let Some(beside) = directory_beside(directory) else { return self.partition_by_name(directory) };
-        // A lane that names another lane is placed by that name, to avoid following a chain.
-        self.partition_by_name(directory_by(rule_among(&self.founded, &beside), &beside).unwrap_or(&beside))
-    }
-
-    fn partition_by_name(&self, directory: &[u8]) -> PartitionId {
-        self.count.partition_of(xxh3_64(directory))
+        partition
     }
 
     /// The partitions that may hold keys from `key` on and below `range_end`, as etcd names ranges: an empty end means
@@ -160,46 +242,90 @@ impl PartitionMap {
     /// range without any key reaches the partition of `key`, so that some partition serves it.
     #[must_use]
     pub fn partitions_of(&self, key: &[u8], range_end: &[u8]) -> Reach {
-        let is_single = range_end.is_empty() || range_end.strip_suffix(&[0]).is_some_and(|before| before == key);
-        let is_open = range_end == [0];
-        if self.count == PartitionCount::ONE || is_single && !(is_open && key.is_empty()) {
+        let end = Some(range_end).filter(|end| *end != [0]);
+        let has_one_key_at_most = |end: &[u8]| end <= key || end.strip_suffix(&[0]) == Some(key);
+        if !self.has_several() || end.is_some_and(has_one_key_at_most) {
             return Reach::One(self.partition_of(key));
         }
-        if !is_open && range_end <= key {
-            return Reach::One(self.partition_of(key));
+        if self.founding_count != PartitionCount::ONE && !self.root_rules.is_one_directory(key, end) {
+            return Reach::All;
         }
-        match self.directory_of(key) {
-            Some(directory) if !is_open && self.is_inside(directory, key, range_end) => {
-                Reach::One(self.partition_of(key))
+        let mut partition = self.root_of(key);
+        while let Some(divider) = self.dividers.get(&partition) {
+            if !divider.keeps_together(key, end) {
+                return Reach::All;
             }
-            _ => Reach::All,
+            partition = divider.target_of(key);
+        }
+        Reach::One(partition)
+    }
+
+    fn root_of(&self, key: &[u8]) -> PartitionId {
+        if self.founding_count == PartitionCount::ONE {
+            return PartitionId(0);
+        }
+        self.founding_count.partition_of(xxh3_64(&self.root_rules.name_of(key)))
+    }
+
+    /// The rules and the splits must have been checked.
+    fn build(founding_count: PartitionCount, founded: Vec<Rule>, added: Vec<Rule>, splits: &[PartitionSplit]) -> Self {
+        let rules = Arc::new(RuleSet::new(&founded, &added));
+        let mut map = Self {
+            founding_count,
+            founded,
+            added,
+            splits: Vec::new(),
+            root_rules: Arc::clone(&rules),
+            rules,
+            dividers: BTreeMap::new(),
+            leaves: founding_count.partitions().collect(),
+        };
+        for split in splits {
+            map.apply(map.unchecked_divider(split));
+        }
+        map
+    }
+
+    fn unchecked_divider(&self, split: &PartitionSplit) -> Divider {
+        let rules = match split.division.rules() {
+            [] => Arc::clone(&self.rules),
+            rules => Arc::new(self.rules.with(rules)),
+        };
+        Divider { split: split.clone(), rules }
+    }
+
+    fn apply(&mut self, divider: Divider) {
+        self.leaves.remove(&divider.split.source);
+        self.leaves.extend(&divider.split.targets);
+        self.splits.push(divider.split.clone());
+        self.rules = Arc::clone(&divider.rules);
+        self.dividers.insert(divider.split.source, divider);
+    }
+}
+
+fn check_rules(rules: &[Rule], has_several_partitions: bool) -> Result<(), BadRules> {
+    if rules.len() > RULES_MAX {
+        return Err(BadRules::TooMany(rules.len()));
+    }
+    for (nth, rule) in rules.iter().enumerate() {
+        if !has_several_partitions {
+            return Err(BadRules::OnePartition(rule.clone()));
+        }
+        if rule.prefix().starts_with(JOBS_PREFIX) {
+            return Err(BadRules::Jobs(rule.clone()));
+        }
+        if let Some(other) = rules[..nth].iter().find(|other| other.prefix() == rule.prefix()) {
+            return Err(BadRules::Twice(other.clone(), rule.clone()));
         }
     }
-
-    /// Whether all keys from `key`, which belongs to `directory`, to `range_end` belong to it.
-    fn is_inside(&self, directory: &[u8], key: &[u8], range_end: &[u8]) -> bool {
-        // A directory ends with a slash. The next byte is a zero, with which the end of its prefix is written.
-        let (_, parts) = directory.split_last().expect("a directory has a slash");
-        let is_below_end = range_end.starts_with(directory) || range_end.strip_prefix(parts) == Some(b"0");
-        // A longer prefix with a rule of its own may begin in between.
-        let is_split = |rule: &Rule| {
-            let prefix = rule.prefix();
-            prefix.len() > directory.len() && prefix.starts_with(directory) && key < prefix && prefix < range_end
-        };
-        is_below_end && !self.rules.iter().any(is_split)
-    }
+    Ok(())
 }
 
-fn rule_among<'a>(rules: &'a [Rule], key: &[u8]) -> &'a Rule {
-    let found = rules.iter().find(|rule| key.starts_with(rule.prefix()));
-    found.expect("the last rule is for all keys")
-}
-
-fn directory_by<'a>(rule: &Rule, key: &'a [u8]) -> Option<&'a [u8]> {
-    match rule.split() {
-        Split::Parts(parts) => leading_parts(key, parts),
-        Split::Keys => None,
-    }
+/// The rules that change anything, longest prefix first, so that maps that behave alike are equal.
+fn in_order(mut rules: Vec<Rule>) -> Vec<Rule> {
+    rules.retain(|rule| !is_default(rule));
+    rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix().len()));
+    rules
 }
 
 #[cfg(test)]

@@ -3,10 +3,26 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::split::Division;
 
 fn map(count: u16, rules: &[&str]) -> PartitionMap {
     let rules = rules.iter().map(|rule| rule.parse().unwrap()).collect();
     PartitionMap::new(PartitionCount::new(count).unwrap(), rules).unwrap()
+}
+
+/// `map` after one more split, whose targets have the next numbers.
+fn split(map: &PartitionMap, source: PartitionId, targets: u16, division: Division) -> PartitionMap {
+    let first = map.partitions().last().unwrap().0 + 1;
+    let next = PartitionSplit { source, targets: (first..first + targets).map(PartitionId).collect(), division };
+    map.with_splits(&[map.splits(), &[next]].concat()).unwrap()
+}
+
+fn by_prefix(rule: &str) -> Division {
+    Division::Prefix(rule.parse().unwrap())
+}
+
+fn task_beside(directory: &[u8]) -> Vec<u8> {
+    [b"sinew-jobs/", &crate::lane_beside(directory)[..], b"/job/t/1"].concat()
 }
 
 fn refused(count: u16, rules: &[&str]) -> String {
@@ -34,6 +50,86 @@ fn hashes_are_pinned() {
     assert_eq!(places(1), [0; 6]);
     assert_eq!(places(4), [4, 1, 4, 2, 1, 2]);
     assert_eq!(places(256), [172, 69, 96, 30, 53, 66]);
+}
+
+/// Like the hashes above, these determine where data is stored.
+#[test]
+fn the_targets_of_splits_are_pinned() {
+    let places = |map: &PartitionMap| {
+        ["/registry/pods/a/1", "/registry/pods/b/1", "/machines/m1", "users/7", "counter", "sinew-jobs/0001/x"]
+            .map(|key| map.partition_of(key.as_bytes()).0)
+    };
+    let grown = split(&map(1, &[]), PartitionId(0), 100, Division::Hash(Vec::new()));
+    let by_rule = split(&grown, grown.partition_of(b"/registry/"), 51, by_prefix("/registry/pods/=3"));
+    let second_level = split(&map(4, &[]), PartitionId(4), 200, Division::Hash(vec!["users/=keys".parse().unwrap()]));
+    assert_eq!(
+        [&grown, &by_rule, &second_level].map(places),
+        [[12, 12, 49, 74, 79, 97], [138, 149, 49, 74, 79, 97], [130, 130, 1, 112, 2, 1]]
+    );
+}
+
+#[test]
+fn every_level_spreads_evenly() {
+    for founded in [1, 4] {
+        let mut map = map(founded, &[]);
+        for targets in [2, 3, 2] {
+            for source in map.partitions().collect::<Vec<_>>() {
+                map = split(&map, source, targets, Division::Hash(Vec::new()));
+            }
+        }
+        let mut counts: BTreeMap<_, _> = map.partitions().map(|partition| (partition, 0)).collect();
+        for key in 0..counts.len() * 300 {
+            *counts.get_mut(&map.partition_of(key.to_string().as_bytes())).unwrap() += 1;
+        }
+        assert!(counts.values().all(|count| (230..370).contains(count)), "{counts:?}");
+    }
+}
+
+#[test]
+fn a_split_by_rule_keeps_the_other_keys_together() {
+    let map = split(&map(1, &[]), PartitionId(0), 5, by_prefix("/registry/pods/=3"));
+    let (rest, one) = (Reach::One(PartitionId(5)), |key: &str| Reach::One(map.partition_of(key.as_bytes())));
+    for (key, end, reach) in [
+        ("/registry/pods/", "/registry/pods0", Reach::All),
+        ("/registry/", "/registry0", Reach::All),
+        ("/registry/pods/a/", "/registry/pods/a0", one("/registry/pods/a/1")),
+        ("/registry/nodes/", "/registry/nodes0", rest),
+        ("/a", "/registry/pods/", rest),
+        ("/registry/pods0", "b", rest),
+        ("t", "\0", rest),
+        // Lanes may follow the directories of the prefix.
+        ("sinew-jobs/", "sinew-jobs0", Reach::All),
+    ] {
+        assert_eq!(map.partitions_of(key.as_bytes(), end.as_bytes()), reach, "{key:?} to {end:?}");
+    }
+    let used: BTreeSet<u16> = (0..50).map(|n| map.partition_of(format!("/registry/pods/{n}/x").as_bytes()).0).collect();
+    assert_eq!(used, BTreeSet::from([1, 2, 3, 4]));
+    assert_eq!(map.successors(PartitionId(0)), map.partitions().collect::<Vec<_>>());
+    assert_eq!([3, 9].map(|number| map.successors(PartitionId(number))), [vec![PartitionId(3)], vec![]]);
+}
+
+#[test]
+fn a_split_must_follow_from_the_map() {
+    let check = |source, targets: &[u16]| {
+        let targets = targets.iter().copied().map(PartitionId).collect();
+        let split = PartitionSplit { source: PartitionId(source), targets, division: Division::Hash(Vec::new()) };
+        map(4, &[]).with_splits(&[split]).is_ok()
+    };
+    assert!(check(2, &[5, 9]) && check(2, &(5..258).collect::<Vec<_>>()));
+    assert!(!check(0, &[5, 6]) && !check(2, &[5]) && !check(2, &[4, 5]) && !check(2, &[6, 6]));
+    assert!(!check(2, &(5..259).collect::<Vec<_>>()));
+}
+
+#[test]
+fn added_rules_and_those_of_splits_commute_but_must_not_scatter_a_directory() {
+    let added = || ["a/b/=2".parse::<Rule>().unwrap()];
+    let early = map(4, &[]).with_added(added()).unwrap();
+    let map = split(&early, early.partition_of(b"a/b/"), 3, by_prefix("a/b/=3"));
+    assert_eq!(self::map(4, &[]).with_splits(map.splits()).unwrap().with_added(added()).unwrap(), map);
+    assert_eq!(map.rules().map(ToString::to_string).collect::<Vec<_>>(), ["a/b/=3"]);
+    let addable =
+        ["a/=keys", "a/b/=4", "a/b/c/=keys", "b/=2"].map(|it| map.check_addition(&it.parse().unwrap()).is_ok());
+    assert_eq!(addable, [false, false, true, true]);
 }
 
 #[test]
@@ -149,6 +245,23 @@ fn rule() -> impl Strategy<Value = Rule> {
     })
 }
 
+/// A map with one to four founding partitions and up to five splits, whose rules only divide directories.
+fn grown_map() -> impl Strategy<Value = PartitionMap> {
+    let step = (key(), 2..5u16, proptest::option::of(rule()), any::<bool>());
+    (0..3u16, proptest::option::of(rule()), proptest::collection::vec(step, 1..6)).prop_map(|(bits, founded, steps)| {
+        let founded = founded.into_iter().filter(|_| bits > 0).collect();
+        let mut map = PartitionMap::new(PartitionCount::new(1 << bits).unwrap(), founded).unwrap();
+        for (key, targets, rule, is_by_prefix) in steps {
+            let division = match rule.filter(|rule| map.check_division(std::slice::from_ref(rule)).is_ok()) {
+                Some(rule) if is_by_prefix => Division::Prefix(rule),
+                rule => Division::Hash(rule.into_iter().collect()),
+            };
+            map = split(&map, map.partition_of(&key), targets, division);
+        }
+        map
+    })
+}
+
 /// A key of the range from `from` to `end` that is not within its reach.
 fn outside<'a>(map: &PartitionMap, reach: Reach, from: &[u8], end: &[u8], keys: &'a [Vec<u8>]) -> Option<&'a Vec<u8>> {
     let mut inside = keys.iter().filter(|key| key.as_slice() >= from && (key.as_slice() < end || end == [0]));
@@ -177,5 +290,45 @@ proptest! {
         let (from, end) = ends;
         let reach = map.partitions_of(&from, &end);
         prop_assert_eq!(outside(&map, reach, &from, &end, &keys), None);
+    }
+
+    #[test]
+    fn no_key_of_a_range_lies_outside_its_reach_after_splits(
+        map in grown_map(),
+        added in proptest::option::of(rule()),
+        from in key(),
+        end in prop_oneof![key(), Just(vec![0]), Just(b"t".to_vec())],
+        mut keys in proptest::collection::vec(key(), 1..40),
+    ) {
+        let map = map.with_added(added).unwrap_or(map);
+        keys.extend(keys.clone().iter().map(|key| task_beside(key)));
+        let directory = map.directory_of(&from).map(|it| (it.to_vec(), [&it[..it.len() - 1], b"0"].concat()));
+        for (from, end) in directory.into_iter().chain([(from.clone(), end)]) {
+            prop_assert_eq!(outside(&map, map.partitions_of(&from, &end), &from, &end, &keys), None);
+        }
+    }
+
+    #[test]
+    fn a_split_moves_only_its_source_and_keeps_directories_with_their_lanes(map in grown_map(), key in key()) {
+        let (last, earlier) = map.splits().split_last().unwrap();
+        let before = map.with_splits(earlier).unwrap();
+        let (was, is) = (before.partition_of(&key), map.partition_of(&key));
+        prop_assert_eq!(is, if was == last.source { before.divider(last).unwrap().target_of(&key) } else { was });
+        prop_assert!(map.successors(was).contains(&is));
+        if let Some(directory) = map.directory_of(&key) {
+            prop_assert_eq!(map.partition_of(directory), is);
+            prop_assert_eq!(map.partition_of(&task_beside(directory)), is);
+        }
+    }
+
+    #[test]
+    fn a_map_without_splits_places_a_directory_by_the_low_bits_of_its_hash(
+        rule in proptest::option::of(rule()),
+        bits in 1..9u16,
+        key in key(),
+    ) {
+        let map = PartitionMap::new(PartitionCount::new(1 << bits).unwrap(), rule.into_iter().collect()).unwrap();
+        let hash = xxh3_64(map.directory_of(&key).unwrap_or(&key));
+        prop_assert_eq!(map.partition_of(&key).group().0, 1 + hash % (1 << bits));
     }
 }

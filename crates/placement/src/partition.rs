@@ -9,7 +9,8 @@ use std::str::FromStr;
 use base::GroupId;
 use thiserror::Error;
 
-/// The most partitions that a cluster can have.
+/// The most partitions that a cluster can have. With retired partitions and the targets of a split, it has up to twice
+/// as many groups, whose numbers may be as high as [`u16::MAX`].
 pub const PARTITIONS_MAX: u16 = 256;
 
 /// A part of the keys, replicated by a group of its own.
@@ -30,7 +31,7 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// How many partitions a cluster has: 1, or a power of two up to [`PARTITIONS_MAX`]. Fixed when the cluster is founded.
+/// How many partitions a cluster is founded with: 1, or a power of two up to [`PARTITIONS_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PartitionCount(u16);
 

@@ -47,7 +47,7 @@ impl Partitioning {
     #[must_use]
     pub fn describe(&self) -> String {
         let rules: Vec<_> = self.map.rules().map(ToString::to_string).collect();
-        let (count, s) = (self.map.count(), if self.map.has_several() { "s" } else { "" });
+        let (count, s) = (self.map.founding_count(), if self.map.has_several() { "s" } else { "" });
         match &rules[..] {
             [] => format!("{count} partition{s}"),
             [rule] => format!("{count} partition{s} with the rule {rule}"),
@@ -63,7 +63,7 @@ pub struct BadPartitioning(String);
 
 impl fmt::Display for Partitioning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.map.count(), self.start)?;
+        write!(f, "{} {}", self.map.founding_count(), self.start)?;
         self.map.rules().try_for_each(|rule| write!(f, " {}", utf8_percent_encode(&rule.to_string(), ESCAPED)))
     }
 }

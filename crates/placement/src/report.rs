@@ -23,7 +23,9 @@ pub struct Report {
     pub quota_bytes: u64,
     /// The part of the quota that is in use.
     pub used_bytes: u64,
-    /// Its replicas of partitions, in ascending order; with one partition, that of group 0.
+    /// The free space on its disk, if that has been measured.
+    pub free_bytes: Option<u64>,
+    /// Its replicas, in ascending order. That of group 0 is listed only while it is the only partition.
     pub replicas: Vec<ReplicaReport>,
 }
 
@@ -68,6 +70,7 @@ impl Report {
         for number in [self.weight.into(), self.topology_version, self.quota_bytes, self.used_bytes] {
             put_varint(out, number);
         }
+        put_list(out, self.free_bytes, put_varint);
         put_list(out, &self.replicas, |out, replica| {
             for number in [replica.partition.0, replica.id.0, replica.bytes, replica.last.0, replica.last.1.0] {
                 put_varint(out, number);
@@ -85,6 +88,7 @@ impl Report {
             topology_version: reader.varint("topology version")?,
             quota_bytes: reader.varint("quota")?,
             used_bytes: reader.varint("used bytes")?,
+            free_bytes: reader.option(|reader| reader.varint("free bytes"))?,
             replicas: reader.list(|reader| {
                 Ok(ReplicaReport {
                     partition: GroupId(reader.varint("partition")?),

@@ -72,6 +72,11 @@ pub(crate) fn leading_parts(key: &[u8], parts: u8) -> Option<&[u8]> {
     Some(&key[..end])
 }
 
+/// The number of parts that a key or prefix has in full.
+pub(crate) fn part_count(key: &[u8]) -> usize {
+    std::iter::successors(part_end(key, 0), |end| part_end(key, *end)).count()
+}
+
 impl Rule {
     /// The rule for these keys.
     ///
@@ -90,7 +95,7 @@ impl Rule {
             if !(1..=PARTS_MAX).contains(&taken) {
                 return Err(BadRule::BadSplit { rule: rule.to_string(), split: taken.to_string() });
             }
-            let parts = std::iter::successors(part_end(prefix, 0), |end| part_end(prefix, *end)).count();
+            let parts = part_count(prefix);
             if parts > usize::from(taken) {
                 return Err(BadRule::TooFewParts { rule: rule.to_string(), parts });
             }
@@ -108,6 +113,11 @@ impl Rule {
     #[must_use]
     pub const fn split(&self) -> Split {
         self.split
+    }
+
+    /// Whether all keys under the prefix are one directory.
+    pub(crate) fn keeps_prefix_together(&self) -> bool {
+        matches!(self.split, Split::Parts(parts) if usize::from(parts) == part_count(&self.prefix))
     }
 }
 

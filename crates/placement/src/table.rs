@@ -3,15 +3,28 @@
 //! Invariant: [`Table::fixed`] depends only on its arguments, not on the order of the members, so that all founders of
 //! a cluster compute the same table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId};
 
-/// The holders of each partition. Group 0 is not listed: every member holds it.
+/// The holders of each group. Group 0 is not listed: every member holds it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Table(BTreeMap<GroupId, Vec<NodeId>>);
+pub struct Table {
+    holders: BTreeMap<GroupId, Vec<NodeId>>,
+    /// The groups that keys are routed to, in ascending order.
+    live: Vec<GroupId>,
+    retired: BTreeSet<GroupId>,
+}
 
 impl Table {
+    pub(crate) fn new(
+        holders: impl Iterator<Item = (GroupId, Vec<NodeId>)>,
+        live: impl Iterator<Item = GroupId>,
+        retired: impl Iterator<Item = GroupId>,
+    ) -> Self {
+        Self { holders: holders.collect(), live: live.collect(), retired: retired.collect() }
+    }
+
     /// Gives each partition `replicas` holders, or all members if there are fewer. Each partition starts one member
     /// later than the one before, so with few partitions some members hold none.
     pub fn fixed(
@@ -25,26 +38,33 @@ impl Table {
         partitions.into_iter().enumerate().map(|(first, partition)| (partition, holders(first))).collect()
     }
 
-    /// The holders of a partition, the preferred leader first; none if the table does not list it.
+    /// The holders of a group in any role, the preferred leader first; none if the table does not list it.
     #[must_use]
     pub fn holders(&self, partition: GroupId) -> &[NodeId] {
-        self.0.get(&partition).map_or(&[], Vec::as_slice)
+        self.holders.get(&partition).map_or(&[], Vec::as_slice)
     }
 
-    /// All partitions, in ascending order.
+    /// Whether a group has been split. That includes group 0 in a cluster that has grown from one partition.
+    #[must_use]
+    pub fn is_retired(&self, group: GroupId) -> bool {
+        self.retired.contains(&group)
+    }
+
+    /// The live partitions, without retired ones and targets, in ascending order.
     pub fn partitions(&self) -> impl Iterator<Item = GroupId> {
-        self.0.keys().copied()
+        self.live.iter().copied()
     }
 
-    /// The partitions of one member, in ascending order.
+    /// The groups of one member in any role, in ascending order.
     pub fn held_by(&self, member: NodeId) -> impl Iterator<Item = GroupId> {
-        self.partitions().filter(move |partition| self.holders(*partition).contains(&member))
+        self.holders.iter().filter(move |(_, holders)| holders.contains(&member)).map(|(group, _)| *group)
     }
 }
 
 impl FromIterator<(GroupId, Vec<NodeId>)> for Table {
     fn from_iter<T: IntoIterator<Item = (GroupId, Vec<NodeId>)>>(rows: T) -> Self {
-        Self(rows.into_iter().collect())
+        let holders: BTreeMap<_, _> = rows.into_iter().collect();
+        Self { live: holders.keys().copied().collect(), holders, retired: BTreeSet::new() }
     }
 }
 

@@ -129,6 +129,16 @@ impl Cluster {
         next
     }
 
+    /// The zone of `node`, if `next` takes the last serving node from it.
+    #[must_use]
+    pub fn emptied_zone(&self, next: &Topology, node: NodeId) -> Option<String> {
+        let observed = self.observed();
+        let (before, after) = (self.completed(&self.topology, &observed), self.completed(next, &observed));
+        let zone = &before.nodes.get(&node).filter(|record| !record.zone.is_empty())?.zone;
+        let is_served = |it: &Topology| it.nodes.values().any(|record| record.zone == *zone && is_serving(record));
+        (is_served(&before) && !is_served(&after)).then(|| zone.clone())
+    }
+
     fn record(&self, node: NodeId) -> Result<NodeRecord, Refusal> {
         self.manage().nodes.remove(&node).ok_or(Refusal::UnknownNode(node))
     }
@@ -160,6 +170,10 @@ impl Cluster {
         }
         let mut next = self.with_intent(node, Intent::Remove);
         next.nodes.entry(node).and_modify(|record| record.is_dead = !observed.is_live(node));
+        // The source still has all keys, so no target is worth keeping the node for.
+        if next.target_rows().any(|row| row.replica_on(node).is_some()) {
+            next.abort_attempt("a node of a new partition was removed");
+        }
         let completed = self.completed(&next, &observed);
         if serving_nodes(&completed) == 0 {
             return Err(Refusal::LastNode(node));

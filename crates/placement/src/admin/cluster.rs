@@ -6,7 +6,7 @@ use base::{GroupId, Index, NodeId};
 
 use crate::layout::{Observed, retarget, voters_of};
 use crate::report::Report;
-use crate::topology::{Intent, NodeRecord, Replica, Row, Topology};
+use crate::topology::{Intent, NodeRecord, Replica, Role, Row, Topology};
 
 /// The state on which administrative calls are decided.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +36,7 @@ impl Cluster {
         self.managed(self.topology.next())
     }
 
-    fn managed(&self, mut topology: Topology) -> Topology {
+    pub(super) fn managed(&self, mut topology: Topology) -> Topology {
         if !topology.is_managed {
             topology.is_managed = true;
             for member in &self.members {
@@ -65,8 +65,10 @@ impl Cluster {
             }
         }
         if topology.rows.is_empty() && voters_of(&self.members).next().is_some() {
-            let partitions = observed.groups().filter(|group| *group != GroupId::META);
-            topology.rows = partitions.map(|partition| (partition, Row::new(Index(0), self.members.clone()))).collect();
+            let partitions =
+                observed.groups().filter(|group| *group != GroupId::META && topology.role(*group) == Role::Live);
+            let rows = partitions.map(|partition| (partition, Row::new(Index(0), self.members.clone()))).collect();
+            topology.rows = rows;
         }
         topology
     }

@@ -7,8 +7,8 @@ use base::{GroupId, NodeId};
 
 use super::cluster::{Cluster, Prediction};
 use super::refusal::NoMajority;
-use crate::layout::{Observed, is_removed, permanent_learners, replica_count, voters_of};
-use crate::topology::{Intent, Row, Topology};
+use crate::layout::{Observed, Obstacle, is_removed, permanent_learners, replica_count, voters_of};
+use crate::topology::{Intent, Role, Row, Topology};
 
 /// The moves that a topology implies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -69,6 +69,8 @@ pub enum Waiting {
     NotStarted(NodeId),
     /// No node can take a replica of this partition.
     NoCapacity(GroupId),
+    /// The next split of a growth cannot start.
+    Split(Obstacle),
 }
 
 impl Forecast {
@@ -132,7 +134,9 @@ impl Cluster {
         }
         let observed = self.observed();
         let Prediction { topology, over_quota } = self.predict(&self.topology, &observed);
-        if let Some((partition, _)) = topology.rows.iter().find(|(_, row)| !observed.has_majority(row.voters())) {
+        // The attempt of a target that cannot work is aborted.
+        let rows = || topology.rows.iter().filter(|(group, _)| topology.role(**group) != Role::Target);
+        if let Some((partition, _)) = rows().find(|(_, row)| !observed.has_majority(row.voters())) {
             return Some(Waiting::NoMajority(*partition));
         }
         if let Some((silent, nodes)) = observed.mass_silence(&topology) {
@@ -140,9 +144,14 @@ impl Cluster {
         }
         let is_draining =
             |node| topology.nodes.get(&node).is_some_and(|it| matches!(it.intent, Intent::Drain | Intent::Leave));
-        if topology.is_paused && (voters_of(&self.members).any(is_draining) || !moves(&topology, &observed).is_empty())
+        let awaits_split = topology.growth.as_ref().is_some_and(|it| it.attempt.is_none() && !it.is_stopped());
+        if topology.is_paused
+            && (awaits_split || voters_of(&self.members).any(is_draining) || !moves(&topology, &observed).is_empty())
         {
             return Some(Waiting::Paused);
+        }
+        if let Some(obstacle) = self.growth_obstacle() {
+            return Some(Waiting::Split(obstacle));
         }
         let silent = |has_started: bool| {
             let awaited = topology.nodes.iter().filter(|(_, it)| it.intent == Intent::Serve && !it.is_dead);
@@ -156,7 +165,7 @@ impl Cluster {
                     .iter()
                     .any(|node| is_draining(*node) || topology.nodes.get(node).is_some_and(|it| it.is_dead))
         };
-        let stuck = topology.rows.iter().find(|(_, row)| is_stuck(row)).map(|(partition, _)| *partition);
+        let stuck = rows().find(|(_, row)| is_stuck(row)).map(|(partition, _)| *partition);
         (silent(true).map(Waiting::Silent)).or(silent(false).map(Waiting::NotStarted)).or(over_quota
             .first()
             .copied()
@@ -181,6 +190,7 @@ impl fmt::Display for Waiting {
                 node.0
             ),
             Self::NotStarted(node) => write!(out, "node {:x} has never started: start it or remove it", node.0),
+            Self::Split(obstacle) => obstacle.fmt(out),
             Self::NoCapacity(partition) => {
                 write!(out, "no node can take a replica of partition {}: add a node or free disk space", partition.0)
             }
@@ -203,7 +213,7 @@ fn differences(row: &Row, permanent_learners: &[NodeId]) -> Vec<(Option<NodeId>,
 fn moves(topology: &Topology, observed: &Observed) -> Vec<Move> {
     let permanent_learners = permanent_learners(topology);
     let mut moves = Vec::new();
-    for (partition, row) in &topology.rows {
+    for (partition, row) in topology.rows.iter().filter(|(group, _)| topology.role(**group) != Role::Target) {
         for (from, to) in differences(row, &permanent_learners) {
             let bytes = to.map_or(0, |_| observed.bytes(*partition));
             let replicas = to.and_then(|to| observed.report(to)).map_or(&[][..], |report| &report.replicas);

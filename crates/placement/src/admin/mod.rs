@@ -6,19 +6,24 @@
 //! - `changes`: nodes that join, drain and leave, and the settings.
 //! - `tokens`: the tokens that admit nodes.
 //! - `forecast`: the moves that a topology implies, the health of a partition, and why the planner waits.
+//! - `growth`: requests for more partitions, and `advice`: when to make one.
 //! - `recovery`: a partition that has lost its majority.
 
+mod advice;
 mod changes;
 mod cluster;
 mod forecast;
+mod growth;
 mod recovery;
 mod refusal;
 mod tokens;
 
-pub use crate::layout::is_drained;
+pub use crate::layout::{Obstacle, is_drained};
+pub use advice::{Advice, Finding, Remedy, Workload};
 pub use changes::{check_weight, check_zone, node_of};
 pub use cluster::Cluster;
 pub use forecast::{Forecast, Health, Move, Waiting, health};
+pub use growth::CopyProgress;
 pub use recovery::Loss;
 pub use refusal::{
     GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, RefusalKind, TOKEN_TTL_MAX, TOKENS_MAX, WEIGHT_MAX,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use base::{GroupId, Index, NodeId, ReplicaId, Revision};
 
 use super::cluster::Cluster;
+use super::growth::abort_if_involved;
 use super::refusal::Refusal;
 use crate::layout::{Observed, is_removed, is_serving, memberships, voters_of};
 use crate::topology::{Recovery, Row, Topology};
@@ -66,6 +67,8 @@ impl Cluster {
         let recovery = Recovery { survivor: best.map(|(_, replica)| replica.id), revision };
         let recovered = Row::recovered(index, next.new_replica(node), node, recovery);
         next.rows.insert(partition, recovered);
+        // The copy may have writes that the source has lost, or the reverse.
+        abort_if_involved(&mut next, partition, "one of its partitions was recovered");
         let lost = row.voters().filter(|voter| !remaining.contains_key(voter)).collect();
         let discarded = remaining.into_keys().filter(|other| Some(*other) != survivor).collect();
         Ok((next, Loss { survivor, last_index, bytes, lost, discarded, node }))

@@ -5,6 +5,12 @@ use std::time::Duration;
 
 use base::{GroupId, NodeId};
 
+use crate::layout::Obstacle;
+use crate::map::BadRules;
+use crate::partition::PARTITIONS_MAX;
+use crate::rule::Rule;
+use crate::split::BadSplit;
+
 /// The most nodes in a cluster.
 pub const NODES_MAX: usize = 100;
 /// The most join tokens that are valid at once.
@@ -139,6 +145,56 @@ pub enum Refusal {
     /// No node can take a recovered partition.
     #[error("no serving node can take the partition: start or add a node first")]
     NoLiveNode,
+    /// A growth splits every partition into the same number.
+    #[error("{}", NotMultiple(*.count, *.to))]
+    NotMultiple {
+        /// The present number of partitions.
+        count: u16,
+        /// The requested number.
+        to: u16,
+    },
+    /// The cluster would have this many partitions.
+    #[error("the cluster would have {0} partitions: at most {PARTITIONS_MAX} are allowed")]
+    TooManyPartitions(u32),
+    /// A directory cannot be spread over this many partitions.
+    #[error("--into {0} spreads nothing: use 2 or more")]
+    TooFewTargets(u16),
+    /// A rule was given with the present number of partitions.
+    #[error(
+        "the cluster has this many partitions already, so {0} would not take effect: choose a higher number, or use \
+         `sinew partition split`"
+    )]
+    RuleWithoutGrowth(Rule),
+    /// The rules of a split are not allowed.
+    #[error(transparent)]
+    Rules(#[from] BadRules),
+    /// A split of one directory names none.
+    #[error("{0} is for all keys, not for one directory: use `sinew partition grow --to N --rule {0}`")]
+    NoPrefix(Rule),
+    /// The keys of the rule's prefix are not all in one partition.
+    #[error(
+        "the keys of {0} are spread over several partitions already: choose the prefix of one directory (see `sinew \
+         partition show`), or use `sinew partition grow` with this rule"
+    )]
+    AlreadySpread(Rule),
+    /// The rule makes one directory of its prefix.
+    #[error("{0} keeps all keys of its prefix together: take at least one more part, or keys")]
+    SpreadsNothing(Rule),
+    /// Another growth, to this number of partitions, has not finished.
+    #[error(
+        "a different growth, to {0} partitions, has not finished: wait for it, repeat its command to resume it, or \
+         drop it with `sinew partition grow --cancel`"
+    )]
+    Growing(u16),
+    /// There is no growth to cancel.
+    #[error("no growth is in progress")]
+    NotGrowing,
+    /// A partition cannot be split now.
+    #[error(transparent)]
+    Split(#[from] Obstacle),
+    /// The map does not belong to the topology.
+    #[error(transparent)]
+    Map(#[from] BadSplit),
 }
 
 /// The classes of refusals, for status codes.
@@ -159,7 +215,14 @@ impl Refusal {
     #[must_use]
     pub const fn kind(&self) -> RefusalKind {
         match self {
-            Self::BadZone(_) | Self::BadWeight(_) | Self::BadGracePeriod(_) | Self::BadTokenTtl => RefusalKind::Invalid,
+            Self::BadZone(_)
+            | Self::BadWeight(_)
+            | Self::BadGracePeriod(_)
+            | Self::BadTokenTtl
+            | Self::TooFewTargets(_)
+            | Self::NoPrefix(_)
+            | Self::SpreadsNothing(_)
+            | Self::Rules(_) => RefusalKind::Invalid,
             Self::UnknownNode(_) | Self::UnknownPartition(_) => RefusalKind::NotFound,
             Self::BadToken => RefusalKind::Denied,
             Self::NodeExists(_)
@@ -178,6 +241,14 @@ impl Refusal {
             | Self::QuotaExceeded { .. }
             | Self::HasMajority(_)
             | Self::NotRemoved { .. }
+            | Self::NotMultiple { .. }
+            | Self::TooManyPartitions(_)
+            | Self::RuleWithoutGrowth(_)
+            | Self::AlreadySpread(_)
+            | Self::Growing(_)
+            | Self::NotGrowing
+            | Self::Split(_)
+            | Self::Map(_)
             | Self::NoLiveNode => RefusalKind::Precondition,
         }
     }
@@ -189,6 +260,23 @@ struct Group(GroupId);
 impl fmt::Display for Group {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 == GroupId::META { out.write_str("group 0") } else { write!(out, "partition {}", self.0.0) }
+    }
+}
+
+/// The message for a growth from the first number of partitions to the second.
+struct NotMultiple(u16, u16);
+
+impl fmt::Display for NotMultiple {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self(count, to) = *self;
+        if to < count {
+            return write!(out, "the cluster has {count} already, and only restoring a snapshot leads to fewer");
+        }
+        write!(out, "{to} is not a multiple of the {count} partitions that the cluster has: ")?;
+        match to.next_multiple_of(count).min(PARTITIONS_MAX / count * count) {
+            nearest if nearest > count => write!(out, "use --to {nearest}, for example"),
+            _ => out.write_str("spread one directory with `sinew partition split` instead"),
+        }
     }
 }
 

@@ -38,13 +38,14 @@ pub(super) struct Node {
     pub(super) quota_bytes: u64,
     /// What it will use once the targets are reached.
     pub(super) bytes: i128,
-    /// The partitions whose targets name it.
+    /// The partitions whose targets name it, without retired ones: those are empty and idle.
     pub(super) partitions: Vec<usize>,
 }
 
 pub(super) struct Partition {
     pub(super) id: GroupId,
     pub(super) bytes: u64,
+    pub(super) is_retired: bool,
     pub(super) live_voters: usize,
     pub(super) has_majority: bool,
     pub(super) target: Vec<usize>,
@@ -71,7 +72,9 @@ impl Node {
 impl Layout {
     pub(super) fn add(&mut self, partition: usize, node: usize) {
         self.partitions[partition].target.push(node);
-        self.nodes[node].partitions.push(partition);
+        if !self.partitions[partition].is_retired {
+            self.nodes[node].partitions.push(partition);
+        }
         self.nodes[node].bytes += i128::from(self.partitions[partition].bytes);
     }
 

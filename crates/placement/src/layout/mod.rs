@@ -4,6 +4,7 @@
 //! Invariant: each function starts from the present assignment, and changes nothing when applied to its own result.
 
 mod balance;
+mod new_partitions;
 mod observed;
 mod targets;
 mod voters;
@@ -12,6 +13,8 @@ mod zones;
 use base::NodeId;
 
 use crate::topology::{Intent, NodeRecord, Replica, Row, Topology};
+pub use new_partitions::Obstacle;
+pub(crate) use new_partitions::place_targets;
 pub(crate) use observed::{Leader, Observed, is_majority};
 pub(crate) use targets::retarget;
 pub(crate) use voters::choose_voters;

@@ -1,6 +1,7 @@
 //! Chooses the nodes that should vote in each partition: first what safety requires, then the balance.
 //!
-//! Invariant: a node that is silent but not dead loses no replica and gains none.
+//! Invariant: a node that is silent but not dead loses no replica and gains none. The targets of a split stay where they
+//! are until its attempt has ended.
 
 use std::cmp::Reverse;
 
@@ -9,10 +10,10 @@ use base::{GroupId, NodeId};
 use super::balance::{Layout, Node, Partition, QUOTA_PERCENT_BALANCE};
 use super::zones::Zones;
 use super::{Observed, is_serving, marginal_cost, replica_count};
-use crate::topology::{Intent, NodeRecord, Topology};
+use crate::topology::{Intent, NodeRecord, Role, Topology};
 
 /// The part of its quota up to which a node takes replicas that must leave their place or are missing.
-const QUOTA_PERCENT_REPAIR: u8 = 90;
+pub(super) const QUOTA_PERCENT_REPAIR: u8 = 90;
 
 /// Updates the target of every row. Returns the partitions that lack a replica because it fits into no node's quota.
 pub(crate) fn retarget(topology: &mut Topology, observed: &Observed) -> Vec<GroupId> {
@@ -27,9 +28,13 @@ pub(crate) fn retarget(topology: &mut Topology, observed: &Observed) -> Vec<Grou
         }
         spread_over_zones(&mut layout, partition);
     }
-    layout.balance();
+    // A split is about to change what is balanced.
+    if topology.attempt().is_none() {
+        layout.balance();
+    }
 
-    for (row, partition) in topology.rows.values_mut().zip(&layout.partitions) {
+    for partition in &layout.partitions {
+        let row = topology.rows.get_mut(&partition.id).expect("the layout was read from the rows");
         let mut target: Vec<NodeId> = partition.target.iter().map(|node| layout.nodes[*node].id).collect();
         if target.is_empty() {
             target.extend(row.voters());
@@ -66,7 +71,7 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
     let replicas = count.unwrap_or(nodes.len());
     let mut layout = Layout { nodes, partitions: Vec::new(), replicas, zone_replicas_max: zones.voters_max(replicas) };
 
-    for (nth, (id, row)) in topology.rows.iter().enumerate() {
+    for (nth, (id, row)) in topology.rows.iter().filter(|(id, _)| topology.role(**id) != Role::Target).enumerate() {
         let position = |id: NodeId| layout.nodes.binary_search_by_key(&id, |node| node.id).ok();
         let voters: Vec<usize> = row.voters().filter_map(position).collect();
         let listed: Vec<usize> = row.listed().filter_map(|replica| position(replica.node)).collect();
@@ -81,6 +86,7 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
         layout.partitions.push(Partition {
             id: *id,
             bytes: observed.bytes(*id),
+            is_retired: topology.role(*id) == Role::Retired,
             live_voters: voters.iter().filter(|node| layout.nodes[**node].is_live).count(),
             has_majority: observed.has_majority(row.voters()),
             target: Vec::new(),
@@ -95,7 +101,8 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
 /// The bytes that a node would use without its replicas. The estimates of sizes can make this negative.
 fn other_bytes(topology: &Topology, observed: &Observed, node: NodeId) -> i128 {
     let Some(report) = observed.report(node) else { return 0 };
-    let replica_bytes = report.replicas.iter().filter_map(|replica| {
+    let movable = report.replicas.iter().filter(|replica| topology.role(replica.partition) != Role::Target);
+    let replica_bytes = movable.filter_map(|replica| {
         let is_voter = topology.rows.get(&replica.partition)?.voters().any(|voter| voter == node);
         Some(i128::from(if is_voter { observed.bytes(replica.partition) } else { replica.bytes }))
     });
@@ -172,7 +179,7 @@ fn best_destination(
         has_data || (layout.nodes[node].gains && layout.fits(partition, node, QUOTA_PERCENT_REPAIR))
     };
     let weights: u64 = layout.nodes.iter().filter(|node| node.keeps).map(|node| u64::from(node.weight)).sum();
-    let replicas = (layout.partitions.len() * layout.replicas) as u64;
+    let replicas = (layout.partitions.iter().filter(|it| !it.is_retired).count() * layout.replicas) as u64;
     let has_share = |node: &Node| node.partitions.len() as u64 * weights >= replicas * u64::from(node.weight);
     let candidates = (0..layout.nodes.len()).filter(|node| !target.contains(node) && can_hold(*node));
     candidates.filter(|node| is_allowed(*node)).min_by_key(|node| {

@@ -24,6 +24,10 @@ pub(super) fn choose(now: Instant, topology: &mut Topology, observed: &Observed,
         }
         return;
     }
+    // A split is about to change what is balanced, and its copier runs on the leader of the source.
+    if topology.attempt().is_some() {
+        return;
+    }
     if load.is_idle(now) {
         topology.rows.values_mut().for_each(|row| row.is_leader_by_load = false);
     }
@@ -39,7 +43,7 @@ pub(super) fn choose(now: Instant, topology: &mut Topology, observed: &Observed,
 
 fn counts(topology: &Topology) -> BTreeMap<NodeId, usize> {
     let mut counts = BTreeMap::new();
-    for row in topology.rows.values() {
+    for (_, row) in topology.live_rows() {
         *counts.entry(row.leader).or_default() += 1;
     }
     counts
@@ -80,8 +84,8 @@ fn next_chain(topology: &Topology, weights: &Weights, load: &Load) -> Option<Vec
     let shares = load.shares(topology, weights);
     let may_take = |partition, node| !is_by_load || shares.as_ref().is_some_and(|it| it.has_capacity(partition, node));
     let mut movable: BTreeMap<NodeId, Vec<(GroupId, &Row)>> = BTreeMap::new();
-    for (partition, row) in topology.rows.iter().filter(|(_, row)| !row.is_leader_by_load) {
-        movable.entry(row.leader).or_default().push((*partition, row));
+    for (partition, row) in topology.live_rows().filter(|(_, row)| !row.is_leader_by_load) {
+        movable.entry(row.leader).or_default().push((partition, row));
     }
 
     // A node that a fuller source has reached in vain is of no use to the next source either.

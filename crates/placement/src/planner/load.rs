@@ -10,7 +10,7 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId};
 
 use crate::layout::Observed;
-use crate::topology::Topology;
+use crate::topology::{Role, Topology};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of samples over which rates are averaged, and in all of which a node must be overloaded.
@@ -63,6 +63,7 @@ impl Load {
 
     /// Notes the preferred leaders of the stored topology, and takes a sample if one is due.
     pub(super) fn observe(&mut self, now: Instant, topology: &Topology, observed: &Observed) {
+        self.preferred.retain(|partition, _| topology.rows.contains_key(partition));
         for (partition, row) in &topology.rows {
             if self.preferred.get(partition).is_none_or(|(leader, _)| *leader != row.leader) {
                 self.preferred.insert(*partition, (row.leader, now));
@@ -74,10 +75,11 @@ impl Load {
             return;
         }
         let counter = |id: &GroupId| observed.leader(*id).map(|leader| (*id, (leader.node, leader.report.requests)));
-        let counters: BTreeMap<_, _> = topology.rows.keys().filter_map(counter).collect();
+        let counters: BTreeMap<_, _> = topology.live_rows().filter_map(|(id, _)| counter(&id)).collect();
         if !self.counters.is_empty() {
             // A partition whose leader has changed or restarted keeps its last rate.
             let mut rates = self.samples.last().cloned().unwrap_or_default();
+            rates.retain(|partition, _| topology.role(*partition) == Role::Live);
             for (partition, (leader, requests)) in &counters {
                 let before = self.counters.get(partition).filter(|(other, _)| other == leader);
                 if let Some(served) = before.and_then(|(_, before)| requests.checked_sub(*before)) {

@@ -7,8 +7,10 @@
 //! - `nodes`: the life cycle of a node's record.
 //! - `orders`: the steps from a partition's members to its target, and their throttle.
 //! - `leaders`, `load`: the preferred leaders, by count and by load.
+//! - `attempts`: the start of each split of a growth.
 //! - `members`: the membership of group 0.
 
+mod attempts;
 mod leaders;
 mod load;
 mod members;
@@ -23,6 +25,7 @@ use base::{Instant, NodeId};
 use crate::layout::{Observed, retarget};
 use crate::report::Report;
 use crate::topology::{Replica, Topology};
+use attempts::Attempts;
 use load::Load;
 use orders::Orders;
 
@@ -48,6 +51,7 @@ pub struct Planner {
     /// For each node that has not started, the first version that this planner saw with its record.
     admitted: BTreeMap<NodeId, u64>,
     orders: Orders,
+    attempts: Attempts,
     load: Load,
     /// When the targets and leaders were last found to need no change, and under which conditions.
     reviewed: Option<(Instant, Conditions)>,
@@ -79,6 +83,7 @@ impl Planner {
             inbox: Inbox { started: now, silence, reports: BTreeMap::new() },
             admitted: BTreeMap::new(),
             orders: Orders::new(timing.request_timeout),
+            attempts: Attempts::default(),
             load: Load::new(now),
             reviewed: None,
         }
@@ -106,6 +111,7 @@ impl Planner {
         self.load.observe(now, topology, &observed);
         if self.inbox.is_complete(now, topology) {
             nodes::mark_dead(&mut next, &observed, |node| self.inbox.is_overdue(now, node, topology.grace_period));
+            self.attempts.maybe_start(now, &mut next, &observed);
             let conditions = Conditions::of(topology, &observed);
             let is_current =
                 |(at, then): &(Instant, Conditions)| now.since(*at) < REVIEW_INTERVAL && *then == conditions;

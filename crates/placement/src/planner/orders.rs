@@ -13,7 +13,7 @@ use base::limits::{SNAPSHOTS_RECEIVING_MAX, SNAPSHOTS_SENDING_MAX};
 use base::{GroupId, Instant, NodeId, ReplicaId};
 
 use crate::layout::{Leader, Observed, is_majority, is_removed, is_serving, permanent_learners, voters_of};
-use crate::topology::{Replica, Row, Topology};
+use crate::topology::{Replica, Role, Row, Topology};
 
 /// Below this size, the time for a copy is mostly that of its round trips.
 const TINY_REPLICA_BYTES_MAX: u64 = 1024 * 1024;
@@ -67,7 +67,8 @@ impl Orders {
             (row.voters().filter(|it| observed.is_live(*it)).count(), row.voters().filter(is_sound).count())
         };
         let unsettled = topology.rows.iter().filter(|(_, row)| !is_settled(row) || !permanent_learners.is_empty());
-        let mut queue: Vec<_> = unsettled.map(|(id, row)| (urgency(row), *id)).collect();
+        let movable = unsettled.filter(|(id, _)| topology.role(**id) != Role::Target);
+        let mut queue: Vec<_> = movable.map(|(id, row)| (urgency(row), *id)).collect();
         queue.sort_unstable();
 
         for (_, id) in queue {

@@ -6,9 +6,12 @@ use base::codec::{put_bytes, put_list, put_varint, put_varint_signed};
 use base::{DecodeError, GroupId, Index, NodeId, Reader, ReplicaId, Revision};
 use bytes::Bytes;
 
+use super::growth_codec::{put_growth_state, read_growth_state};
 use super::{Factor, Intent, JoinToken, NodeRecord, Recovery, Replica, Row, Topology};
 
 const FORMAT: u8 = 1;
+/// The format of a cluster that has ever started to grow.
+const FORMAT_WITH_GROWTH: u8 = 2;
 /// In the order of their codes.
 const INTENTS: [Intent; 5] = [Intent::Serve, Intent::Learn, Intent::Drain, Intent::Leave, Intent::Remove];
 
@@ -16,7 +19,9 @@ impl Topology {
     /// The stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let out = &mut vec![FORMAT];
+        let has_growth =
+            self.attempts > 0 || self.growth.is_some() || !self.splits.is_empty() || self.created != (0..0);
+        let out = &mut vec![if has_growth { FORMAT_WITH_GROWTH } else { FORMAT }];
         put_varint(out, self.version);
         out.extend([u8::from(self.is_managed), u8::from(self.is_paused)]);
         put_list(out, &self.factor, |out, factor| out.push(code(&Factor::EVERY, factor)));
@@ -28,6 +33,9 @@ impl Topology {
             out.extend(token.hash);
             put_varint(out, token.expires_unix_ms);
         });
+        if has_growth {
+            put_growth_state(out, self);
+        }
         std::mem::take(out).into()
     }
 
@@ -35,10 +43,11 @@ impl Topology {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
         let reader = &mut input;
-        if reader.u8("topology format")? != FORMAT {
+        let format = reader.u8("topology format")?;
+        if ![FORMAT, FORMAT_WITH_GROWTH].contains(&format) {
             return Err(reader.error("topology format"));
         }
-        let topology = Self {
+        let mut topology = Self {
             version: reader.varint("topology version")?,
             is_managed: reader.flag("managed flag")?,
             is_paused: reader.flag("paused flag")?,
@@ -48,7 +57,11 @@ impl Topology {
             nodes: reader.list(read_node)?.into_iter().collect(),
             rows: reader.list(read_row)?.into_iter().collect(),
             tokens: reader.list(read_token)?,
+            ..Self::default()
         };
+        if format == FORMAT_WITH_GROWTH {
+            read_growth_state(reader, &mut topology)?;
+        }
         input.finish("end of the topology")?;
         Ok(topology)
     }

@@ -7,17 +7,22 @@
 
 mod codec;
 mod factor;
+mod growth;
+mod growth_codec;
 mod row;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, NodeId, ReplicaId};
 
+use crate::split::PartitionSplit;
 use crate::table::Table;
 pub(crate) use codec::{put_replicas, read_replicas};
 pub use factor::{BadFactor, Factor};
+pub use growth::{Attempt, Growth, Role};
 pub use row::{Recovery, Replica, Row};
 
 /// How long a node may be silent before its replicas are rebuilt elsewhere, unless the operator sets another period.
@@ -43,10 +48,19 @@ pub struct Topology {
     pub grace_period: Duration,
     /// The members of the cluster.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
-    /// The replicas of each partition. Empty with one partition, and until the leader of group 0 has recorded them.
+    /// The replicas of each group but group 0: live partitions, retired ones, and the targets of the attempt in
+    /// progress. The founding partitions have none until the leader of group 0 has recorded them.
     pub rows: BTreeMap<GroupId, Row>,
     /// The tokens that admit new nodes.
     pub tokens: Vec<JoinToken>,
+    /// The finished splits, oldest first.
+    pub splits: Vec<PartitionSplit>,
+    /// The number of the last attempt to split a partition that was started.
+    pub attempts: u64,
+    /// The splits that have been requested and are not finished.
+    pub growth: Option<Growth>,
+    /// The numbers of the groups that attempts have created.
+    created: Range<u16>,
     next_replica: u64,
 }
 
@@ -104,6 +118,10 @@ impl Default for Topology {
             nodes: BTreeMap::new(),
             rows: BTreeMap::new(),
             tokens: Vec::new(),
+            splits: Vec::new(),
+            attempts: 0,
+            growth: None,
+            created: 0..0,
             next_replica: FIRST_REPLICA,
         }
     }
@@ -149,11 +167,13 @@ impl Topology {
         Self { version: self.version + 1, ..self.clone() }
     }
 
-    /// The members that serve each partition; `None` if there are no rows.
+    /// The members that serve each group; `None` if there are no rows. While the only partition is being split, the
+    /// table has the holders of the targets, but no partition.
     #[must_use]
     pub fn table(&self) -> Option<Table> {
-        let holders = |(partition, row): (&GroupId, &Row)| (*partition, row.holders());
-        (!self.rows.is_empty()).then(|| self.rows.iter().map(holders).collect())
+        let holders = self.rows.iter().map(|(group, row)| (*group, row.holders()));
+        let retired = self.splits.iter().map(|split| split.source.group());
+        (!self.rows.is_empty()).then(|| Table::new(holders, self.live_rows().map(|(group, _)| group), retired))
     }
 
     /// The replicas that must exist on a node, in ascending order of partitions.

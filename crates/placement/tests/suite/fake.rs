@@ -19,6 +19,7 @@ pub(crate) struct Node {
     pub(crate) zone: &'static str,
     pub(crate) weight: u32,
     pub(crate) quota_bytes: u64,
+    pub(crate) free_bytes: Option<u64>,
     pub(crate) is_up: bool,
     pub(crate) is_healthy: bool,
     /// Whether its reports reach the planner.
@@ -52,12 +53,27 @@ pub(crate) struct Fake {
     pub(crate) loss_percent: u64,
     pub(crate) leader: NodeId,
     pub(crate) random: Prng,
+    is_founded_single: bool,
     planner: Planner,
 }
 
 impl Node {
     const fn new(zone: &'static str, weight: u32) -> Self {
-        Self { zone, weight, quota_bytes: 0, is_up: true, is_healthy: true, is_reporting: true }
+        Self { zone, weight, quota_bytes: 0, free_bytes: None, is_up: true, is_healthy: true, is_reporting: true }
+    }
+}
+
+impl Group {
+    fn found(row: &Row) -> Self {
+        Self {
+            index: row.index(),
+            members: row.members().to_vec(),
+            leader: Some(row.leader),
+            filled: row.members().iter().map(|member| (member.id, Instant(0))).collect(),
+            requests: 0,
+            bytes: 0,
+            rate: 0,
+        }
     }
 }
 
@@ -66,20 +82,11 @@ impl Fake {
     pub(crate) fn found(zones: &[&'static str], partitions: u16, factor: Factor) -> Self {
         let nodes: BTreeMap<_, _> = (1..).map(NodeId).zip(zones.iter().map(|zone| Node::new(zone, WEIGHT))).collect();
         let topology = Topology::founding(nodes.keys().copied(), PartitionCount::new(partitions).unwrap(), factor);
-        let group = |row: &Row| Group {
-            index: row.index(),
-            members: row.members().to_vec(),
-            leader: Some(row.leader),
-            filled: row.members().iter().map(|member| (member.id, Instant(0))).collect(),
-            requests: 0,
-            bytes: 0,
-            rate: 0,
-        };
         Self {
             now: Instant(0),
             tick: Duration::from_millis(100),
             members: nodes.keys().map(|node| Replica { id: ReplicaId(node.0), node: *node, is_voter: true }).collect(),
-            groups: topology.rows.iter().map(|(partition, row)| (*partition, group(row))).collect(),
+            groups: topology.rows.iter().map(|(partition, row)| (*partition, Group::found(row))).collect(),
             topology,
             nodes,
             copies: 0,
@@ -87,6 +94,7 @@ impl Fake {
             loss_percent: 0,
             leader: NodeId(1),
             random: Prng::new(1),
+            is_founded_single: partitions == 1,
             planner: Planner::new(NodeId(1), TIMING, Instant(0)),
         }
     }
@@ -206,10 +214,15 @@ impl Fake {
         }
     }
 
-    fn store(&mut self, next: Topology) {
+    pub(crate) fn store(&mut self, next: Topology) {
         assert_eq!(next.version, self.topology.version + 1);
         assert_eq!(Topology::decode(next.encode()).as_ref(), Ok(&next));
-        self.transfers += next.rows.iter().filter(|(id, row)| self.topology.rows[*id].leader != row.leader).count();
+        let is_transferred = |id, row: &Row| self.topology.rows.get(id).is_some_and(|old| old.leader != row.leader);
+        self.transfers += next.rows.iter().filter(|(id, row)| is_transferred(*id, row)).count();
+        self.groups.retain(|id, _| next.rows.contains_key(id));
+        for (id, row) in &next.rows {
+            self.groups.entry(*id).or_insert_with(|| Group::found(row));
+        }
         self.topology = next;
     }
 
@@ -272,14 +285,20 @@ impl Fake {
             let (bytes, last) = if is_filled(&id) { (group.bytes, (1, Index(node.0))) } else { (0, (0, Index(0))) };
             ReplicaReport { partition, id, bytes, last, leadership }
         };
-        let replicas: Vec<ReplicaReport> = self.topology.replicas_on(node).map(replica).collect();
-        let Node { zone, weight, quota_bytes, is_healthy, .. } = self.nodes[&node];
+        let mut replicas: Vec<ReplicaReport> = self.topology.replicas_on(node).map(replica).collect();
+        if self.is_founded_single && self.topology.splits.is_empty() {
+            let (id, leadership) = (ReplicaId(node.0), (node == self.leader).then(LeaderReport::default));
+            let only = ReplicaReport { partition: GroupId::META, id, bytes: 0, last: (1, Index(1)), leadership };
+            replicas.insert(0, only);
+        }
+        let Node { zone, weight, quota_bytes, free_bytes, is_healthy, .. } = self.nodes[&node];
         Report {
             zone: zone.to_owned(),
             weight,
             is_healthy,
             topology_version: self.topology.version,
             quota_bytes,
+            free_bytes,
             used_bytes: replicas.iter().map(|replica| replica.bytes).sum(),
             replicas,
         }

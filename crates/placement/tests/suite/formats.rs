@@ -4,8 +4,8 @@ use base::{GroupId, Index, NodeId, Reader, ReplicaId, Revision};
 use bytes::Bytes;
 use fuzz::Fuzz;
 use placement::{
-    Factor, Intent, JoinToken, LeaderReport, NodeRecord, PartitionCount, Recovery, Replica, ReplicaReport, Report, Row,
-    Topology,
+    Division, Factor, Growth, Intent, JoinToken, LeaderReport, NodeRecord, PartitionCount, PartitionId, Recovery,
+    Replica, ReplicaReport, Report, Row, Topology,
 };
 
 const fn replica(id: u64, node: u64, is_voter: bool) -> Replica {
@@ -31,6 +31,20 @@ fn topology() -> Topology {
     topology
 }
 
+/// One finished split, one aborted attempt, and one in progress.
+fn growing_topology() -> Topology {
+    let holders = [vec![NodeId(1)], vec![NodeId(1)]];
+    let mut topology = Topology::default();
+    topology.growth = Some(Growth::new(2, vec![PartitionId(0)], 2, Division::Hash(vec!["a/=2".parse().unwrap()])));
+    topology.start_attempt(&holders);
+    topology = topology.switched(1).unwrap();
+    topology.growth = Some(Growth::new(3, vec![PartitionId(2)], 2, Division::Prefix("b/=keys".parse().unwrap())));
+    topology.start_attempt(&holders);
+    topology = topology.aborted(2, "x").unwrap();
+    topology.start_attempt(&holders);
+    topology
+}
+
 fn encoded_report() -> (Report, Vec<u8>) {
     let membership = Some((Index(9), vec![replica(7, 1, true)]));
     let leadership = Some(LeaderReport { membership, missing: vec![NodeId(2)], requests: 11 });
@@ -43,6 +57,7 @@ fn encoded_report() -> (Report, Vec<u8>) {
         topology_version: 4,
         quota_bytes: 300,
         used_bytes: 30,
+        free_bytes: Some(99),
         replicas,
     };
     let mut bytes = Vec::new();
@@ -66,9 +81,24 @@ fn a_topology_has_golden_bytes() {
 }
 
 #[test]
+fn splits_and_a_growth_have_golden_bytes() {
+    let golden = [
+        &[3, 1, 7][..],
+        &[1, 0, 2, 1, 2, 0, 1, 2, b'a', b'/', 2],
+        &[1, 3, 0, 2, 1, 1, 2, 1, 2, b'b', b'/', 0],
+        &[1, 3, 2, 2, 5, 6, 1, 2, b'b', b'/', 0],
+        &[1, b'x'],
+    ]
+    .concat();
+    let encoded = growing_topology().encode();
+    assert_eq!((encoded[0], &encoded[encoded.len() - golden.len()..]), (2, &golden[..]));
+    assert_eq!(Topology::decode(encoded), Ok(growing_topology()));
+}
+
+#[test]
 fn a_report_has_golden_bytes() {
     let (report, bytes) = encoded_report();
-    assert_eq!(bytes, [1, b'a', 1, 100, 4, 0xAC, 2, 30, 1, 3, 7, 20, 2, 10, 1, 1, 9, 1, 7, 1, 1, 1, 2, 11]);
+    assert_eq!(bytes, [1, b'a', 1, 100, 4, 0xAC, 2, 30, 1, 99, 1, 3, 7, 20, 2, 10, 1, 1, 9, 1, 7, 1, 1, 1, 2, 11]);
     assert_eq!(Report::decode(&mut Reader::new(bytes.into())), Ok(report));
 }
 
@@ -81,11 +111,13 @@ fn the_founding_table_never_changes() {
 
 #[test]
 fn no_bytes_crash_the_decoder_of_topologies() {
-    Fuzz::new("topology", env!("CARGO_MANIFEST_DIR")).seed(topology().encode()).run(|bytes| {
-        if let Ok(topology) = Topology::decode(Bytes::copy_from_slice(bytes)) {
-            assert_eq!(Topology::decode(topology.encode()), Ok(topology));
-        }
-    });
+    Fuzz::new("topology", env!("CARGO_MANIFEST_DIR")).seed(topology().encode()).seed(growing_topology().encode()).run(
+        |bytes| {
+            if let Ok(topology) = Topology::decode(Bytes::copy_from_slice(bytes)) {
+                assert_eq!(Topology::decode(topology.encode()), Ok(topology));
+            }
+        },
+    );
 }
 
 #[test]

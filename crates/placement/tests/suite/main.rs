@@ -3,8 +3,10 @@
 #![cfg(test)]
 
 mod admin;
+mod advice;
 mod fake;
 mod formats;
+mod growth;
 mod leaders;
 mod moves;
 mod nodes;

@@ -1,0 +1,38 @@
+//! Starts the attempts of a growth, one at a time. The copier ends them.
+//!
+//! Invariant: an attempt starts only while its targets fit. Otherwise the growth waits, which is not a failure.
+
+use std::time::Duration;
+
+use base::Instant;
+
+use crate::layout::{Observed, place_targets};
+use crate::topology::Topology;
+
+/// The pause after a failed attempt, for each consecutive failure. Nodes delete its targets meanwhile.
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+
+/// Times the attempts.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    /// The last attempt that had ended when the planner looked, and when it first saw that.
+    ended: Option<(u64, Instant)>,
+}
+
+impl Attempts {
+    /// Starts the next attempt if one is due.
+    pub(super) fn maybe_start(&mut self, now: Instant, topology: &mut Topology, observed: &Observed) {
+        let Some(growth) = topology.growth.as_ref().filter(|growth| growth.attempt.is_none()) else { return };
+        self.ended.take_if(|(attempt, _)| *attempt != topology.attempts);
+        let (_, since) = *self.ended.get_or_insert((topology.attempts, now));
+        if growth.is_stopped() || topology.is_paused || now.since(since) < RETRY_BACKOFF * growth.failures {
+            return;
+        }
+        // An election is brief. `admin` finds any other obstacle too, and shows it to the operator.
+        if let Some(source) = growth.pending.first().filter(|source| observed.leader(source.group()).is_some())
+            && let Ok(holders) = place_targets(topology, observed, *source, growth.targets_per_split)
+        {
+            topology.start_attempt(&holders);
+        }
+    }
+}
