@@ -22,7 +22,8 @@ pub struct NodeConfig {
     /// The highest cluster version that this node supports: [`ClusterVersion::LATEST`], unless it simulates an older
     /// release.
     pub version_max: ClusterVersion,
-    /// Set if the groups from 1 on are partitions of one store. Otherwise each group is a store of its own.
+    /// Set if the cluster was founded with several partitions, which are the groups from 1 on. Otherwise each group is
+    /// a store of its own, unless a split has created it.
     pub partitions: Option<PartitionConfig>,
     /// The newest topology that the node has: the one that it last followed, the one in the state of group 0, or the
     /// default. [`Event::TopologyChanged`](crate::Event::TopologyChanged) replaces it.
@@ -34,9 +35,16 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// The policy in effect. Under a placement table no node needs to hold all partitions, so they cannot be colocated.
+    /// Whether the keys are in the groups from 1 on, as far as this node has followed the topology.
+    pub(crate) fn has_several_partitions(&self) -> bool {
+        self.partitions.is_some() || !self.topology.splits.is_empty()
+    }
+
+    /// The policy in effect; `None` if there are neither several partitions nor targets of a split. Under a placement
+    /// table no node needs to hold all partitions, so they cannot be colocated.
     pub(crate) fn leader_policy(&self) -> Option<LeaderPolicy> {
-        let policy = self.partitions?.leaders;
+        let has_groups = self.has_several_partitions() || !self.topology.rows.is_empty();
+        let policy = has_groups.then(|| self.partitions.map_or(LeaderPolicy::Colocated, |it| it.leaders))?;
         Some(if policy == LeaderPolicy::Colocated && !self.topology.rows.is_empty() {
             LeaderPolicy::Spread
         } else {

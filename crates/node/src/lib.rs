@@ -22,10 +22,11 @@
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //! | [`moves`] | the steps of a move outside the planner, which the model checker shares |
 //!
-//! Six modules are independent of [`Node`], and the hosts call them directly: [`procedure`] runs requests that take
+//! Seven modules are independent of [`Node`], and the hosts call them directly: [`procedure`] runs requests that take
 //! several steps, [`routing`] finds the partitions of a request, [`remote`] calls the members that hold them,
 //! [`consistency`] decides whether a read may use the local state, [`recipe`] is the queue behind locks and elections,
-//! and [`backup`] carries the partition layout and the revisions over to a restored cluster.
+//! [`backup`] carries the partition layout and the revisions over to a restored cluster, and [`split`] copies a
+//! partition into those that replace it.
 
 pub mod backup;
 mod cluster_version;
@@ -48,6 +49,7 @@ mod requests;
 pub mod revision_oracle;
 pub mod routing;
 mod snapshot;
+pub mod split;
 mod turn;
 
 pub use config::{GroupStart, LeaderPolicy, NodeConfig, PartitionConfig};
@@ -55,8 +57,8 @@ pub use lease::lease_ttl_min_s;
 pub use node::Node;
 pub use partitioned::TxnCounts;
 pub use protocol::{
-    CommittedCommand, Condition, Effect, Event, ForwardAnswer, LeaseAsk, LeaseReply, LeaseTimes, PeerMessage,
-    Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView,
-    TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
+    CommittedCommand, Condition, Effect, Event, ForwardAnswer, KeyStatus, LeaseAsk, LeaseReply, LeaseTimes,
+    PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart,
+    TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
 };
 pub use snapshot::SnapshotCounts;

@@ -5,14 +5,17 @@
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Index, Instant, NodeId, ReplicaId};
-use kernel::{Member, Membership, Refusal};
-use placement::{Recovery, Replica, Row, Topology};
+use kernel::{Mark, Member, Membership, Refusal};
+use placement::{Recovery, Replica, Role, Row, Topology};
 
 /// What a node must do so that its replica of a partition is the one that the topology lists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReplicaChange {
     /// Create an empty replica. It receives its membership and its data from the leader.
     Create(ReplicaId),
+    /// Create an empty replica as one of the first voters of a group that a split has added. The host stores
+    /// [`founding_mark`] durably before it lists the replica, because the row changes later.
+    Found(ReplicaId),
     /// Delete the replica, with its log and its rows.
     Delete,
     /// Found the partition again, with a new replica as its only voter. This replaces the survivor, if there is one.
@@ -41,7 +44,11 @@ pub fn replica_change(
     partition: GroupId,
     held: Option<ReplicaId>,
 ) -> Option<ReplicaChange> {
-    let row = topology.rows.get(&partition)?;
+    let Some(row) = topology.rows.get(&partition) else {
+        // An aborted split removes the rows of its targets.
+        return held.filter(|_| topology.role(partition) == Role::Target).map(|_| ReplicaChange::Delete);
+    };
+    let is_founder = |replica| topology.founders(partition).is_some_and(|all| all.iter().any(|it| it.id == replica));
     let listed = row.replica_on(node);
     let recovery = row.recovery().filter(|_| row.voters().any(|voter| voter == node));
     match (held, listed, recovery) {
@@ -52,8 +59,17 @@ pub fn replica_change(
         (Some(_), ..) => Some(ReplicaChange::Delete),
         // A replica with the ID of its node exists only from the first start on, so this one may have been deleted.
         (None, Some(replica), _) if replica.0 == node.0 && !planted(Defect::ReplicaIdIsNodeId) => None,
+        (None, Some(replica), _) if is_founder(replica) => Some(ReplicaChange::Found(replica)),
         (None, listed, _) => listed.map(ReplicaChange::Create),
     }
+}
+
+/// The mark with which a [`ReplicaChange::Found`] of this topology starts: an empty log, and the first voters.
+#[must_use]
+pub fn founding_mark(topology: &Topology, partition: GroupId) -> Mark {
+    let founders = topology.founders(partition).into_iter().flatten();
+    let voters: Vec<Member> = founders.map(|founder| Member { replica: founder.id, node: founder.node }).collect();
+    Mark { membership: Membership::initial(&voters).into(), ..Mark::default() }
 }
 
 /// The order of `row` that this replica has yet to carry out, if it leads.

@@ -11,15 +11,16 @@ use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 use placement::{Report, Topology};
 
 use crate::cluster_version::{self, PeerVersions};
-use crate::config::{GroupStart, NodeConfig, PartitionConfig};
+use crate::config::{GroupStart, NodeConfig};
 use crate::elastic::Elastic;
 use crate::group::{Group, Groups, Incoming, LeaderHints, Load, Queued, Reader, compact_logs};
 use crate::lease::LeaseRequest;
-use crate::partitioned::{Partitioned, TxnCounts};
+use crate::partitioned::{Partitioned, TxnCounts, decisions};
 use crate::peer_liveness::Peers;
-use crate::protocol::{Effect, Event, PeerMessage, ReplyTo, Request, Response, Ticket};
+use crate::protocol::{Effect, Event, KeyStatus, PeerMessage, ReplyTo, Request, Response, Ticket};
 use crate::replicas::Replicas;
 use crate::requests::{self, LeaseRequests, Writes, membership, reads};
+use crate::revision_oracle::{Allocator, WINDOW};
 use crate::snapshot::{self, SnapshotCounts};
 use crate::turn::Turn;
 
@@ -40,8 +41,11 @@ pub struct Node {
     snapshots: snapshot::Transfers,
     elastic: Elastic,
     replicas: Replicas,
-    /// Present if the cluster has several partitions.
+    /// Present if the cluster has several partitions, or has begun to split its only one.
     partitioned: Option<Box<Partitioned>>,
+    /// Follows the log of group 0 until `partitioned` takes it over. By the time that a topology is applied, later
+    /// entries may have been committed, with reservations and epoch starts that the oracle must not miss.
+    early_allocator: Option<Allocator>,
     /// How often the leader or the ballot of any group has changed.
     leader_changes: u64,
     /// The number of the next batch for the log.
@@ -71,7 +75,9 @@ impl Node {
         let silence_max = groups.iter().map(|start| start.config.election_timeout).max().unwrap_or_default();
         let heartbeat_interval = groups.iter().map(|start| start.config.heartbeat_interval).min().unwrap_or_default();
         config.restrict_leader_priority(&mut groups);
-        let (seed, partitions) = (config.seed, config.partitions);
+        let seed = config.seed;
+        let allocator =
+            config.partitions.map_or_else(|| Allocator::dormant(WINDOW), |it| Allocator::new(it.start, it.window));
         let turn = Turn {
             now,
             groups: Groups::start(groups, config.log_retained_bytes, now)?,
@@ -91,6 +97,7 @@ impl Node {
             elastic: Elastic::default(),
             replicas: Replicas::default(),
             partitioned: None,
+            early_allocator: Some(allocator),
             leader_changes: 0,
             next_lsn: first_lsn,
             next_poll: now,
@@ -98,59 +105,30 @@ impl Node {
             ready: Ready::default(),
             turn,
         };
-        if let Some(partitions) = partitions {
-            node.become_partitioned(now, partitions, Vec::new())?;
-        }
+        node.maybe_become_partitioned();
         Ok(node)
     }
 
-    /// Changes from one partition to several, at startup or while the node runs: starts the `added` groups, and takes
-    /// revisions for all groups from 1 on from the leader of group 0.
-    ///
-    /// Group 0 must have applied every committed entry. The host then sends the leases, the transactions and the
-    /// reservation of each group, as it does at startup.
-    ///
-    /// # Errors
-    /// The durable state of a replica is inconsistent.
-    ///
-    /// # Panics
-    /// If the node has several partitions already, or has one of the added groups.
-    pub fn become_partitioned(
-        &mut self,
-        now: Instant,
-        config: PartitionConfig,
-        mut added: Vec<GroupStart>,
-    ) -> Result<(), Fault> {
-        assert!(self.partitioned.is_none(), "the node has several partitions already");
-        let turn = &mut self.turn;
-        turn.now = now;
-        turn.config.partitions = Some(config);
-        turn.config.restrict_leader_priority(&mut added);
-        self.replicas = Replicas::default();
-        turn.groups.add(added, turn.config.log_retained_bytes, now)?;
-        self.partitioned = Some(Box::new(Partitioned::new(turn, config)));
-        self.leader_changes += 1;
-        Ok(())
+    /// Changes from one partition to several, at startup or when the topology first has further groups. The node
+    /// remains partitioned if that split is aborted; group 0 keeps serving the keys, and the oracle stays dormant.
+    fn maybe_become_partitioned(&mut self) {
+        if self.turn.config.leader_policy().is_some()
+            && let Some(allocator) = self.early_allocator.take()
+        {
+            self.partitioned = Some(Box::new(Partitioned::new(&mut self.turn, allocator)));
+        }
     }
 
     /// Handles one event. The next [`Node::finish_turn`] returns its effects.
     pub fn handle(&mut self, now: Instant, event: Event) {
-        let (turn, mut partitioned) = (&mut self.turn, self.partitioned.as_deref_mut());
+        let (turn, partitioned) = (&mut self.turn, self.partitioned.as_deref_mut());
         turn.now = now;
         match event {
             Event::Tick => self.on_tick(),
             Event::PeerConnected(node) => self.on_peer_connected(node),
             Event::PeerLost(node) => self.on_peer_lost(node),
             Event::Peer(from, message) => self.on_peer_message(from, message),
-            Event::TopologyChanged(topology) => {
-                if crate::moves::is_newer(&topology, &turn.config.topology) {
-                    (turn.placement, turn.config.topology) = (topology.table(), topology);
-                    if let Some(partitioned) = &mut partitioned {
-                        partitioned.follow_table(turn);
-                    }
-                    self.elastic.on_topology(turn, partitioned);
-                }
-            }
+            Event::TopologyChanged(topology) => self.on_topology(topology),
             Event::ReplicaChanged { group, start } => {
                 if let Some(partitioned) = partitioned {
                     self.replicas.on_changed(turn, partitioned, group, start.map(|start| *start));
@@ -179,10 +157,14 @@ impl Node {
                     transactions.on_changed(now, oracle, group, &steps);
                 }
             }
-            Event::ReservationLoaded { group: GroupId::META, reserved, import_cursor } => {
+            Event::ReservationLoaded { group: GroupId::META, reserved, import_cursor, keys } => {
                 self.leases.set_paused(now, import_cursor.is_some());
+                self.leases.set_sealed(keys == KeyStatus::Sealed);
+                if let Some(allocator) = &mut self.early_allocator {
+                    allocator.loaded(reserved, import_cursor);
+                }
                 if let Some(partitioned) = partitioned {
-                    partitioned.oracle.on_reservation_loaded(reserved, import_cursor);
+                    partitioned.oracle.on_reservation_loaded(reserved, import_cursor, keys);
                 }
             }
             Event::ReservationLoaded { .. } => {}
@@ -210,6 +192,18 @@ impl Node {
             }
             Event::SnapshotFailed { id } => self.snapshots.on_failed(turn, id),
         }
+    }
+
+    fn on_topology(&mut self, topology: Arc<Topology>) {
+        if !crate::moves::is_newer(&topology, &self.turn.config.topology) {
+            return;
+        }
+        (self.turn.placement, self.turn.config.topology) = (topology.table(), topology);
+        self.maybe_become_partitioned();
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.follow_table(&mut self.turn);
+        }
+        self.elastic.on_topology(&mut self.turn, self.partitioned.as_deref_mut());
     }
 
     fn on_request(&mut self, ticket: Ticket, request: Request) {
@@ -396,7 +390,7 @@ impl Node {
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.colocation.reconcile(&mut self.turn);
         }
-        self.elastic.poll(&mut self.turn, self.partitioned.as_deref());
+        self.elastic.poll(&mut self.turn);
         self.snapshots.on_poll();
     }
 
@@ -484,6 +478,9 @@ impl Node {
             let mark = group.replica.mark().clone();
             if let Some(oracle) = &mut oracle {
                 oracle.on_committed(id, &ready.committed, &mark);
+            } else if let Some(allocator) = self.early_allocator.as_mut().filter(|_| id == GroupId::META) {
+                decisions(&ready.committed)
+                    .for_each(|(index, origin, reserved)| allocator.decided(index, origin, reserved));
             }
             group.apply(&mut ready.committed, mark, &mut batch.rest);
         }
@@ -580,7 +577,7 @@ impl Node {
         self.elastic.report(&self.turn)
     }
 
-    /// The leader of each group that this node holds, as far as it knows.
+    /// The leader of each group that this node holds, in any role, as far as it knows.
     pub fn leaders(&self) -> impl Iterator<Item = (GroupId, Option<NodeId>)> {
         self.turn.groups.iter().map(|group| (group.id, group.replica.leader()))
     }
@@ -616,7 +613,8 @@ impl Node {
     /// The counters of cross-partition transactions; `None` with one partition.
     #[must_use]
     pub fn transaction_counts(&self) -> Option<TxnCounts> {
-        self.partitioned.as_ref().map(|partitioned| partitioned.transactions.counts())
+        let partitioned = self.partitioned.as_ref().filter(|_| self.turn.config.has_several_partitions());
+        partitioned.map(|partitioned| partitioned.transactions.counts())
     }
 
     /// The snapshot transfers in progress.

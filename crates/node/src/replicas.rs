@@ -36,7 +36,8 @@ impl Replicas {
             return false;
         }
         let (topology, before) = (Arc::clone(&turn.config.topology), self.changing.len());
-        for &id in topology.rows.keys().filter(|id| **id != GroupId::META) {
+        let held = turn.groups.partitions().map(|group| group.id);
+        for id in topology.rows.keys().copied().chain(held).filter(|id| *id != GroupId::META).collect::<BTreeSet<_>>() {
             let held = turn.groups.get(id).map(|group| group.replica.replica_id());
             let Some(change) = replica_change(&topology, turn.config.id, id, held) else { continue };
             if !self.changing.insert(id) {

@@ -4,7 +4,7 @@
 
 use base::{GroupId, Instant, NodeId};
 use kernel::ReadId;
-use placement::Table;
+use placement::{Role, Table};
 
 use crate::config::NodeConfig;
 use crate::group::{Groups, LeaderHints, Load};
@@ -43,12 +43,17 @@ impl Turn {
         self.effects.push(Effect::Send(to, message));
     }
 
-    /// All partitions of the cluster, whether or not this node holds them, in ascending order.
+    /// All live partitions of the cluster, whether or not this node holds them, in ascending order.
     pub(crate) fn all_partitions(&self) -> Vec<GroupId> {
         match &self.placement {
             Some(table) => table.partitions().collect(),
             None => self.groups.partitions().map(|group| group.id).collect(),
         }
+    }
+
+    /// Whether a split has moved the keys of a partition to others.
+    pub(crate) fn is_retired(&self, partition: GroupId) -> bool {
+        self.config.topology.role(partition) == Role::Retired
     }
 
     /// Whether a group is a partition of the cluster of which this node has no replica that it can rely on. A replica

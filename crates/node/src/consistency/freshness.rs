@@ -9,6 +9,8 @@
 //! Replicas come and go. A new one is not tracked, and so serves nothing, until a read barrier has shown it to be
 //! complete. What a deleted one may have returned becomes a lower bound for reads from other holders.
 //!
+//! The targets of a split are new replicas too. Their barrier must be requested after [`Freshness::follow`].
+//!
 //! On a standby, a partition may be ahead of the import cursor. It counts as complete only up to the cursor, since a
 //! later linearizable read must not return an older revision.
 
@@ -94,7 +96,7 @@ impl Freshness {
             .insert(partition, Partition { complete_to: revision.max(applied), told, ..Partition::default() });
         self.newest = self.newest.max(revision);
         if self.has_all() {
-            for (group, state) in &self.states {
+            for (group, state) in self.states.iter().filter(|(group, _)| self.partitions.contains_key(group)) {
                 self.frontier.applied(*group, &[], &self.visible(state));
             }
         }
@@ -111,6 +113,23 @@ impl Freshness {
         }
         if let Some(removed) = self.partitions.remove(&partition) {
             self.told(&[partition], removed.told.max(removed.complete_to));
+        }
+    }
+
+    /// Splits have left these partitions, in ascending order. Forgets the others; what they may have returned becomes
+    /// a lower bound for reads of the new ones.
+    pub fn follow(&mut self, live: &[GroupId]) {
+        let is_retired = |group: &GroupId| live.binary_search(group).is_err();
+        for partition in self.readable().filter(is_retired).collect::<Vec<_>>() {
+            self.remove(partition);
+        }
+        self.partition_count = live.len();
+        let returned = self.told_elsewhere.extract_if(.., |group, _| is_retired(group)).map(|(_, told)| told).max();
+        // With one partition, a read of all keys had this bound.
+        self.told_across = self.told_across.max(returned.unwrap_or_default());
+        for partition in live.iter().filter(|partition| !self.partitions.contains_key(partition)) {
+            let told = self.told_elsewhere.entry(*partition).or_default();
+            *told = returned.unwrap_or_default().max(*told);
         }
     }
 
@@ -139,7 +158,7 @@ impl Freshness {
     }
 
     /// A group has applied commands with these revisions, or a snapshot, and readers see `state` now. This includes
-    /// replicas that are not readable yet.
+    /// replicas that are not readable yet, and groups that keys are not routed to.
     pub fn applied(&mut self, group: GroupId, revisions: &[Revision], state: &State) {
         let visible = self.visible(state);
         self.raise(&[group], |partition| &mut partition.complete_to, visible.revision);
@@ -150,7 +169,7 @@ impl Freshness {
         if planted(Defect::NewReplicaServes) && !self.tracks(&[group]) {
             self.add(group, self.newest);
         }
-        if self.has_all() {
+        if self.has_all() && self.tracks(&[group]) {
             self.frontier.applied(group, revisions, &visible);
             if self.import_cursor.is_some() {
                 self.pass_imported();

@@ -27,7 +27,7 @@ pub(crate) struct Elastic {
     orders: Orders,
     /// Present while this node leads group 0.
     planning: Option<Planning>,
-    has_open_orders: bool,
+    is_changing: bool,
 }
 
 impl Elastic {
@@ -36,7 +36,8 @@ impl Elastic {
         if let Some(partitioned) = partitioned {
             partitioned.colocation.on_topology(&turn.config);
         }
-        self.has_open_orders = turn.config.topology.rows.values().any(|row| row.order().is_some());
+        self.is_changing = turn.config.topology.rows.values().any(|row| row.order().is_some())
+            || turn.config.topology.growth.as_ref().is_some_and(|growth| !growth.is_stopped());
         self.orders.carry_out(turn);
     }
 
@@ -55,7 +56,7 @@ impl Elastic {
     }
 
     /// Carries out orders, sends the report if it is due, and runs the planner.
-    pub(crate) fn poll(&mut self, turn: &mut Turn, partitioned: Option<&Partitioned>) {
+    pub(crate) fn poll(&mut self, turn: &mut Turn) {
         if !turn.config.topology.is_managed {
             return;
         }
@@ -66,14 +67,14 @@ impl Elastic {
             None => {}
         }
         let planning = Planning::renew(&mut self.planning, turn);
-        if let Some(members) = planning.and_then(|planning| planning.advance(turn, partitioned.is_some())) {
+        if let Some(members) = planning.and_then(|planning| planning.advance(turn)) {
             self.orders.change_members(turn, GroupId::META, &members);
         }
     }
 
-    /// Whether replicas are moving, so that polls must not be delayed.
+    /// Whether replicas are moving or partitions are being split, so that polls must not be delayed.
     pub(crate) const fn is_busy(&self) -> bool {
-        self.has_open_orders
+        self.is_changing
     }
 
     pub(crate) fn report(&self, turn: &Turn) -> Report {

@@ -39,14 +39,14 @@ impl Planning {
     }
 
     /// Proposes the next topology, if there is one. Otherwise returns the next members of group 0, if they must change.
-    pub(super) fn advance(&mut self, turn: &mut Turn, is_partitioned: bool) -> Option<Vec<Replica>> {
+    pub(super) fn advance(&mut self, turn: &mut Turn) -> Option<Vec<Replica>> {
         let (meta, topology) = (turn.groups.get(GroupId::META)?, &*turn.config.topology);
         if meta.version < ClusterVersion::TOPOLOGY || meta.applied < self.proposed {
             return None;
         }
         let membership = settled_membership(meta)?;
         let members = moves::replicas(membership);
-        let next = match is_partitioned && topology.rows.is_empty() {
+        let next = match turn.config.has_several_partitions() && topology.rows.is_empty() {
             true => with_first_rows(turn, membership)?,
             false => match self.planner.plan(turn.now, topology, &members) {
                 Some(next) => next,

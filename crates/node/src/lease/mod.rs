@@ -18,6 +18,9 @@ use crate::turn::Turn;
 pub(crate) use rounds::{FinishedRound, Leases, checkpoint, expiry};
 pub use timers::lease_ttl_min_s;
 
+/// The response to a request for a copy in a partition that this node does not hold, or that is retired.
+pub(crate) const NOT_HERE: LeaseReply = LeaseReply::Refused(Refusal::NotLeader(None));
+
 /// A lease request that waits for its response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseRequest {
@@ -28,6 +31,11 @@ pub(crate) struct LeaseRequest {
 }
 
 impl LeaseRequest {
+    /// Whether it asks for a copy in a partition that a split has replaced. The host must route its write again.
+    pub(crate) fn is_for_retired(&self, turn: &Turn) -> bool {
+        matches!(self.kind, LeaseAsk::EnsureCopy { partition, .. } if turn.is_retired(partition))
+    }
+
     /// Sends the response to the client, or to the node that forwarded the request.
     pub(crate) fn respond(self, turn: &mut Turn, answer: LeaseReply) {
         let ticket = match self.reply {

@@ -57,6 +57,8 @@ pub(crate) struct Leases {
     writing: Option<Index>,
     /// After a proposal that was refused: when to try again.
     retry_at: Instant,
+    /// Group 0 rejects expiries until a split has moved its keys, or is aborted. The timers keep running.
+    is_sealed: bool,
 }
 
 /// Pause before a refused proposal is tried again.
@@ -79,6 +81,15 @@ impl Leases {
     /// Pauses the timers during an import, or resumes them with full TTLs.
     pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
         self.timers.set_paused(is_paused, now);
+    }
+
+    pub(crate) const fn set_sealed(&mut self, is_sealed: bool) {
+        self.is_sealed = is_sealed;
+    }
+
+    /// Whether leases have expired, and can be ended.
+    fn has_due(&self) -> bool {
+        self.timers.has_due() && !self.is_sealed
     }
 
     /// The state machine moved on.
@@ -159,7 +170,7 @@ impl Leases {
 
     /// When the timers need their next tick.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let retry = (self.ballot.is_some() && self.timers.has_due()).then_some(self.retry_at);
+        let retry = (self.ballot.is_some() && self.has_due()).then_some(self.retry_at);
         self.timers.next_tick().into_iter().chain(retry).min()
     }
 
@@ -170,7 +181,7 @@ impl Leases {
 
     /// Whether a leadership confirmation should be requested.
     pub(crate) fn wants_round(&self, now: Instant) -> bool {
-        let may_end = self.timers.has_due() && self.ending.len() < LEASE_BATCHES_MAX && now >= self.retry_at;
+        let may_end = self.has_due() && self.ending.len() < LEASE_BATCHES_MAX && now >= self.retry_at;
         self.ballot.is_some() && self.round.is_none() && (self.has_arrived() || may_end)
     }
 
@@ -211,7 +222,8 @@ impl Leases {
         let until = if planted(Defect::OldConfirmation) { now } else { round.started };
         // After the renewals: what they saved is not due any more.
         let leases_max = Threshold::LeasesPerExpiry.get();
-        finished.expired = (self.ending.len()..LEASE_BATCHES_MAX)
+        let batches_max = if self.is_sealed { 0 } else { LEASE_BATCHES_MAX };
+        finished.expired = (self.ending.len()..batches_max)
             .map(|_| self.timers.take_due(until, leases_max))
             .take_while(|batch| !batch.is_empty())
             .collect();

@@ -35,7 +35,7 @@ impl Colocation {
 
     /// Takes over the policy and the preferred leaders of the current topology.
     pub(crate) fn on_topology(&mut self, config: &NodeConfig) {
-        self.policy = config.leader_policy().expect("the node has several partitions");
+        self.policy = config.leader_policy().unwrap_or(LeaderPolicy::Manual);
         self.balance.on_topology(&config.topology);
         if !config.topology.rows.is_empty() {
             self.diverged.clear();
@@ -137,6 +137,17 @@ impl Colocation {
             group.replica.campaign_early(turn.now, delay_heartbeats);
             true
         });
+    }
+
+    /// A group that a split has just created elects a leader without waiting for an election timeout. Its voters
+    /// campaign in the order of preference, after a pause in which the others found their replicas.
+    pub(super) fn elect_first_leader(&self, turn: &mut Turn, id: GroupId) {
+        let (me, is_founded) = (turn.config.id, turn.config.topology.founders(id).is_some());
+        if let Some(group) = turn.groups.touch(id).filter(|_| is_founded) {
+            let order = self.balance.order(id, group.replica.membership());
+            let rank = order.into_iter().take_while(|node| *node != me).count() as u32;
+            group.replica.campaign_early(turn.now, 1 + 2 * rank);
+        }
     }
 
     /// Whether a node may become a voter, and so the leader, of group 0. It must first be in all partitions, as a voter

@@ -27,14 +27,14 @@ mod transactions;
 
 use base::{GroupId, Instant};
 
-use crate::config::PartitionConfig;
 use crate::group::{Group, Groups, Queued};
+use crate::revision_oracle::Allocator;
 use crate::turn::Turn;
 use colocation::Colocation;
 use holders::Reports;
 use lease_copies::LeaseCopies;
 use oracle_driver::OracleDriver;
-pub(crate) use oracle_driver::Write;
+pub(crate) use oracle_driver::{Write, decisions};
 use pings::Pings;
 use quiescence::Quiescence;
 use transactions::Transactions;
@@ -54,14 +54,13 @@ pub(crate) struct Partitioned {
 
 impl Partitioned {
     /// Builds the parts from the node's current groups. Nothing here depends on the node being new.
-    pub(crate) fn new(turn: &mut Turn, config: PartitionConfig) -> Self {
+    pub(crate) fn new(turn: &mut Turn, allocator: Allocator) -> Self {
         // The next turn visits every group to learn its leadership.
         turn.groups.update_all(|_| true);
-        OracleDriver::open_first_window(turn);
         let partitions = || turn.groups.partitions().map(|group| group.id);
         let first_number = turn.config.seed >> 1;
         Self {
-            oracle: OracleDriver::new(&turn.groups, config, first_number),
+            oracle: OracleDriver::new(&turn.groups, allocator, first_number),
             transactions: Transactions::new(&turn.config, partitions(), first_number, Instant::default()),
             lease_copies: LeaseCopies::new(partitions()),
             quiescence: Quiescence::default(),
@@ -81,14 +80,18 @@ impl Partitioned {
             turn.groups.update_all(|group| group.id != GroupId::META && group.replica.clear_leader_priority());
         }
         self.pings.on_status_changed();
+        // A split may have ended, so that its targets exist or its source accepts lease copies again.
+        self.transactions.on_topology();
+        self.lease_copies.resend();
     }
 
     /// The node has started a new replica of a partition.
-    pub(crate) fn add_partition(&mut self, turn: &Turn, id: GroupId) {
+    pub(crate) fn add_partition(&mut self, turn: &mut Turn, id: GroupId) {
         let group = turn.groups.get(id).expect("the group was just started");
         self.oracle.add_partition(id, group.replica.mark());
         self.transactions.add_partition(turn.now, id);
         self.lease_copies.add_partition(id);
+        self.colocation.elect_first_leader(turn, id);
     }
 
     /// The node has dropped its replica of a partition. Refuses the requests that waited for it.

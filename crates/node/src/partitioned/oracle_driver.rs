@@ -1,7 +1,7 @@
 //! Drives the [`RevisionOracle`]: reports what happens to the groups, and carries out its actions.
 //!
 //! Invariant: no command that may write enters the log of a partition without a revision from the oracle. Only the
-//! steps of an import bring their own.
+//! steps of an import bring their own, and those of a split need none.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,9 +13,8 @@ use mvcc::cross_partition::Part;
 use mvcc::{Command, LeaseCheckpoint};
 
 use super::transactions::Transactions;
-use crate::config::PartitionConfig;
 use crate::group::{Groups, Pace, Queued, Reader};
-use crate::protocol::{Effect, PeerMessage, ReplyTo, Response};
+use crate::protocol::{Effect, KeyStatus, PeerMessage, ReplyTo, Response};
 use crate::revision_oracle::{
     Action, Allocator, AuthIndex, End, Extension, Leadership, Message, RevisionOracle, To, split_authorized,
 };
@@ -75,10 +74,10 @@ pub(crate) struct OracleDriver {
 
 impl OracleDriver {
     /// The node has never used a request number from `first_number` on.
-    pub(super) fn new(groups: &Groups, config: PartitionConfig, first_number: u64) -> Self {
+    pub(super) fn new(groups: &Groups, allocator: Allocator, first_number: u64) -> Self {
         let partitions = groups.partitions().map(|group| group.id);
         let mut driver = Self {
-            oracle: RevisionOracle::new(Allocator::new(config.start, config.window), partitions, first_number),
+            oracle: RevisionOracle::new(allocator, partitions, first_number),
             actions: Vec::new(),
             pace: Pace::of_writes(),
             must_resend: false,
@@ -92,15 +91,6 @@ impl OracleDriver {
         };
         groups.iter().for_each(|group| driver.on_installed(group.id, group.replica.mark()));
         driver
-    }
-
-    /// The oracle issues revisions only after it has seen an entry of its own ballot committed. That is normally the
-    /// epoch start; a leader that was active before its oracle existed appends another entry.
-    pub(super) fn open_first_window(turn: &mut Turn) {
-        if let Some(meta) = turn.groups.touch(GroupId::META).filter(|meta| meta.replica.role() == Role::Leader) {
-            // If the kernel refuses it, the leadership is ending, or other entries are on their way.
-            meta.propose(turn.now, no_op().encode());
-        }
     }
 
     /// This node has a new replica of a partition, whose state is at `mark`.
@@ -159,12 +149,13 @@ impl OracleDriver {
         // The mark of a client's write is not part of the command, and only `append` removes it.
         let (None, command) = split_authorized(payload) else { return false };
         mvcc::is_import(&command)
+            || mvcc::is_split(&command)
             || self.oracle.is_standby() && Command::decode(command).is_ok_and(|it| !it.needs_revision())
     }
 
     /// Starts a request for a revision that no write gets.
     pub(crate) fn on_skip(&mut self, turn: &mut Turn, reader: Reader) {
-        if self.oracle.is_standby() {
+        if self.oracle.is_standby() || self.oracle.is_dormant() {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotReady));
         }
         self.pace.wait(turn.now);
@@ -181,8 +172,16 @@ impl OracleDriver {
         self.oracle.receive(from, message, confirms, &mut self.actions);
     }
 
-    pub(crate) fn on_reservation_loaded(&mut self, reserved: Option<Revision>, import_cursor: Option<Revision>) {
+    pub(crate) fn on_reservation_loaded(
+        &mut self,
+        reserved: Option<Revision>,
+        import_cursor: Option<Revision>,
+        keys: KeyStatus,
+    ) {
         self.oracle.loaded(reserved, import_cursor);
+        if keys == KeyStatus::Retired {
+            self.oracle.wake();
+        }
     }
 
     /// This node is about to propose a client's command in group 0.
@@ -204,12 +203,8 @@ impl OracleDriver {
     /// Entries are committed and about to be passed to the state machine.
     pub(crate) fn on_committed(&mut self, group: GroupId, committed: &[Committed], mark: &Mark) {
         if group == GroupId::META {
-            let effective = committed.iter().filter(|committed| committed.effective);
-            for entry in effective.flat_map(|committed| committed.entries.iter()) {
-                let reserved = mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command);
-                self.oracle.decided(entry.index, entry.origin, reserved);
-            }
-            return;
+            return decisions(committed)
+                .for_each(|(index, origin, reserved)| self.oracle.decided(index, origin, reserved));
         }
         let origins = self.unapplied_origins.entry(group).or_default();
         if origins.back().is_none_or(|(_, origin)| *origin < mark.max_origin) {
@@ -470,6 +465,14 @@ impl OracleDriver {
             turn.reply(reader.ticket, Response::ReadReadyAt(revision));
         }
     }
+}
+
+/// The arguments of [`Allocator::decided`] for committed entries of group 0.
+pub(crate) fn decisions(committed: &[Committed]) -> impl Iterator<Item = (Index, Ballot, Option<Revision>)> {
+    let effective = committed.iter().filter(|committed| committed.effective);
+    effective.flat_map(|committed| committed.entries.iter()).map(|entry| {
+        (entry.index, entry.origin, mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command))
+    })
 }
 
 /// A command without effect that all releases can decode.

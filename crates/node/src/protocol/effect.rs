@@ -164,7 +164,7 @@ pub enum Effect {
     },
     /// Delete a partly received snapshot.
     SnapshotDiscard(SnapshotId),
-    /// Create, delete or recover the replica of a partition, then report [`crate::Event::ReplicaChanged`]. The node has
+    /// Create, delete or found the replica of a partition, then report [`crate::Event::ReplicaChanged`]. The node has
     /// already dropped the old replica, and issues no other effect for this group meanwhile. Earlier effects of the
     /// group complete first, so their clients get their outcomes.
     ChangeReplica {

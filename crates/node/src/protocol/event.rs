@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base::{ClusterVersion, Fault, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Revision, Synced};
 use bytes::Bytes;
 use kernel::{Entry, Mark};
-use mvcc::{Lease, LeaseChange, TxnRecords, TxnStep, View};
+use mvcc::{Lease, LeaseChange, State, TxnRecords, TxnStep, View};
 use placement::Topology;
 use txn::TxnId;
 
@@ -138,6 +138,29 @@ impl Condition {
     }
 }
 
+/// What a split has done to the keys of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyStatus {
+    /// Nothing that clients notice.
+    Served,
+    /// They can be neither read nor written until the split is switched or aborted.
+    Sealed,
+    /// They have moved to other partitions.
+    Retired,
+}
+
+impl KeyStatus {
+    /// The status of a store in this state.
+    #[must_use]
+    pub fn of(state: &State) -> Self {
+        match (state.is_retired(), state.is_sealed()) {
+            (true, _) => Self::Retired,
+            (false, true) => Self::Sealed,
+            (false, false) => Self::Served,
+        }
+    }
+}
+
 /// The disk space that a node uses.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
@@ -145,6 +168,8 @@ pub struct Usage {
     pub quota_bytes: u64,
     /// The part of the quota that is in use.
     pub used_bytes: u64,
+    /// The disk space that it may still take, if that is known.
+    pub free_bytes: Option<u64>,
     /// An estimate of the size of each replica, including the received part of a snapshot.
     pub replica_bytes: BTreeMap<GroupId, u64>,
 }
@@ -206,9 +231,10 @@ pub enum Event {
         /// The steps.
         steps: Vec<TxnStep>,
     },
-    /// The oracle's reservation and the import cursor in the group's state machine; see [`Event::reservation_of`]. The
+    /// What the oracle and the lease timers need from the group's state machine; see [`Event::reservation_of`]. The
     /// host sends this after each [`Event::LeasesLoaded`]. If group 0 was importing before an
-    /// [`crate::Effect::Apply`], it also sends this between that one's [`Event::LeasesChanged`] and [`Event::Applied`].
+    /// [`crate::Effect::Apply`], or that has changed its [`KeyStatus`], the host also sends this between that one's
+    /// [`Event::LeasesChanged`] and [`Event::Applied`].
     ReservationLoaded {
         /// The group.
         group: GroupId,
@@ -216,6 +242,8 @@ pub enum Event {
         reserved: Option<Revision>,
         /// The revision of the import cursor, while the group is importing.
         import_cursor: Option<Revision>,
+        /// Whether a split is taking the group's keys, or has taken them.
+        keys: KeyStatus,
     },
     /// The cluster version that the group's state machine has reached. The host sends this at start, after the
     /// installation of a snapshot, and when an [`crate::Effect::Apply`] has raised it.
@@ -225,8 +253,8 @@ pub enum Event {
         /// The version.
         version: ClusterVersion,
     },
-    /// Group 0 has applied a topology, or installed a snapshot with one. The host sends this before the
-    /// [`Event::Applied`] or [`Event::SnapshotInstalled`] that covers it. The node ignores one that is not newer.
+    /// Group 0 has applied a topology, or installed a snapshot with one. The host sends this before all other events
+    /// about that batch or snapshot, since it may make the node partitioned. The node ignores one that is not newer.
     TopologyChanged(Arc<Topology>),
     /// The host has measured its disk usage. It does so about once per second.
     UsageMeasured(Usage),
@@ -297,6 +325,11 @@ impl Event {
     /// The store is corrupt.
     pub fn reservation_of(group: GroupId, view: &dyn View) -> Result<Self, Fault> {
         let import_cursor = mvcc::import_state(view)?.map(|import| import.cursor.revision);
-        Ok(Self::ReservationLoaded { group, reserved: mvcc::reserved_revisions(view)?, import_cursor })
+        Ok(Self::ReservationLoaded {
+            group,
+            reserved: mvcc::reserved_revisions(view)?,
+            import_cursor,
+            keys: KeyStatus::of(&mvcc::state(view)?),
+        })
     }
 }

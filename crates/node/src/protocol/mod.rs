@@ -16,7 +16,7 @@ mod wire;
 
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
-pub use event::{Condition, Event, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket, Usage};
+pub use event::{Condition, Event, KeyStatus, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket, Usage};
 pub use holder_message::Message as HolderMessage;
 pub use oracle_message::{End, Message as OracleMessage};
 pub use transaction::{

@@ -10,7 +10,7 @@ use mvcc::{Lease, LeaseChange};
 
 use super::forward::{Forwarded, Forwards};
 use crate::group::Groups;
-use crate::lease::{self, FinishedRound, LeaseRequest, Leases};
+use crate::lease::{self, FinishedRound, LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::Partitioned;
 use crate::protocol::{LeaseAsk, LeaseReply, PeerMessage, ReplyTo, Response, Uncertainty};
 use crate::turn::Turn;
@@ -62,6 +62,11 @@ impl LeaseRequests {
         self.leases.set_paused(is_importing, now);
     }
 
+    /// No expiry is proposed while group 0 is sealed for a split, because it would be rejected.
+    pub(crate) const fn set_sealed(&mut self, is_sealed: bool) {
+        self.leases.set_sealed(is_sealed);
+    }
+
     pub(crate) fn on_applied(&mut self, group: GroupId, index: Index) {
         if group == GroupId::META {
             self.leases.applied(index);
@@ -89,7 +94,7 @@ impl LeaseRequests {
             LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => true,
         };
         if group != GroupId::META || turn.groups.get(group).is_none() || !has_partition {
-            request.respond(turn, LeaseReply::Refused(Refusal::NotLeader(None)));
+            request.respond(turn, NOT_HERE);
         } else if !self.leases.arrive(request) {
             request.respond(turn, LeaseReply::Refused(Refusal::Overloaded));
         }
@@ -203,6 +208,7 @@ impl LeaseRequests {
         let (group, leader) = (GroupId::META, leader.filter(|leader| *leader != turn.config.id));
         for request in self.leases.take_arrived() {
             match (request.reply, leader.filter(|leader| turn.peers.is_connected(*leader))) {
+                _ if request.is_for_retired(turn) => request.respond(turn, NOT_HERE),
                 (ReplyTo::Remote(..), _) => request.respond(turn, LeaseReply::Refused(Refusal::NotLeader(leader))),
                 (ReplyTo::Local(_), Some(node)) => {
                     let id =

@@ -29,6 +29,11 @@
 //!
 //! On a standby, no revision is issued or reserved; see `standby`. The end of the import counts as a reservation up to
 //! the cursor, so the next revision follows it without a gap.
+//!
+//! In a cluster that was founded with one partition, group 0 counts the revisions itself, and the allocator is
+//! *dormant*: it follows the log, but issues and reserves nothing. It wakes when the state of group 0 shows the switch
+//! to the first partitions, which reserves the revisions that the store has used. The entry alone would not do, because
+//! a switch can fail.
 
 mod planted;
 mod standby;
@@ -99,6 +104,8 @@ pub struct Allocator {
     extension: Option<Index>,
     /// Present while the state machine of group 0 is importing.
     standby: Option<Standby>,
+    /// Whether group 0 still holds the keys.
+    is_dormant: bool,
 }
 
 impl Allocator {
@@ -117,7 +124,28 @@ impl Allocator {
             confirmed: Vec::new(),
             extension: None,
             standby: None,
+            is_dormant: false,
         }
+    }
+
+    /// An allocator for a cluster that was founded with one partition.
+    #[must_use]
+    pub fn dormant(window: u64) -> Self {
+        Self { is_dormant: true, ..Self::new(Revision::default(), window) }
+    }
+
+    /// Group 0 has handed its keys over to partitions. [`Allocator::loaded`] has been called with that state.
+    pub(super) fn wake(&mut self) {
+        // The epoch start of this leader may have been committed before the switch was applied.
+        if std::mem::take(&mut self.is_dormant)
+            && let Some(windows) = &mut self.windows
+        {
+            windows.inherited = self.reserved;
+        }
+    }
+
+    pub(super) const fn is_dormant(&self) -> bool {
+        self.is_dormant
     }
 
     /// The state of group 0 has this reservation, from entries in which [`Allocator::decided`] will not find it. It has
@@ -178,7 +206,7 @@ impl Allocator {
 
     /// The windows that this leader may use: of its own ballot, once its epoch start is applied.
     fn own_windows(&self) -> Option<Windows> {
-        let leads = self.leads?;
+        let leads = self.leads.filter(|_| !self.is_dormant)?;
         if planted(Defect::ClockBeforeEpochStart) && !leads.is_active {
             return Some(self.windows_before_epoch_start(leads.ballot));
         }

@@ -21,7 +21,8 @@
 //!
 //! On a standby, commands get no revisions, and reads get the import cursor.
 //!
-//! A cluster with one partition has no oracle: its store counts the revisions.
+//! A cluster with one partition has no oracle: its store counts the revisions. While that partition is being split, the
+//! oracle is dormant, and requests wait for the switch.
 
 mod allocator;
 mod auth;
@@ -146,6 +147,18 @@ impl<W, R> RevisionOracle<W, R> {
     /// entry that a standby has applied.
     pub fn loaded(&mut self, reserved: Option<Revision>, import_cursor: Option<Revision>) {
         self.allocator.loaded(reserved, import_cursor);
+    }
+
+    /// The state of group 0, which [`RevisionOracle::loaded`] has just been given, has handed its keys over to
+    /// partitions. This ends the dormancy of [`Allocator::dormant`].
+    pub fn wake(&mut self) {
+        self.allocator.wake();
+    }
+
+    /// Whether group 0 still counts the revisions itself, as far as this node has applied it.
+    #[must_use]
+    pub const fn is_dormant(&self) -> bool {
+        self.allocator.is_dormant()
     }
 
     /// The log of group 0 ends at `appended`, and is applied up to `applied`. A standby needs this before each

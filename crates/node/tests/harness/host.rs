@@ -13,8 +13,8 @@ use node::moves::ReplicaChange;
 use node::refound::Refounding;
 use node::revision_oracle::WINDOW;
 use node::{
-    Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, PeerMessage, Response, SnapshotId,
-    Ticket,
+    Effect, Event, GroupStart, KeyStatus, LeaderPolicy, Node, NodeConfig, PartitionConfig, PeerMessage, Response,
+    SnapshotId, Ticket,
 };
 use placement::{Factor, Table, Topology};
 
@@ -207,16 +207,6 @@ impl Host {
         }
     }
 
-    /// Gives a running node with one partition the partitions of `setup`, whose revisions follow `start`.
-    pub(crate) fn become_partitioned(&mut self, setup: Setup, id: NodeId, start: Revision, now: Instant) {
-        let members = self.node.status(GroupId::META).unwrap().membership;
-        let groups = || (1..=setup.partitions).map(GroupId);
-        self.stores.extend(groups().map(|group| (group, Store::open(&self.engine, group))));
-        let added = groups().map(|group| empty_group(setup, id.0, group, members.clone())).collect();
-        let config = PartitionConfig { start, window: WINDOW, leaders: setup.leaders };
-        self.node.become_partitioned(now, config, added).unwrap();
-    }
-
     /// Carries out one effect; what happens because of it at once comes back as events.
     pub(crate) fn carry_out(&mut self, effect: Effect, sends: &mut Vec<(NodeId, PeerMessage)>) -> Vec<Event> {
         match effect {
@@ -234,7 +224,7 @@ impl Host {
             }
             Effect::Apply { group, commands, mark } => {
                 let Store { engine, machine } = self.stores.get_mut(&group).unwrap();
-                let level_before = machine.level();
+                let (level_before, keys_before) = (machine.level(), KeyStatus::of(&machine.state()));
                 let mut apply = machine.begin(engine.view()).unwrap();
                 apply.keep_changes();
                 let mut outcomes = Vec::new();
@@ -247,6 +237,7 @@ impl Host {
                 }
                 let (leases, steps, level) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.level());
                 let has_topology = apply.topology_changed();
+                let is_reloaded = group == GroupId::META && KeyStatus::of(&apply.state()) != keys_before;
                 let mut encoded = Vec::new();
                 kernel::wire::encode_mark(&mark, &mut encoded);
                 let (batch, changes) = apply.finish(encoded.into());
@@ -256,10 +247,11 @@ impl Host {
                     self.answer(ticket, Answer::Applied(outcome));
                 }
                 let events = [
+                    has_topology.then(|| self.topology_event(group)).flatten(),
                     (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases }),
                     (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps }),
                     (level > level_before).then_some(Event::ClusterVersionReached { group, version: level }),
-                    has_topology.then(|| self.topology_event(group)).flatten(),
+                    is_reloaded.then(|| Event::reservation_of(group, &*self.stores[&group].engine.view()).unwrap()),
                     Some(Event::Applied { group, index: mark.position.index }),
                 ];
                 if !self.keeps_word {
@@ -330,6 +322,10 @@ impl Host {
                 assert!(!self.stores.contains_key(&group), "{replica} would get the rows of its predecessor");
                 start.config.replica = replica;
             }
+            ReplicaChange::Found(replica) => {
+                start.config.replica = replica;
+                start.recovered.mark = node::moves::founding_mark(self.node.topology(), group);
+            }
             ReplicaChange::Recover { replica, index, recovery } => {
                 let applied = self.mark(group).unwrap();
                 let entries = log.range(applied.position.index.next()..).map(|(_, entry)| entry.clone()).collect();
@@ -356,7 +352,7 @@ impl Host {
             Event::reservation_of(group, &*view).unwrap(),
             Event::ClusterVersionReached { group, version },
         ];
-        loaded.into_iter().chain(self.topology_event(group)).collect()
+        self.topology_event(group).into_iter().chain(loaded).collect()
     }
 
     fn topology_event(&self, group: GroupId) -> Option<Event> {

@@ -70,29 +70,6 @@ fn a_lone_node_has_partitions_too() {
 }
 
 #[test]
-fn a_running_cluster_changes_from_one_partition_to_several_under_the_same_leader() {
-    for protocol in Protocol::ALL {
-        let mut cluster = Cluster::new(*protocol, 3, 0);
-        let leader = cluster.elected(CLOCK);
-        let mut last = cluster.written(NodeId(1), CLOCK);
-        cluster.catch_up();
-        let ballot = cluster.node(leader).status(CLOCK).unwrap().ballot;
-        for (id, host) in &mut cluster.hosts {
-            host.become_partitioned(harness::Setup::new(*protocol, 4), *id, last, cluster.now);
-        }
-        cluster.ids().into_iter().for_each(|id| cluster.event(id, node::Event::Tick));
-        for round in 0..12 {
-            let revision = cluster.written(NodeId(1 + round % 3), partition(1 + round % 4));
-            assert!(revision > last, "{protocol}: {revision} after {last}");
-            last = revision;
-        }
-        assert_eq!(cluster.read_done(NodeId(2)), last, "{protocol}");
-        assert_eq!(cluster.node(leader).status(CLOCK).unwrap().ballot, ballot, "{protocol}: no election was needed");
-        assert_eq!(cluster.judge(), (13, 1));
-    }
-}
-
-#[test]
 fn requests_that_wait_share_a_question_to_the_clock() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 4);
     let node = cluster.elected(CLOCK);

@@ -8,6 +8,7 @@ mod chaos;
 mod harness;
 mod moves;
 mod replicas;
+mod splits;
 mod transactions;
 mod world;
 

@@ -10,7 +10,7 @@ use base::{Fault, GroupId, Index, Revision, limits};
 use kernel::Mark;
 use mvcc::{AddedRules, Auth, Command, Machine, Space, View};
 use node::moves::ReplicaChange;
-use node::{CommittedCommand, Event, SnapshotId};
+use node::{CommittedCommand, Event, KeyStatus, SnapshotId};
 use parking_lot::Mutex;
 use placement::Topology;
 use storage::disk::is_full;
@@ -137,6 +137,7 @@ impl Applier {
         let machine = Machine::open(&*dependencies.stores.of(group)?)?;
         dependencies.stores.learn_rules(group, machine.rules())?;
         dependencies.stores.applied(group, &[], &machine.state());
+        dependencies.publisher.applied(group, machine.state().revision, &machine, None);
         // Only the meta group decides alarms, users, members and the cluster version.
         if group == GroupId::META {
             dependencies.quota.alarmed(machine.alarms());
@@ -209,9 +210,10 @@ impl Applier {
         let Dependencies { stores, files, publisher, key_waits, .. } = &self.dependencies;
         let group = change.group;
         if self.suspend(group).is_some() {
-            let between_batches = self.machines.lock();
-            publisher.enable_feed();
-            drop(between_batches);
+            if stores.is_live(group) {
+                let _between_batches = self.machines.lock();
+                publisher.enable_feed();
+            }
             stores.remove(group);
             publisher.forget(group);
             key_waits.anything();
@@ -230,7 +232,13 @@ impl Applier {
     fn follow_topology(&self, view: &dyn View) -> Result<Option<Event>, Fault> {
         let Some(topology) = topology_in(view)?.map(Arc::new) else { return Ok(None) };
         self.dependencies.files.note_topology(&topology)?;
-        Ok(self.dependencies.follower.follow(&topology).then_some(Event::TopologyChanged(topology)))
+        let Dependencies { stores, follower, applied, .. } = &self.dependencies;
+        if stores.is_switched_by(&topology) && stores.table().is_none() {
+            // This member has missed the start of the first split. The node must have become partitioned by the time
+            // that a request is routed to a partition.
+            applied.push([Event::TopologyChanged(Arc::clone(&topology))]);
+        }
+        Ok(follower.follow(&topology)?.then_some(Event::TopologyChanged(topology)))
     }
 
     /// Replaces the rows of a group and its mark in one durable step.
@@ -258,7 +266,7 @@ impl Applier {
         self.publish_auth(group, machine.auth(), position(&machine)?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
         // Watches read the changes up to here from the history that came with the snapshot.
-        self.publish_step(group, Revision::default(), machine.state().revision, None);
+        self.dependencies.publisher.applied(group, Revision::default(), &machine, None);
         if group == GroupId::META {
             self.publish_import(&machine);
         }
@@ -268,7 +276,7 @@ impl Applier {
         // The sweep resumes, and the new mark is a checkpoint.
         self.dependencies.maintenance.wake();
         let (view, version) = (store.view(), machine.level());
-        let mut events = Vec::from(loaded_events(group, &*view)?);
+        let mut events = Vec::new();
         if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
             self.dependencies.member_list.load(mvcc::members(&*view)?);
@@ -277,6 +285,7 @@ impl Applier {
             let _between_batches = self.machines.lock();
             events.extend(self.follow_topology(&*view)?);
         }
+        events.extend(loaded_events(group, &*view)?);
         events.push(Event::SnapshotInstalled { id });
         Ok((machine, events))
     }
@@ -294,7 +303,11 @@ impl Applier {
         }
         outbox.flush();
         self.dependencies.stores.report_applied();
-        match events.iter().any(|event| matches!(event, Event::TopologyChanged(_))) {
+        let is_urgent = |event: &Event| match event {
+            Event::ReservationLoaded { import_cursor, .. } => import_cursor.is_none(),
+            _ => matches!(event, Event::TopologyChanged(_)),
+        };
+        match events.iter().any(is_urgent) {
             true => self.dependencies.applied.push_and_wake(events),
             false => self.dependencies.applied.push(events),
         }
@@ -322,11 +335,13 @@ impl Applier {
         let mut encoded = Vec::new();
         kernel::wire::encode_mark(&mark, &mut encoded);
         let (before, version_before) = (machine.state().revision, machine.level());
-        let compacted_before = machine.state().compacted;
+        let keys_before = KeyStatus::of(&machine.state());
         let is_standby = group == GroupId::META && machine.import().is_some();
         let rules_before = Arc::clone(machine.rules());
         let mut apply = machine.begin(store.view())?;
-        let waited_for = self.dependencies.key_waits.any();
+        // What a target imports is not news.
+        let has_waits = || self.dependencies.key_waits.any() && (group == GroupId::META || stores.is_live(group));
+        let waited_for = has_waits();
         let is_kept = waited_for || self.dependencies.publisher.is_wanted(group);
         if is_kept {
             apply.keep_changes();
@@ -336,7 +351,7 @@ impl Applier {
             let outcome = apply.command(&task.payload, task.reply.is_some())?;
             replies.extend(task.reply.zip(outcome));
         }
-        let (after, compacted) = (apply.state().revision, apply.state().compacted);
+        let compacted = apply.state().compacted;
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
         let (members_changed, topology_changed) = (apply.members_changed(), apply.topology_changed());
         let version = apply.level();
@@ -356,10 +371,14 @@ impl Applier {
         match waited_for {
             true => self.dependencies.key_waits.changed(&changes),
             // Requests that registered since the batch began may have read the state before it: wake them all.
-            false if self.dependencies.key_waits.any() => self.dependencies.key_waits.anything(),
+            false if has_waits() => self.dependencies.key_waits.anything(),
             false => {}
         }
-        self.publish_step(group, before, after, is_kept.then_some(changes));
+        self.dependencies.publisher.applied(group, before, machine, is_kept.then_some(changes));
+        let keys = KeyStatus::of(&machine.state());
+        if keys != keys_before {
+            self.publish_key_status(group, keys);
+        }
         if is_standby {
             self.publish_import(machine);
         }
@@ -367,9 +386,7 @@ impl Applier {
             self.dependencies.quota.alarmed(machine.alarms());
         }
         self.dependencies.maintenance.compacted(compacted);
-        if compacted > compacted_before {
-            self.dependencies.publisher.compacted(group, &machine.state());
-        }
+
         if members_changed {
             self.dependencies.member_list.load(mvcc::members(&*store.view())?);
             // Flushed at once: after a restart the node needs these addresses to reach the others, before it can apply
@@ -389,17 +406,28 @@ impl Applier {
         }
         let changed = (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases });
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
-        let imported = is_standby.then(|| Event::reservation_of(group, &*store.view())).transpose()?;
-        let changed = changed.into_iter().chain(stepped).chain(imported);
+        let is_reloaded = is_standby || group == GroupId::META && keys != keys_before;
+        let reloaded = is_reloaded.then(|| Event::reservation_of(group, &*store.view())).transpose()?;
+        let changed = followed.into_iter().chain(changed).chain(stepped).chain(reloaded);
         let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
-        events.extend(changed.chain(raised).chain(followed).chain([Event::Applied { group, index }]));
+        events.extend(changed.chain(raised).chain([Event::Applied { group, index }]));
         Ok(())
     }
 
-    /// Publishes a step to the watches. With several partitions, the revision of group 0 is only the import cursor.
-    fn publish_step(&self, group: GroupId, before: Revision, after: Revision, changes: Option<Vec<mvcc::Change>>) {
-        if group != GroupId::META || matches!(self.dependencies.stores.layout(), Layout::Single) {
-            self.dependencies.publisher.publish(group, before, after, changes);
+    /// Publishes that a split has sealed, reopened or retired a store.
+    fn publish_key_status(&self, group: GroupId, keys: KeyStatus) {
+        let Dependencies { stores, key_waits, maintenance, .. } = &self.dependencies;
+        match keys {
+            KeyStatus::Sealed => info!(partition = group.0, "sealed for a split: requests wait until it ends"),
+            KeyStatus::Served => {
+                info!(partition = group.0, "the split was aborted: requests are served again");
+                stores.reopened();
+                key_waits.anything();
+            }
+            KeyStatus::Retired => {
+                info!(partition = group.0, "the keys have moved to other partitions; removing the old copy");
+                maintenance.wake();
+            }
         }
     }
 
@@ -438,6 +466,10 @@ impl Applier {
     /// key is written.
     fn publish_rules(&self, group: GroupId, before: &AddedRules, rules: &AddedRules) -> Result<(), Fault> {
         self.dependencies.stores.learn_rules(group, rules)?;
+        if group != GroupId::META && !self.dependencies.stores.is_live(group) {
+            // A target inherits the rules of its source.
+            return Ok(());
+        }
         let new = rules.all().iter().skip(before.all().len());
         new.into_iter().try_for_each(|rule| self.dependencies.publisher.reroute(&rule.prefix))
     }

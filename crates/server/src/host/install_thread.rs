@@ -80,6 +80,7 @@ impl InstallThread {
         match (changed, change.kind) {
             (Err(fault), _) => return if is_full(&fault) { Ok(Some(fault)) } else { Err(fault) },
             (Ok(()), ReplicaChange::Create(_)) => info!(partition, "created a replica"),
+            (Ok(()), ReplicaChange::Found(_)) => info!(partition, "created a replica of a new partition"),
             (Ok(()), ReplicaChange::Delete) => info!(partition, "deleted a replica"),
             (Ok(()), ReplicaChange::Recover { .. }) => info!(partition, "started the recovered replica"),
         }

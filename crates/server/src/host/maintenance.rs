@@ -8,6 +8,7 @@ use base::{Fault, GroupId, Index, Revision};
 use mvcc::Space;
 use node::Event;
 use parking_lot::{Condvar, Mutex};
+use placement::Role;
 use storage::disk::is_full;
 use storage::{LsmEngine, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
@@ -17,7 +18,7 @@ use crate::host::sweep_lock::SweepLock;
 use crate::metrics::Metrics;
 use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
 use crate::shared::quota::Sizes;
-use crate::store::{Layout, Stores};
+use crate::store::Stores;
 
 /// Without a wake-up, the maintenance thread checks for work this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,6 +144,7 @@ pub(crate) fn run(
     (metrics, paths): &(Arc<Metrics>, DiskPaths),
 ) -> Result<(), Fault> {
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
+    let mut has_retired_rows = false;
     // Measure before the first write, so that the quota holds for it, too.
     let engine = stores.engine();
     measure(maintenance, engine);
@@ -164,7 +166,7 @@ pub(crate) fn run(
             }
             Ok::<(), Fault>(())
         })?;
-        sweep(maintenance, stores)?;
+        sweep(maintenance, stores, &mut has_retired_rows)?;
         measure(maintenance, engine);
         metrics.disks.measure(paths);
     }
@@ -250,13 +252,15 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
     Ok(())
 }
 
-/// Removes history below each partition's compaction floor, and publishes the lowest floor of those that are served.
-fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
-    let is_partitioned = matches!(stores.layout(), Layout::Partitioned(_));
+/// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
+/// of those that are served. `has_retired_rows` records that such rows were deleted and still occupy disk space.
+fn sweep(maintenance: &Maintenance, stores: &Stores, has_retired_rows: &mut bool) -> Result<(), Fault> {
+    let (topology, skips_meta) = (stores.topology(), stores.partitioning().map.has_several());
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
-    for group in stores.each().into_keys().skip(is_partitioned.into()) {
-        let floor = sweep_one(maintenance, stores, group)?;
+    for group in stores.each().into_keys().skip(skips_meta.into()) {
+        let floor =
+            sweep_one(maintenance, stores, group, || *has_retired_rows |= topology.role(group) == Role::Retired)?;
         if held.binary_search(&group).is_ok() {
             lowest = lowest.min(floor);
         }
@@ -267,12 +271,22 @@ fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     if let Some(lowest) = lowest {
         maintenance.swept.send_replace(lowest);
     }
+    // A full compaction rewrites all groups, so consecutive splits share one, unless the next one waits for space.
+    let is_growing = topology.attempt().is_some();
+    if !is_growing && std::mem::take(has_retired_rows) {
+        maintenance.make_room();
+    }
     Ok(())
 }
 
 /// Sweeps one partition. Returns the floor below which all history is removed, or `None` if the sweep must continue
 /// later.
-fn sweep_one(maintenance: &Maintenance, stores: &Stores, group: GroupId) -> Result<Option<Revision>, Fault> {
+fn sweep_one(
+    maintenance: &Maintenance,
+    stores: &Stores,
+    group: GroupId,
+    mut on_deleted: impl FnMut(),
+) -> Result<Option<Revision>, Fault> {
     let engine = stores.engine();
     loop {
         let Some(step) = maintenance.sweep_lock.begin_step(group) else { return Ok(None) };
@@ -282,6 +296,7 @@ fn sweep_one(maintenance: &Maintenance, stores: &Stores, group: GroupId) -> Resu
         let piece = mvcc::sweep(&*store.view(), SWEEP_EVENTS)?;
         if !piece.batch.rows.is_empty() {
             store.write(piece.batch)?;
+            on_deleted();
         }
         drop(step);
         if piece.done {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use base::{Fault, GroupId, Instant, Lsn, NodeId};
 use node::{Effect, Event, Node, PeerMessage};
+use placement::Role;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tracing::info;
@@ -239,19 +240,7 @@ impl NodeThread {
             let leader = status.leader.map_or_else(|| String::from("none"), |leader| format!("{:x}", leader.0));
             info!(role = ?status.role, term = status.ballot.round, leader, "leadership");
         }
-        if let Some(transactions) = self.node.transaction_counts() {
-            let changes = Some(self.node.leader_changes());
-            if std::mem::replace(&mut self.leader_changes, changes) != changes {
-                self.locator.observe(&self.node);
-                self.node_status.publish_leaders(self.node.leaders());
-                self.replicas_due = self.replicas_due.min(now + REPLICAS_AFTER_ELECTION);
-            }
-            if now >= self.replicas_due {
-                self.replicas_due = now + REPLICAS_INTERVAL;
-                self.node_status.publish_missing(self.node.missing_replicas());
-            }
-            self.node_status.publish_transactions(transactions);
-        }
+        self.publish_groups(now);
         self.publish_placement(now);
         let removed = status.removed.map(|_| *self.removed.get_or_insert(now));
         self.node_status.publish(status);
@@ -266,6 +255,30 @@ impl NodeThread {
             return Err(Fault::Refused(format!("this member was removed from the cluster; to rejoin, {advice}")));
         }
         Ok(())
+    }
+
+    /// Publishes the leaders and the missing replicas. Only the locator and the copier know of the groups that keys are
+    /// not routed to.
+    fn publish_groups(&mut self, now: Instant) {
+        let (transactions, topology) = (self.node.transaction_counts(), self.node.topology());
+        let is_shown = |group: GroupId| group == GroupId::META || topology.role(group) == Role::Live;
+        let changes = Some(self.node.leader_changes());
+        if std::mem::replace(&mut self.leader_changes, changes) != changes {
+            self.locator.observe(&self.node);
+            self.node_status.publish_led(self.node.leaders());
+            if transactions.is_some() {
+                self.node_status.publish_leaders(self.node.leaders().filter(|(group, _)| is_shown(*group)));
+            }
+            self.replicas_due = self.replicas_due.min(now + REPLICAS_AFTER_ELECTION);
+        }
+        let Some(transactions) = transactions else { return };
+        if now >= self.replicas_due {
+            self.replicas_due = now + REPLICAS_INTERVAL;
+            let mut missing = self.node.missing_replicas();
+            missing.retain(|(group, _)| is_shown(*group));
+            self.node_status.publish_missing(missing);
+        }
+        self.node_status.publish_transactions(transactions);
     }
 
     /// Publishes what administrative calls need. Even an idle node has turns, so this needs no timer.

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Index, ReplicaId};
 use kernel::{Mark, Member, Recovered};
-use mvcc::Space;
+use mvcc::{Engine as _, Space};
 use node::GroupStart;
-use node::moves::ReplicaChange;
+use node::moves::{ReplicaChange, founding_mark};
 use parking_lot::Mutex;
 use placement::{Recovery, Topology};
 use storage::disk::is_full;
@@ -95,6 +95,12 @@ impl ReplicaFiles {
                 self.wipe(group)?;
                 (replica, Recovered::default())
             }
+            ReplicaChange::Found(replica) => {
+                self.wipe(group)?;
+                let mark = founding_mark(topology, group);
+                store_marks(&self.engine, [(group, mark.clone())])?;
+                (replica, Recovered { mark, ..Recovered::default() })
+            }
             ReplicaChange::Recover { replica, index, recovery } => {
                 // From here on a restart must not follow an older topology, which would run the survivor again.
                 self.list(group, recovery.survivor, topology)?;
@@ -158,6 +164,21 @@ impl ReplicaFiles {
         *stored_version = (*stored_version).max(Some(topology.version));
         Ok(())
     }
+}
+
+/// Durably stores the first marks of new groups.
+pub(crate) fn store_marks(engine: &LsmEngine, marks: impl IntoIterator<Item = (GroupId, Mark)>) -> Result<(), Fault> {
+    let mut batch = mvcc::Batch::default();
+    for (group, mark) in marks {
+        let mut encoded = Vec::new();
+        kernel::wire::encode_mark(&mark, &mut encoded);
+        batch.rows.push((Space::of(group)?.placed(storage::engine::MARK_KEY), Some(encoded.into())));
+    }
+    if batch.rows.is_empty() {
+        return Ok(());
+    }
+    engine.write(batch)?;
+    engine.flush_all()
 }
 
 #[cfg(test)]

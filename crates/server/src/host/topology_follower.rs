@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use base::NodeId;
+use base::{Fault, NodeId};
 use node::moves::is_newer;
 use placement::Topology;
 
@@ -24,21 +24,25 @@ pub(crate) struct TopologyFollower {
 
 impl TopologyFollower {
     /// Follows a topology, unless it is from a replay. Returns whether it did. Only one thread at a time may call this.
-    pub(crate) fn follow(&self, topology: &Arc<Topology>) -> bool {
+    pub(crate) fn follow(&self, topology: &Arc<Topology>) -> Result<bool, Fault> {
         if !is_newer(topology, &self.topology.get()) {
-            return false;
+            return Ok(false);
         }
-        if topology.is_managed && matches!(self.stores.layout(), Layout::Partitioned(_)) {
+        if self.stores.is_switched_by(topology) {
+            // No member serves the targets until its replicas have passed a read barrier.
             self.locator.enable();
-            let keeps_all = topology.rows.values().all(|row| row.voters().any(|voter| voter == self.me));
-            if !keeps_all || !self.stores.holds_all() {
-                self.publisher.enable_feed();
+            self.publisher.switch(|| self.stores.follow(self.me, topology))??;
+        } else {
+            if topology.is_managed && matches!(self.stores.layout(), Layout::Partitioned(_)) {
+                self.locator.enable();
+                let keeps_all = topology.live_rows().all(|(_, row)| row.voters().any(|voter| voter == self.me));
+                if !keeps_all || !self.stores.holds_all() {
+                    self.publisher.enable_feed();
+                }
             }
-            if let Some(table) = topology.table() {
-                self.stores.place(self.me, table);
-            }
+            self.stores.follow(self.me, topology)?;
         }
         self.topology.publish(Arc::clone(topology));
-        true
+        Ok(true)
     }
 }

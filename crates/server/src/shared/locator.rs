@@ -56,7 +56,7 @@ impl SharedLocator {
         let (locator, reflected) = &mut *self.current.lock();
         let versions = (self.member_list.version(), self.stores.version(), self.member_list.level());
         if reflected.replace(versions) != Some(versions) {
-            let holders = match self.placement() {
+            let holders = match self.stores.table() {
                 Some(table) => Holders::Table(Table::clone(&table)),
                 None => Holders::All(self.member_list.members().into_iter().map(|member| member.id).collect()),
             };

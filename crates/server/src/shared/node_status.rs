@@ -23,7 +23,9 @@ pub(crate) struct NodeStatus {
     /// Whether this node is a learner. Kept beside the status, because every request reads it.
     is_learner: AtomicBool,
     pub(crate) leadership: Leadership,
-    /// Who leads each group, where there are several.
+    /// The groups that this node leads, in any role.
+    led: Mutex<Vec<GroupId>>,
+    /// Who leads group 0 and each live partition, where there are several.
     leaders: Mutex<Vec<(GroupId, Option<NodeId>)>>,
     /// Unresponsive or lagging replicas of the groups that this node leads, if there are several groups.
     missing: Mutex<Vec<(GroupId, NodeId)>>,
@@ -43,6 +45,7 @@ impl NodeStatus {
             status: Mutex::new(status),
             is_learner,
             leadership,
+            led: Mutex::default(),
             leaders,
             missing: Mutex::default(),
             transactions,
@@ -80,12 +83,22 @@ impl NodeStatus {
         Arc::clone(&self.report.lock())
     }
 
+    /// Publishes which of these groups this node leads.
+    pub(crate) fn publish_led(&self, leaders: impl Iterator<Item = (GroupId, Option<NodeId>)>) {
+        *self.led.lock() = leaders.filter(|(_, leader)| *leader == Some(self.me)).map(|(group, _)| group).collect();
+    }
+
+    /// The groups that this node leads, including group 0, the targets of a split and retired partitions.
+    pub(crate) fn led(&self) -> Vec<GroupId> {
+        self.led.lock().clone()
+    }
+
     /// Publishes the leader of each group.
     pub(crate) fn publish_leaders(&self, leaders: impl Iterator<Item = (GroupId, Option<NodeId>)>) {
         *self.leaders.lock() = leaders.collect();
     }
 
-    /// The leader of each group that has a replica here; empty if there is only one group.
+    /// The leader of group 0 and of each live partition that has a replica here; empty with one partition.
     pub(crate) fn leaders(&self) -> Vec<(GroupId, Option<NodeId>)> {
         self.leaders.lock().clone()
     }

@@ -167,11 +167,12 @@ impl StorageQuota {
         self.no_space.load(Ordering::Relaxed)
     }
 
-    /// Whether a `NOSPACE` alarm concerns one of these groups. With rows, that is a partition of which the member of
-    /// the alarm has a replica, and never group 0.
+    /// Whether a `NOSPACE` alarm concerns one of these groups. Once the partitions have rows, that is a partition of
+    /// which the member of the alarm has a replica, and never group 0.
     pub(crate) fn is_alarmed_in(&self, topology: &Topology, groups: &[GroupId]) -> bool {
         let rows = || groups.iter().filter_map(|group| topology.rows.get(group));
-        let concerns = |member| topology.rows.is_empty() || rows().any(|row| row.replica_on(member).is_some());
+        let is_unplaced = topology.live_rows().next().is_none();
+        let concerns = |member| is_unplaced || rows().any(|row| row.replica_on(member).is_some());
         self.alarms.lock().iter().any(|alarm| alarm.kind == AlarmKind::NoSpace && concerns(alarm.member))
     }
 

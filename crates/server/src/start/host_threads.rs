@@ -41,7 +41,7 @@ use crate::shared::failure::Failure;
 use crate::shared::mailbox::{AnswerBatch, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Stores;
 
 /// The events that the node needs before any other.
 fn initial_events(stores: &Stores) -> Result<Vec<Event>, Fault> {
@@ -82,7 +82,8 @@ impl HostThreads<'_> {
         let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = initial_events(&stores)?;
         member_list.reached(mvcc::level(&*stores.cluster())?);
-        let oracle_start = matches!(stores.layout(), Layout::Partitioned(_)).then_some(stores.partitioning().start);
+        let founded = stores.partitioning();
+        let oracle_start = founded.map.has_several().then_some(founded.start);
         let (log_jobs, log_receiver) = std_mpsc::channel();
         let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();
         let (io_jobs, io_receiver) = std_mpsc::channel();
@@ -102,7 +103,7 @@ impl HostThreads<'_> {
             locator: Arc::clone(&self.state.locator),
             publisher: Arc::clone(&self.state.publisher),
         };
-        follower.follow(&topology);
+        follower.follow(&topology)?;
         self.failure.knows(DirWatch::of(&data)?);
         let watch =
             DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
@@ -240,15 +241,6 @@ impl HostThreads<'_> {
         name: &'static str,
         work: impl FnOnce() -> Result<(), Fault> + Send + 'static,
     ) -> Result<JoinHandle<()>, StartError> {
-        let failure = Arc::clone(self.failure);
-        std::thread::Builder::new()
-            .name(format!("sinew-{name}"))
-            .spawn(move || match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {
-                Ok(Ok(())) => {}
-                Ok(Err(fault)) => failure.fail(name, fault),
-                Err(_) => failure
-                    .fail(name, Fault::Refused(format!("internal error: the {name} thread panicked; see the log"))),
-            })
-            .map_err(|error| StartError::Thread(name, error))
+        self.failure.spawn(name, work).map_err(|error| StartError::Thread(name, error))
     }
 }

@@ -92,14 +92,18 @@ fn identify_from_cluster(
     info!(id = %format_args!("{:x}", joined.node.0), "joining the cluster");
     let member_list = MemberList::known(config, joined.cluster, joined.node, joined.members, false);
     let partitioning = parse_partitioning(joined.partitioning.as_deref()).map_err(StartError::Config)?;
-    refuse_other_partitions(config, &partitioning)?;
+    let topology = joined.managed.map(|managed| managed.topology);
+    // A refusal must come before the data directory is created.
+    if !topology.as_ref().is_some_and(has_grown) {
+        refuse_other_partitions(config, &partitioning)?;
+    }
     Ok(MemberIdentity {
         unwritten: Some(FirstMembers { token: None, members: member_list.records() }),
         member_list: Arc::new(member_list),
         incarnation,
         protocol: Protocol::from_id(joined.protocol),
         partitioning,
-        topology: joined.managed.map(|managed| managed.topology),
+        topology,
     })
 }
 
@@ -109,11 +113,33 @@ pub(super) fn parse_partitioning(agreement: Option<&str>) -> Result<Partitioning
         .map_or(Ok(Partitioning::default()), |text| text.parse().map_err(|error: BadPartitioning| error.to_string()))
 }
 
+/// Whether the cluster has, or may by now have, other partitions than it was founded with.
+fn has_grown(topology: &Topology) -> bool {
+    topology.attempts > 0 || topology.growth.is_some()
+}
+
+/// Checks the partition flags. Once a cluster grows, they can describe any of its stages, even one that this member
+/// has missed, and must not keep it from starting.
+pub(crate) fn compare_partitions(
+    config: &Config,
+    founded: &Partitioning,
+    topology: &Topology,
+) -> Result<(), StartError> {
+    if !has_grown(topology) {
+        return refuse_other_partitions(config, founded);
+    }
+    if config.partitioning.is_some() {
+        info!("--partitions and --partition-rule are ignored: the cluster has grown; see `sinew partition list`");
+    }
+    Ok(())
+}
+
 /// Rejects partition flags that contradict the cluster's partitioning.
 fn refuse_other_partitions(config: &Config, actual: &Partitioning) -> Result<(), StartError> {
     // `--partitions` alone does not specify rules, which a restored cluster may have from its snapshot.
-    let names_count_only =
-        |configured: &Partitioning| configured.map.count() == actual.map.count() && configured.map.rules().count() == 0;
+    let names_count_only = |configured: &Partitioning| {
+        configured.map.founding_count() == actual.map.founding_count() && configured.map.rules().count() == 0
+    };
     match config
         .partitioning
         .as_ref()
@@ -151,7 +177,6 @@ fn identify_from_data_dir(config: &Config, identity: &Identity) -> Result<Member
     };
     let member_list = Arc::new(MemberList::known(config, identity.cluster, identity.node, members, is_founder));
     let partitioning = parse_partitioning(identity.partitioning.as_deref()).map_err(StartError::Config)?;
-    refuse_other_partitions(config, &partitioning)?;
     Ok(MemberIdentity {
         member_list,
         incarnation: identity.incarnation,

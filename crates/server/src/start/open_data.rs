@@ -6,7 +6,7 @@ use base::{Fault, GroupId, NodeId, ReplicaId};
 use kernel::{Mark, Member, Membership, Protocol};
 use mvcc::{Engine, Space};
 use node::GroupStart;
-use placement::Topology;
+use placement::{PartitionMap, Row, Topology};
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
 use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, wal_dir};
@@ -16,6 +16,7 @@ use super::error::StartError;
 use super::identity::{self, MemberIdentity};
 use crate::clock::random;
 use crate::config::Config;
+use crate::host::replica_files::store_marks;
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::MemberList;
 use crate::store::{self, Stores};
@@ -78,7 +79,8 @@ pub(super) fn open(
         identity::compare(config, member_list, &identity)?;
     }
     let topologies = [store::stored_topology(&identity)?, store::topology_in(&*engine.view())?];
-    let topology = topologies.into_iter().flatten().max_by_key(|topology| topology.version).unwrap_or_default();
+    let topology = Arc::new(topologies.into_iter().flatten().max_by_key(|it| it.version).unwrap_or_default());
+    identity::compare_partitions(config, &member.partitioning, &topology)?;
     identity::compare_factor(config, &topology);
     if data.is_fresh() && member_list.is_founder() {
         store_founding_marks(&engine, &topology, me.id)?;
@@ -99,8 +101,8 @@ pub(super) fn open(
             // The first entry of the log names the initial members.
             None => Mark::default(),
         };
-        // A state that includes the replica's promotion may be stale, like that of any follower, but it is not partial.
-        if is_original || mark.membership.is_voter(replica) { &mut complete } else { &mut filling }.push(group);
+        let is_complete = is_original || is_complete(&engine, group, replica, &mark, &member.partitioning.map)?;
+        if is_complete || group == GroupId::META { &mut complete } else { &mut filling }.push(group);
         let recovered = log.group(&mut wal, group, mark)?;
         let config = kernel::Config {
             group,
@@ -115,14 +117,15 @@ pub(super) fn open(
         };
         groups.push(GroupStart { config, recovered });
     }
-    let stores = Arc::new(Stores::holding(Arc::new(engine), member.partitioning.clone(), &complete)?);
+    let stores =
+        Arc::new(Stores::holding(Arc::new(engine), member.partitioning.clone(), Arc::clone(&topology), &complete)?);
     filling.into_iter().try_for_each(|partition| stores.add_filling(partition))?;
     identity::find_others(config, certificates, member, &groups[0].recovered)?;
     if let Some(first) = &member.unwritten {
         first.write(&*data.disk())?;
     }
     data.finish_creation()?;
-    Ok(Opened { stores, topology: Arc::new(topology), wal, logged: log.groups().to_vec(), groups, data })
+    Ok(Opened { stores, topology, wal, logged: log.groups().to_vec(), groups, data })
 }
 
 /// The groups and the topology of a new data directory. For an existing one, which lists its own, just group 0.
@@ -133,7 +136,7 @@ fn first_replicas(config: &Config, member: &MemberIdentity) -> Result<(Vec<Group
     }
     let founders = member_list.members().into_iter().map(|member| member.id);
     let factor = config.replication_factor.filter(|_| member_list.is_founder());
-    let founding = factor.map(|factor| Topology::founding(founders, map.count(), factor));
+    let founding = factor.map(|factor| Topology::founding(founders, map.founding_count(), factor));
     let table = founding.as_ref().and_then(Topology::table);
     Ok((store::groups_of(member_list.me().id, map, table.as_ref()), founding))
 }
@@ -141,18 +144,24 @@ fn first_replicas(config: &Config, member: &MemberIdentity) -> Result<(Vec<Group
 /// Stores the first members of each partition that this node founds. They cannot be computed at a later start, since
 /// the stored topology changes.
 fn store_founding_marks(engine: &LsmEngine, founding: &Topology, me: NodeId) -> Result<(), Fault> {
-    let mut batch = mvcc::Batch::default();
-    for (partition, row) in founding.rows.iter().filter(|(_, row)| row.replica_on(me).is_some()) {
-        let (mark, mut encoded) =
-            (Mark { membership: membership_of(row.voters()).into(), ..Mark::default() }, Vec::new());
-        kernel::wire::encode_mark(&mark, &mut encoded);
-        batch.rows.push((Space::of(*partition)?.placed(storage::engine::MARK_KEY), Some(encoded.into())));
-    }
-    if batch.rows.is_empty() {
-        return Ok(());
-    }
-    engine.write(batch)?;
-    engine.flush_all()
+    let held = founding.rows.iter().filter(|(_, row)| row.replica_on(me).is_some());
+    let mark = |row: &Row| Mark { membership: membership_of(row.voters()).into(), ..Mark::default() };
+    store_marks(engine, held.map(|(partition, row)| (*partition, mark(row))))
+}
+
+/// Whether a replica that is not one of the cluster's first can be read at once. A state that includes its promotion
+/// may be stale, like that of any follower, but it is not partial. The founders of a split's target vote from the
+/// beginning, so their state must also include the end of the copy.
+fn is_complete(
+    engine: &LsmEngine,
+    group: GroupId,
+    replica: ReplicaId,
+    mark: &Mark,
+    founded: &PartitionMap,
+) -> Result<bool, Fault> {
+    let is_founding = founded.partitions().any(|partition| partition.group() == group);
+    let is_copied = is_founding || !mvcc::state(&*Space::of(group)?.view(engine.view()))?.is_unopened();
+    Ok(mark.membership.is_voter(replica) && is_copied)
 }
 
 pub(crate) fn initial_membership(member_list: &MemberList) -> Membership {

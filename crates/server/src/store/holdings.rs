@@ -6,6 +6,8 @@
 //! ```
 //! Invariant: a filling replica is never read, since it may lack any amount of data. A complete one stays readable
 //! after it has lost its vote, so that requests in progress can finish.
+//!
+//! Only live partitions are tracked. The target of a split starts filling at the switch, which ends its source.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +16,8 @@ use base::GroupId;
 /// The states of a member's replicas of the groups with clients' keys.
 #[derive(Debug)]
 pub(super) struct Holdings {
-    partition_count: usize,
+    /// The partitions that keys are routed to, in ascending order.
+    live: Vec<GroupId>,
     complete: BTreeSet<GroupId>,
     /// The partitions in which this member votes; `None` if the topology has no rows.
     voted: Option<BTreeSet<GroupId>>,
@@ -22,8 +25,22 @@ pub(super) struct Holdings {
 }
 
 impl Holdings {
-    pub(super) fn new(partition_count: usize, complete: &[GroupId]) -> Self {
-        Self { partition_count, complete: complete.iter().copied().collect(), voted: None, held: complete.to_vec() }
+    /// Those of `complete` that are not live are ignored.
+    pub(super) fn new(live: Vec<GroupId>, complete: &[GroupId]) -> Self {
+        let complete = complete.iter().copied().collect();
+        let mut holdings = Self { live: Vec::new(), complete, voted: None, held: Vec::new() };
+        holdings.set_live(live);
+        holdings
+    }
+
+    pub(super) fn set_live(&mut self, live: Vec<GroupId>) {
+        self.complete.retain(|partition| live.binary_search(partition).is_ok());
+        self.live = live;
+        self.update_held();
+    }
+
+    pub(super) fn is_live(&self, group: GroupId) -> bool {
+        self.live.binary_search(&group).is_ok()
     }
 
     pub(super) fn set_voted(&mut self, voted: BTreeSet<GroupId>) {
@@ -50,7 +67,7 @@ impl Holdings {
     }
 
     pub(super) fn is_readable(&self, group: GroupId) -> bool {
-        group == GroupId::META || self.complete.len() == self.partition_count || self.complete.contains(&group)
+        group == GroupId::META || self.complete.contains(&group)
     }
 
     pub(super) fn readable(&self) -> impl Iterator<Item = GroupId> {
@@ -63,6 +80,6 @@ impl Holdings {
     }
 
     pub(super) fn holds_all(&self) -> bool {
-        self.held.len() == self.partition_count
+        self.held.len() == self.live.len()
     }
 }

@@ -4,11 +4,14 @@
 //! 0 holds the cluster-wide state (members, alarms, users, leases), and the groups from 1 on hold the clients' keys.
 //!
 //! [`Stores::layout`] is the one place that knows which of the two it is. Callers ask it for each request and keep no
-//! copy, because [`Stores::become_partitioned`] may change it while the member runs.
+//! copy, because [`Stores::follow`] may change it while the member runs.
 //!
 //! A member may lack some partitions, and replicas come and go; see [`super::holdings`]. A missing or filling replica
 //! would look empty, so every method that opens one for a read fails with [`StoreError::NotHere`] instead. A view is
 //! opened under the same lock as that check, and keeps its rows if the replica is deleted later.
+//!
+//! During and after a split the member also has groups that keys are not routed to. A target is not here until the
+//! switch and its first read barrier. A read of a sealed or retired source fails with [`StoreError::Moved`].
 //!
 //! The partitions of a standby may be ahead of the import cursor. Views of their latest state end at the cursor.
 //!
@@ -24,7 +27,7 @@ use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Reject, Space, St
 use node::consistency::{Consistency, Freshness, Plan};
 use node::routing::Routing;
 use parking_lot::{Mutex, RwLock};
-use placement::{PartitionId, PartitionMap, Partitioning, Reach, Table};
+use placement::{PartitionId, PartitionMap, Partitioning, Reach, Role, Table, Topology};
 use storage::LsmEngine;
 use tokio::sync::{Notify, watch};
 
@@ -39,6 +42,16 @@ pub(crate) enum Layout {
     Partitioned(Arc<Routing>),
 }
 
+impl Layout {
+    /// The number of splits that the layout reflects.
+    pub(crate) fn epoch(&self) -> u32 {
+        match self {
+            Self::Single => 0,
+            Self::Partitioned(routing) => routing.epoch(),
+        }
+    }
+}
+
 /// Why the local stores cannot be opened for a read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
@@ -47,6 +60,9 @@ pub(crate) enum StoreError {
     /// The revision is below a compaction floor.
     #[error("{}", Reject::Compacted)]
     Compacted,
+    /// A split is moving the keys to other partitions, or has moved them.
+    #[error("{}", Reject::Moved)]
+    Moved,
     #[error(transparent)]
     Fault(#[from] Fault),
 }
@@ -56,7 +72,7 @@ impl From<StoreError> for Fault {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Fault(fault) => fault,
-            StoreError::NotHere(_) | StoreError::Compacted => Self::Refused(error.to_string()),
+            StoreError::NotHere(_) | StoreError::Compacted | StoreError::Moved => Self::Refused(error.to_string()),
         }
     }
 }
@@ -66,13 +82,17 @@ pub(crate) type Parts = (Box<dyn View>, Joined);
 
 /// The groups of this member, and how keys map to them. All of it changes together.
 struct Groups {
+    /// As the cluster was founded.
     partitioning: Partitioning,
+    topology: Arc<Topology>,
+    /// The rules that group 0 has applied.
+    added: AddedRules,
     routing: Arc<Routing>,
     /// The store of each replica, readable or not.
     stores: BTreeMap<GroupId, Arc<dyn Engine>>,
     holdings: Holdings,
-    /// The members that serve each partition, if the topology has rows.
-    placement: Option<Arc<Table>>,
+    /// The members that serve each group, if the topology has rows.
+    table: Option<Arc<Table>>,
     /// The cursor of group 0, while the cluster is a standby.
     import_cursor: Option<Revision>,
 }
@@ -82,11 +102,33 @@ impl Groups {
         self.stores.get(&group).filter(|_| self.holdings.is_readable(group))
     }
 
+    /// Why a group is not readable.
+    fn unreadable(&self, group: GroupId) -> StoreError {
+        if self.topology.role(group) == Role::Retired { StoreError::Moved } else { StoreError::NotHere(group) }
+    }
+
+    /// Whether keys can be read from a group. Group 0 is always readable, but may have only the cluster-wide state.
+    fn has_keys(&self, group: GroupId) -> bool {
+        self.holdings.is_readable(group) && (group != GroupId::META || self.topology.role(group) == Role::Live)
+    }
+
+    /// The one store of a cluster with one partition.
+    fn only_store(&self) -> Option<Box<dyn View>> {
+        (!self.routing.map().has_several()).then(|| self.stores[&GroupId::META].view())
+    }
+
+    fn place(&mut self, me: NodeId, table: Option<Table>) {
+        if let Some(table) = table.as_ref().filter(|_| self.routing.map().has_several()) {
+            self.holdings.set_voted(table.held_by(me).collect());
+        }
+        self.table = table.map(Arc::new);
+    }
+
     /// The rows of these partitions in a view of the engine.
     fn spaces(&self, reach: Reach) -> Result<Vec<Space>, StoreError> {
-        let space = |group| match self.holdings.is_readable(group) {
+        let space = |group| match self.has_keys(group) {
             true => Ok(Space::of(group)?),
-            false => Err(StoreError::NotHere(group)),
+            false => Err(self.unreadable(group)),
         };
         self.routing.groups(reach).into_iter().map(space).collect()
     }
@@ -111,6 +153,8 @@ pub(crate) struct Stores {
     groups: RwLock<Groups>,
     /// Counts the changes of the replicas and of the placement.
     version: AtomicU64,
+    /// See [`Routing::epoch`]. It changes while `groups` is locked.
+    epoch: AtomicU32,
     held_changed: watch::Sender<()>,
     /// The number of the newest rule that any store here has applied.
     newest_rule: AtomicU32,
@@ -126,52 +170,101 @@ impl Stores {
     #[cfg(test)]
     pub(crate) fn new(engine: Arc<LsmEngine>, partitioning: Partitioning) -> Result<Self, Fault> {
         let all = groups(&partitioning.map);
-        Self::holding(engine, partitioning, &all)
+        Self::holding(engine, partitioning, Arc::default(), &all)
     }
 
-    /// The stores of a member that has complete replicas of these groups, of which the first is group 0.
-    pub(crate) fn holding(engine: Arc<LsmEngine>, partitioning: Partitioning, held: &[GroupId]) -> Result<Self, Fault> {
-        let single = Partitioning { map: PartitionMap::default(), start: partitioning.start };
-        let groups = Groups {
-            routing: Arc::new(Routing::new(&single.map, &AddedRules::default())?),
-            partitioning: single,
-            stores: BTreeMap::from([(GroupId::META, Arc::clone(&engine) as Arc<dyn Engine>)]),
-            holdings: Holdings::new(1, &[GroupId::META]),
-            placement: None,
-            import_cursor: None,
-        };
-        let stores = Self {
+    /// The stores of a member that has group 0 and complete replicas of these groups. The keys are routed by the
+    /// splits of `topology`; its placement takes effect with [`Self::follow`].
+    pub(crate) fn holding(
+        engine: Arc<LsmEngine>,
+        partitioning: Partitioning,
+        topology: Arc<Topology>,
+        complete: &[GroupId],
+    ) -> Result<Self, Fault> {
+        let added = AddedRules::default();
+        let routing = Arc::new(Routing::new(&partitioning.map, &topology.splits, &added)?);
+        let is_alone = !routing.map().has_several() && topology.attempts == 0;
+        let meta = if is_alone { Arc::clone(&engine) as Arc<dyn Engine> } else { store_of(&engine, GroupId::META)? };
+        let stores = complete.iter().map(|group| Ok((*group, store_of(&engine, *group)?)));
+        let stores = stores.chain([Ok((GroupId::META, meta))]).collect::<Result<_, Fault>>()?;
+        let live = routing.groups(Reach::All);
+        let (count, holdings) = (live.len(), Holdings::new(live, complete));
+        Ok(Self {
             engine,
-            groups: RwLock::new(groups),
             version: AtomicU64::new(0),
+            epoch: AtomicU32::new(routing.epoch()),
             held_changed: watch::Sender::default(),
             newest_rule: AtomicU32::new(0),
-            freshness: Mutex::new(Freshness::new([GroupId::META])),
+            freshness: Mutex::new(Freshness::holding(count, holdings.readable())),
             advanced: Notify::new(),
             gap_found: Notify::new(),
-        };
-        if partitioning.map.has_several() {
-            stores.become_partitioned(partitioning, held)?;
-        }
-        Ok(stores)
+            groups: RwLock::new(Groups {
+                partitioning,
+                topology,
+                added,
+                routing,
+                stores,
+                holdings,
+                table: None,
+                import_cursor: None,
+            }),
+        })
     }
 
-    /// Changes from one partition to several, at startup or while the member runs. No key is moved.
-    fn become_partitioned(&self, partitioning: Partitioning, held: &[GroupId]) -> Result<(), Fault> {
-        let routing = Arc::new(Routing::new(&partitioning.map, &AddedRules::default())?);
-        let stores = held.iter().map(|group| Ok((*group, self.new_store(*group)?))).collect::<Result<_, Fault>>()?;
-        // A read that still names group 0 finds it untracked, and passes a read barrier.
-        let (count, partitions) = (routing.groups(Reach::All).len(), &held[1..]);
-        *self.freshness.lock() = Freshness::holding(count, partitions.iter().copied());
-        let holdings = Holdings::new(count, partitions);
+    /// Takes over the placement and the splits of a topology in one step. After a switch, the sources are no longer
+    /// readable and the targets are filling. Only the thread that applies group 0 may call this.
+    pub(crate) fn follow(&self, me: NodeId, topology: &Arc<Topology>) -> Result<(), Fault> {
+        let switch = match self.is_switched_by(topology) {
+            true => {
+                let reached = self.revision()?;
+                let Groups { partitioning, added, .. } = &*self.groups.read();
+                Some((Routing::new(&partitioning.map, &topology.splits, added)?, reached))
+            }
+            false => None,
+        };
+        let meta = store_of(&self.engine, GroupId::META)?;
         self.change(|groups| {
-            *groups = Groups { partitioning, routing, stores, holdings, placement: None, import_cursor: None };
+            if topology.attempts > groups.topology.attempts {
+                // The engine is about to get the rows of other groups, so it can no longer stand for this store.
+                groups.stores.insert(GroupId::META, meta);
+            }
+            if let Some((routing, reached)) = switch {
+                let (live, mut freshness) = (routing.groups(Reach::All), self.freshness.lock());
+                freshness.follow(&live);
+                freshness.told(&[], reached);
+                groups.holdings.set_live(live);
+                self.epoch.store(routing.epoch(), Ordering::Release);
+                groups.routing = Arc::new(routing);
+            }
+            groups.topology = Arc::clone(topology);
+            groups.place(me, topology.table());
         });
         Ok(())
     }
 
-    fn new_store(&self, group: GroupId) -> Result<Arc<dyn Engine>, Fault> {
-        Ok(Arc::new(GroupEngine::new(Arc::clone(&self.engine), Space::of(group)?)))
+    /// Whether a topology has splits that the routing lacks.
+    pub(crate) fn is_switched_by(&self, topology: &Topology) -> bool {
+        topology.splits.len() > self.groups.read().topology.splits.len()
+    }
+
+    /// The number of splits that the routing reflects. Unlike [`Self::routing`], this takes no lock.
+    pub(crate) fn epoch(&self) -> u32 {
+        self.epoch.load(Ordering::Acquire)
+    }
+
+    /// Whether keys are routed to a group.
+    pub(crate) fn is_live(&self, group: GroupId) -> bool {
+        self.groups.read().holdings.is_live(group)
+    }
+
+    /// The topology that the routing and the placement reflect.
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        Arc::clone(&self.groups.read().topology)
+    }
+
+    /// Wakes the requests that wait for a split, because its source accepts them again.
+    pub(crate) fn reopened(&self) {
+        self.change(|_| ());
     }
 
     /// Changes the groups, and wakes the tasks that depend on them.
@@ -185,33 +278,27 @@ impl Stores {
         result
     }
 
-    /// Sets the members that serve each partition.
-    pub(crate) fn place(&self, me: NodeId, table: Table) {
-        self.change(|groups| {
-            groups.holdings.set_voted(table.held_by(me).collect());
-            groups.placement = Some(Arc::new(table));
-        });
-    }
-
     /// Adds a replica that cannot be read until [`Self::complete`] is called.
     pub(crate) fn add_filling(&self, partition: GroupId) -> Result<(), Fault> {
-        let store = self.new_store(partition)?;
+        let store = store_of(&self.engine, partition)?;
         self.change(|groups| groups.stores.insert(partition, store));
         Ok(())
     }
 
-    /// The replicas that vote, but cannot be read yet.
+    /// The replicas of live partitions that vote, but cannot be read yet.
     pub(crate) fn filling_voters(&self) -> Vec<GroupId> {
         let Groups { stores, holdings, .. } = &*self.groups.read();
-        stores.keys().copied().filter(|group| !holdings.is_readable(*group) && holdings.votes_in(*group)).collect()
+        let is_filling = |group: &GroupId| holdings.is_live(*group) && !holdings.is_readable(*group);
+        stores.keys().copied().filter(|group| is_filling(group) && holdings.votes_in(*group)).collect()
     }
 
     /// Makes a replica readable, which has passed a read barrier at `revision` after [`Self::of`] returned `store`.
-    /// Returns false if it has been deleted since.
+    /// Returns false if it has been deleted or retired since.
     pub(crate) fn complete(&self, store: &Arc<dyn Engine>, revision: Revision) -> bool {
         let partition = store.space().group();
         self.change(|groups| {
-            let exists = groups.stores.get(&partition).is_some_and(|current| Arc::ptr_eq(current, store));
+            let is_same = groups.stores.get(&partition).is_some_and(|current| Arc::ptr_eq(current, store));
+            let exists = is_same && groups.holdings.is_live(partition);
             if exists {
                 self.freshness.lock().add(partition, revision);
                 groups.holdings.add_complete(partition);
@@ -241,7 +328,13 @@ impl Stores {
 
     /// The members that serve each partition, unless all do.
     pub(crate) fn placement(&self) -> Option<Arc<Table>> {
-        self.groups.read().placement.clone()
+        let groups = self.groups.read();
+        groups.table.clone().filter(|_| groups.routing.map().has_several())
+    }
+
+    /// Like [`Self::placement`], but it also has the targets while the only partition is being split.
+    pub(crate) fn table(&self) -> Option<Arc<Table>> {
+        self.groups.read().table.clone()
     }
 
     /// The engine that holds all stores.
@@ -249,7 +342,7 @@ impl Stores {
         &self.engine
     }
 
-    /// The partitions and their initial rules, without the rules that were added.
+    /// The partitions and rules that the cluster was founded with, without splits and added rules.
     pub(crate) fn partitioning(&self) -> Partitioning {
         self.groups.read().partitioning.clone()
     }
@@ -272,9 +365,12 @@ impl Stores {
     /// Records the rules that a group has applied. Only those of group 0 change the routing.
     pub(crate) fn learn_rules(&self, group: GroupId, added: &AddedRules) -> Result<(), Fault> {
         self.newest_rule.fetch_max(added.count(), Ordering::AcqRel);
-        if group == GroupId::META && self.is_partitioned() {
+        if group == GroupId::META {
             let mut groups = self.groups.write();
-            groups.routing = Arc::new(Routing::new(&groups.partitioning.map, added)?);
+            groups.added = added.clone();
+            if groups.routing.map().has_several() {
+                groups.routing = Arc::new(Routing::new(&groups.partitioning.map, &groups.topology.splits, added)?);
+            }
         }
         Ok(())
     }
@@ -324,13 +420,15 @@ impl Stores {
 
     /// A view of one readable replica.
     pub(crate) fn view(&self, group: GroupId) -> Result<Box<dyn View>, StoreError> {
-        self.groups.read().readable(group).map(|store| store.view()).ok_or(StoreError::NotHere(group))
+        let groups = self.groups.read();
+        groups.readable(group).map(|store| store.view()).ok_or_else(|| groups.unreadable(group))
     }
 
     /// A view of one readable replica for watches, which take its revision for the current one.
     pub(crate) fn watched(&self, group: GroupId) -> Result<Box<dyn View>, StoreError> {
         let groups = self.groups.read();
-        groups.readable(group).map(|store| groups.up_to_cursor(store.view())).ok_or(StoreError::NotHere(group))
+        let store = groups.readable(group).filter(|_| groups.has_keys(group));
+        store.map(|store| groups.up_to_cursor(store.view())).ok_or(StoreError::NotHere(group))
     }
 
     /// The groups with clients' keys that this member serves, in ascending order.
@@ -381,22 +479,25 @@ impl Stores {
 
     /// The contents of a snapshot from the local state alone, for when no other member is reachable.
     pub(crate) fn salvaged(&self) -> Result<Parts, StoreError> {
-        let shared: Arc<dyn View> = self.open(Reach::All)?.0.into();
-        Ok((Space::FIRST.part_of(&shared), mvcc::cross_partition::salvage(&shared, &self.groups(Reach::All))?))
+        let (shared, spaces) = self.open(Reach::All)?;
+        let (shared, groups): (Arc<dyn View>, Vec<_>) = (shared.into(), spaces.into_iter().map(Space::group).collect());
+        let topology = self.topology();
+        let retired: Vec<_> = self.each().into_keys().filter(|group| topology.role(*group) == Role::Retired).collect();
+        Ok((Space::FIRST.part_of(&shared), mvcc::cross_partition::salvage(&shared, &groups, &retired)?))
     }
 
     /// The local state of these partitions, which may lack writes that other members have acknowledged.
     pub(crate) fn latest(&self, reach: Reach) -> Result<Box<dyn View>, StoreError> {
-        if !self.is_partitioned() {
-            return Ok(self.engine.view());
+        if let Some(store) = self.groups.read().only_store() {
+            return Ok(store);
         }
         Ok(Box::new(at_highest_revision(self.open_latest(reach)?)?))
     }
 
     /// A view of each partition, all taken at the same moment.
     pub(crate) fn views(&self) -> Result<Vec<Box<dyn View>>, StoreError> {
-        if !self.is_partitioned() {
-            return Ok(vec![self.engine.view()]);
+        if let Some(store) = self.groups.read().only_store() {
+            return Ok(vec![store]);
         }
         self.open_latest(Reach::All)
     }
@@ -451,13 +552,13 @@ impl Stores {
         self.freshness.lock().passed(groups, revision);
     }
 
-    /// The revision, compaction floor and key count of the local state of all partitions.
+    /// The revision, compaction floor and key count of the local state of all partitions, even if one is sealed.
     pub(crate) fn state(&self) -> Result<State, StoreError> {
-        let mut state = mvcc::state(&*self.latest(Reach::All)?)?;
-        if self.is_partitioned() {
-            state.revision = state.revision.max(self.complete_to());
+        if let Some(store) = self.groups.read().only_store() {
+            return Ok(mvcc::state(&*store)?);
         }
-        Ok(state)
+        let state = combined_state(&self.open_latest(Reach::All)?)?;
+        Ok(State { revision: state.revision.max(self.complete_to()), ..state })
     }
 
     /// As [`Stores::state`], but of the partitions that this member holds, which may be none.
@@ -475,14 +576,14 @@ impl Stores {
         let spaces = select(&groups.holdings).into_iter().map(Space::of).collect::<Result<_, _>>()?;
         let parts = groups.latest(&self.engine, spaces);
         drop(groups);
-        if parts.is_empty() { Ok(State::FRESH) } else { mvcc::state(&at_highest_revision(parts)?) }
+        combined_state(&parts)
     }
 
     /// The newest revision that this member knows of, for the headers of responses. It does not go back when a replica
-    /// loses its vote or is deleted.
+    /// loses its vote, is deleted or is split.
     pub(crate) fn revision(&self) -> Result<Revision, Fault> {
-        if !self.is_partitioned() {
-            return Ok(self.state()?.revision);
+        if let Some(store) = self.groups.read().only_store() {
+            return Ok(mvcc::state(&*store)?.revision);
         }
         let applied = self.state_of(|holdings| holdings.readable().collect())?.revision;
         let known = self.freshness(|freshness| freshness.newest().max(freshness.frontier().complete_to()));
@@ -495,19 +596,27 @@ fn parts_of(shared: &Arc<dyn View>, spaces: Vec<Space>) -> Vec<Box<dyn View>> {
     spaces.into_iter().map(|space| space.part_of(shared)).collect()
 }
 
-/// Joins stores at the highest revision that any of them has.
-fn at_highest_revision(stores: Vec<Box<dyn View>>) -> Result<Joined, Fault> {
-    let mut highest = State::FRESH.revision;
-    for store in &stores {
-        let state = mvcc::state(&**store)?;
-        highest = highest.max(state.revision).max(state.compacted);
-    }
-    Ok(Joined::new(stores, highest).map_err(not_joined)?)
+/// The store of a group in the shared engine.
+fn store_of(engine: &Arc<LsmEngine>, group: GroupId) -> Result<Arc<dyn Engine>, Fault> {
+    Ok(Arc::new(GroupEngine::new(Arc::clone(engine), Space::of(group)?)))
 }
 
-/// Joining stores is rejected only for a revision that is compacted.
+/// The state of several stores together, at the highest revision that any of them has.
+fn combined_state(stores: &[Box<dyn View>]) -> Result<State, Fault> {
+    let state = mvcc::newest_state(stores)?;
+    Ok(State { revision: state.revision.max(state.compacted), ..state })
+}
+
+/// Joins stores at the highest revision that any of them has.
+fn at_highest_revision(stores: Vec<Box<dyn View>>) -> Result<Joined, StoreError> {
+    let highest = combined_state(&stores)?.revision;
+    Joined::new(stores, highest).map_err(not_joined)
+}
+
+/// Joining stores is rejected only if one is sealed, or the revision is compacted.
 fn not_joined(error: ReadError) -> StoreError {
     match error {
+        ReadError::Reject(Reject::Moved) => StoreError::Moved,
         ReadError::Reject(_) => StoreError::Compacted,
         ReadError::Fault(fault) => StoreError::Fault(fault),
     }
@@ -520,88 +629,11 @@ pub(crate) fn groups_of(member: NodeId, map: &PartitionMap, placement: Option<&T
 
 /// All groups of a cluster with these partitions: group 0, and that of each partition.
 pub(crate) fn groups(map: &PartitionMap) -> Vec<GroupId> {
-    let partitions = map.count().partitions().map(PartitionId::group);
+    let partitions = map.partitions().map(PartitionId::group);
     let first = map.has_several().then_some(GroupId::META);
     first.into_iter().chain(partitions).collect()
 }
 
 #[cfg(test)]
-mod tests {
-    use placement::PartitionCount;
-    use storage::EngineOptions;
-
-    use super::*;
-
-    #[test]
-    fn the_layout_changes_while_the_stores_are_in_use() {
-        let directory = tempfile::tempdir().expect("temporary directory");
-        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
-        let stores = Arc::new(Stores::new(Arc::new(engine), Partitioning::default()).expect("stores"));
-        assert!(matches!(stores.layout(), Layout::Single));
-        assert!(stores.of(GroupId(1)).is_err());
-
-        let map = PartitionMap::new(PartitionCount::new(2).expect("a power of two"), Vec::new()).expect("no rules");
-        let partitioning = Partitioning { map, start: Revision(7) };
-        stores.become_partitioned(partitioning, &[0, 1, 2].map(GroupId)).expect("two partitions");
-        let partitions = [GroupId(1), GroupId(2)];
-        assert!(matches!(stores.layout(), Layout::Partitioned(_)));
-        assert_eq!(stores.groups(Reach::All), partitions);
-        assert_eq!(stores.each().into_keys().collect::<Vec<_>>(), [0, 1, 2].map(GroupId));
-        assert_eq!(stores.views().expect("views").len(), 2);
-        let level = Consistency::Session(Revision(9));
-        assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Behind);
-        stores.completed(&partitions, Revision(9));
-        assert_eq!(stores.plan(Reach::All, level, Revision(0)), Plan::Local { revision: Revision(9), refresh: false });
-    }
-
-    #[test]
-    fn a_replica_is_readable_from_its_barrier_until_its_deletion_and_held_while_it_votes() {
-        let directory = tempfile::tempdir().expect("temporary directory");
-        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
-        let partitioning = "2 1".parse().expect("two partitions");
-        let stores = Stores::holding(Arc::new(engine), partitioning, &[0, 1].map(GroupId)).expect("stores");
-        let (me, moving) = (NodeId(1), GroupId(2));
-        let place = |voter| stores.place(me, Table::from_iter([(GroupId(1), vec![me]), (moving, vec![voter])]));
-        let states = || (stores.view(moving).is_ok(), stores.views().is_ok(), stores.holds_all());
-
-        place(NodeId(2));
-        stores.add_filling(moving).expect("added");
-        assert_eq!(stores.filling_voters(), []);
-        place(me);
-        assert_eq!((stores.filling_voters(), states()), (vec![moving], (false, false, false)));
-
-        let deleted = stores.of(moving).expect("a filling replica");
-        stores.remove(moving);
-        stores.add_filling(moving).expect("added again");
-        assert!(!stores.complete(&deleted, Revision(5)), "the barrier was that of another replica");
-        assert!(stores.complete(&stores.of(moving).expect("a filling replica"), Revision(5)));
-        assert_eq!((stores.filling_voters(), states()), (vec![], (true, true, true)));
-
-        place(NodeId(2));
-        assert_eq!((stores.held(), states()), (vec![GroupId(1)], (true, true, false)));
-        stores.remove(moving);
-        assert_eq!(states(), (false, false, false));
-    }
-
-    #[test]
-    fn a_partition_that_is_not_held_is_never_opened() {
-        let directory = tempfile::tempdir().expect("temporary directory");
-        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
-        let partitioning = "2 1".parse().expect("two partitions");
-        let stores = Stores::holding(Arc::new(engine), partitioning, &[0, 1].map(GroupId)).expect("stores");
-        let errors = [
-            stores.of(GroupId(2)).err(),
-            stores.at(Reach::All, Revision(1)).err(),
-            stores.parts_at(Revision(1)).err(),
-            stores.salvaged().err(),
-            stores.latest(Reach::All).err(),
-            stores.views().err(),
-            stores.state().err(),
-        ];
-        assert!(errors.iter().all(|error| matches!(error, Some(StoreError::NotHere(GroupId(2))))), "{errors:?}");
-
-        stores.completed(&stores.held(), Revision(9));
-        assert_eq!(stores.complete_to(), Revision(0), "a barrier over the held partitions does not cover all");
-        assert_eq!(stores.revision(), Ok(Revision(9)));
-    }
-}
+#[path = "stores_tests.rs"]
+mod tests;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId};
-use kernel::Refusal;
 use mvcc::{Command, Lease, LeaseChange, LeaseInstance, LeaseStep};
 
 use super::LeaseCopies;
@@ -12,7 +11,7 @@ use super::copies::Copies;
 use super::propagation::Propagation;
 use super::registry::Notes;
 use super::remote_ends::RemoteEnds;
-use crate::lease::{LeaseRequest, Leases};
+use crate::lease::{LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::partitioned::transactions::Transactions;
 use crate::protocol::{LeaseAsk, LeaseReply, NO_REPLY, PeerMessage, ReplyTo, Response};
@@ -31,7 +30,7 @@ impl LeaseCopies {
         self.awaited.remove(&partition);
         let Some(mut copies) = self.partitions.remove(&partition) else { return };
         for request in copies.expire(Instant(u64::MAX)) {
-            request.respond(turn, LeaseReply::Refused(Refusal::NotLeader(None)));
+            request.respond(turn, NOT_HERE);
         }
     }
 
@@ -55,6 +54,12 @@ impl LeaseCopies {
                 self.queries.on_new_ends(group);
             }
         } else if group == GroupId::META {
+            if let LeaseChange::Noted(lease) | LeaseChange::Closing(lease) = change
+                && self.registry.is_closing(lease.id)
+            {
+                // A split has replaced one of its partitions, which will never apply the end. See `load`.
+                self.ballot = None;
+            }
             self.registry.change(change);
             if let LeaseChange::Closing(lease) = change
                 && self.ballot.is_some()
@@ -136,12 +141,14 @@ impl LeaseCopies {
 
     /// On the leader of group 0: responds with the numbers of copies, and notes the partitions that have none.
     fn serve_requests(&mut self, turn: &mut Turn, leases: &mut Leases) {
-        let Some(meta) = turn.groups.get_mut(GroupId::META) else { return };
+        let Some(applied) = turn.groups.get(GroupId::META).map(|meta| meta.applied) else { return };
         let mut notes = Notes::default();
         let mut replies = Vec::new();
-        for request in self.registry.take_arrived(meta.applied) {
+        for request in self.registry.take_arrived(applied) {
             let id = request.lease;
             match (request.kind, leases.instance(id)) {
+                // Group 0 would ignore the note.
+                _ if request.is_for_retired(turn) => replies.push((request, NOT_HERE)),
                 (LeaseAsk::EnsureCopy { partition, newer_than }, Some(instance)) => {
                     let number = self.registry.number(id, partition).filter(|number| *number > newer_than);
                     let number = if planted(Defect::CopyWithoutNote) { Some(instance) } else { number };
@@ -156,7 +163,8 @@ impl LeaseCopies {
             }
         }
         if !notes.requests.is_empty() {
-            match meta.propose(turn.now, Command::LeaseStep(LeaseStep::Note(notes.to_vec())).encode()) {
+            let note = Command::LeaseStep(LeaseStep::Note(notes.to_vec())).encode();
+            match turn.groups.get_mut(GroupId::META).and_then(|meta| meta.propose(turn.now, note)) {
                 Some(index) => {
                     self.registry.noting(index, notes.requests);
                     turn.groups.mark_dirty(GroupId::META);
@@ -221,6 +229,10 @@ impl LeaseCopies {
     ) {
         self.awaited.retain(|&partition| {
             let Some(copies) = self.partitions.get_mut(&partition) else { return false };
+            if turn.is_retired(partition) {
+                copies.expire(Instant(u64::MAX)).into_iter().for_each(|request| request.respond(turn, NOT_HERE));
+                return false;
+            }
             let settled = copies.settle();
             let due = copies.due(turn.now);
             for request in settled.ready {

@@ -1,8 +1,9 @@
 //! Delivers the end of a lease to the partitions that have its keys. Runs on the leader of group 0.
 //!
 //! Invariant: a lease is complete, and may be removed from group 0, only after every noted partition has applied its
-//! end. No partition is noted for a closing lease, so the list is final. A new leader starts over from the rows. Each
-//! partition has its own queue, so a stalled one does not block the others.
+//! end. No partition is noted for a closing lease, so only a split changes the list. After that, and under a new
+//! leader, the propagation starts over from the rows. Each partition has its own queue, so a stalled one does not block
+//! the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -43,9 +43,17 @@ impl Transactions {
 
     fn begin(&mut self, turn: &mut Turn, client: Client) {
         let participants = client.transact.parts.keys().copied().collect::<Vec<_>>();
+        let partitions = turn.all_partitions();
+        // The host routes by a switch a moment before the node learns of it. The acceptors must come from the new list.
+        let is_target = |group: &GroupId| {
+            partitions.binary_search(group).is_err() && turn.config.topology.role(*group) == placement::Role::Target
+        };
+        if participants.iter().any(is_target) {
+            return self.unlocated.push(client);
+        }
         let (id, protocol) = (self.new_id(), client.transact.protocol);
         let mut actions = Vec::new();
-        match Txn::new(id, self.newest, participants, protocol, &turn.all_partitions()) {
+        match Txn::new(id, self.newest, participants, protocol, &partitions) {
             Ok(txn) if !locate(turn, &txn) => self.unlocated.push(client),
             Ok(txn) => self.coordinators.begin(turn.now, txn, client, &mut actions),
             Err(_) => actions.push(Action::Reply(client.ticket, Response::Refused(Refusal::TooLarge))),

@@ -113,6 +113,11 @@ impl Transactions {
         is_new
     }
 
+    /// The node follows a newer topology, which may have the partitions that a transaction waits for.
+    pub(super) const fn on_topology(&mut self) {
+        self.must_locate = true;
+    }
+
     pub(super) fn add_partition(&mut self, now: Instant, group: GroupId) {
         self.sites.insert(group, Site::new(group, now));
     }
