@@ -95,6 +95,14 @@ pub const IMPORT_LEASES_MAX: usize = 16_384;
 /// Bytes of an imported revision that spans several batches, since it is applied at once. Each event counts
 /// [`DELETE_PAIR_BYTES`] extra.
 pub const IMPORT_REVISION_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024;
+/// New groups that one partition is split into.
+pub const SPLIT_TARGETS_MAX: usize = 256;
+/// Time for which the source of a split may stay sealed, so that its clients wait. Then the attempt is aborted.
+pub const SPLIT_SEALED_MAX: Duration = Duration::from_secs(5);
+/// An attempt of a split that makes no progress for this time is aborted.
+pub const SPLIT_STALL_MAX: Duration = Duration::from_secs(60);
+/// Failed attempts of one split, after which the growth stops until an operator resumes it.
+pub const SPLIT_FAILURES_MAX: u32 = 3;
 /// Client connections of one node. Where the system allows fewer open files it is what [`DESCRIPTORS_RESERVED`] leaves.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Calls that clients have open on one client thread, streams included; above it "too many requests". More than may

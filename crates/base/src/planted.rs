@@ -13,7 +13,7 @@ macro_rules! defects {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
         /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers, V remote
-        /// calls, F the feeds of remote watches, E moves of replicas, I imports.
+        /// calls, F the feeds of remote watches, E moves of replicas, I imports, G splits of partitions.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -305,6 +305,26 @@ defects! {
     RevisionsWhileImporting = "I4",
     /// The revision oracle reports a cursor of an import that is out of date.
     StaleImportCursor = "I5",
+    /// The targets of a split are opened while a transaction from before the seal is open.
+    OpenedBeforeDrained = "G1",
+    /// The copy of a source reaches to the newest write, past an open transaction.
+    CopiedPastPrepared = "G2",
+    /// A sealed source still serves reads.
+    SealedReads = "G3",
+    /// A sealed source still votes for transactions.
+    SealedPrepares = "G4",
+    /// A sealed source still ends leases.
+    SealedEndsLeases = "G5",
+    /// Imported changes are applied although they do not begin at the store's cursor.
+    ImportAtAnyCursor = "G6",
+    /// A source is reopened before group 0 has decided the abort.
+    ReopenedEarly = "G7",
+    /// A source is reopened by the step of another attempt.
+    ReopenOfAnyAttempt = "G8",
+    /// A lease that is noted for a source is not noted for its targets.
+    NotesNotInherited = "G9",
+    /// A sealed source advances watches.
+    SealedAdvancesWatches = "G10",
 }
 
 #[cfg(feature = "planted")]

@@ -21,8 +21,8 @@
 //! | [`store`] | the engine interface, the layout of rows, the key prefix of each group, the sweep after a compaction |
 //! | [`read`] | ranges, watch history, key counts and hashes, of one partition or of several |
 //! | [`metadata`] | leases, alarms, members, users, partition rules, reservations and the progress of an import |
-//! | [`apply`] | the state machine, imports, and transactions within or [across partitions](cross_partition) |
-//! | [`snapshot`] | merges partitions into a snapshot, splits one into partitions, restores and verifies it |
+//! | [`apply`] | the state machine, imports, splits, and transactions within or [across partitions](cross_partition) |
+//! | [`snapshot`] | merges, distributes, restores and verifies snapshots; reads the source of a split |
 //!
 //! The crate is in layer 1: it uses no clock, file, thread or randomness.
 
@@ -45,6 +45,7 @@ pub use metadata::lease::{Lease, LeaseChange, attached, attached_leases, lease, 
 pub use metadata::member::members;
 pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, meets as prefix_overlaps};
 pub use metadata::reserved_revisions::reserved_revisions;
+pub use metadata::split::without_split;
 pub use metadata::topology::topology;
 pub use model::alarm::{Alarm, AlarmKind};
 pub use model::auth::{AuthChange, ByUser, Identity, Need, Permission, Right, Secret};
@@ -53,7 +54,7 @@ pub use model::command::{
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, TopologyChange, Txn,
 };
-pub use model::command_codec::{changes_users, is_import, reserves, stamp, weigh};
+pub use model::command_codec::{changes_users, is_import, is_split, reserves, stamp, weigh};
 pub use model::import::{
     Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,
 };
@@ -65,6 +66,7 @@ pub use model::outcome::{
 pub use model::reject::{Class, ReadError, Reject};
 pub use model::rule_step::RuleStep;
 pub use model::span::{Span, end_of_prefix};
+pub use model::split::{SplitOpening, SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch};
 pub use model::validate::Limits;
 pub use read::capped::capped;
 pub use read::hash::{StateHash, append as append_hash, hash};
@@ -81,6 +83,7 @@ pub use snapshot::restore::{
 };
 pub use snapshot::saved_keys::SavedKeys;
 pub use snapshot::saved_metadata::KeySummary;
+pub use snapshot::source_reader::{SourcePage, SourceReader};
 pub use snapshot::split_partitions::Splitter;
 pub use snapshot::verify::Verifier;
 pub use store::cluster_version::level;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use base::Revision;
 use base::limits::{DELETE_PAIR_BYTES, IMPORT_REVISION_BYTES_MAX};
+use base::planted::{Defect, planted};
 use bytes::Bytes;
 
 use crate::metadata::import::{ImportState, held_events, import_state};
@@ -56,7 +57,9 @@ impl<'a> Plan<'a> {
         }
         let released = if advances && state.held_bytes > 0 { held_events(view)? } else { Vec::new() };
         // Held events are checked when their revision is complete, because they may continue each other.
-        check_continuity(view, state.floor, compacted.iter().chain(&released).chain(complete))?;
+        if !planted(Defect::ImportAtAnyCursor) {
+            check_continuity(view, state.floor, compacted.iter().chain(&released).chain(complete))?;
+        }
         Ok(Self { compacted, released, complete, held, held_bytes })
     }
 }

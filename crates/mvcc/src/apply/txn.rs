@@ -124,6 +124,7 @@ pub fn read_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Outcome,
     let mut budget = Budget::new(bytes_max);
     let mut answer = || -> Result<TxnResult, ReadError> {
         txn.validate(&Limits::SHARED)?;
+        state.check_readable()?;
         let path = Path::choose(view, txn)?;
         path.check(view, &state)?;
         Ok(read_path(view, &state, &path, &mut budget)?)

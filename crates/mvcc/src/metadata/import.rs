@@ -1,13 +1,14 @@
 //! The rows of a store that imports another: its cursor, and the changes that it has received but not applied.
 //!
-//! Invariant: a store imports exactly while it has the row of [`ImportState`]. No log entry creates that row, so a
-//! store that has stopped importing never starts again. `apply::machine::import` writes the rows.
+//! Invariant: a store imports exactly while it has the row of [`ImportState`]. A log entry creates that row only in
+//! the unused target of a split, so a store never imports twice. `apply::machine::import` writes the rows.
 
 use base::codec::{put_varint, put_varint_signed};
 use base::{DecodeError, Fault, LeaseId, Reader, Revision};
 use bytes::Bytes;
 
 use crate::metadata::lease::{self, Lease};
+use crate::metadata::split::without_split;
 use crate::model::import::codec::read_events;
 use crate::model::import::{ImportChanges, ImportCursor, ImportEvent};
 use crate::store::engine::View;
@@ -90,8 +91,10 @@ pub(crate) fn held_events(view: &dyn View) -> Result<Vec<ImportEvent>, Fault> {
     Ok(events)
 }
 
-/// The store as a snapshot for clients has it: without the rows of an import, and with a lease for every attached key.
+/// The store as a snapshot for clients has it: without the rows of an import, [without splits](without_split), and with
+/// a lease for every attached key.
 pub fn without_import(store: Box<dyn View>) -> Result<Box<dyn View>, Fault> {
+    let store = without_split(store)?;
     let is_importing = import_state(&*store)?.is_some();
     let mut staged = Staged::new(store);
     staged.delete_all(keys::import_bounds())?;

@@ -27,12 +27,14 @@ use base::codec::put_varint;
 use base::{DecodeError, Fault, GroupId, LeaseId, Reader, limits};
 use bytes::Bytes;
 
+use crate::model::reject::ReadError;
 use crate::read::hash;
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::rows::deleted_bytes;
 use crate::store::staged::Staged;
+use crate::store::state::state;
 
 const VERSION: u8 = 1;
 /// The fields of the first version, followed by the closing flag and the noted partitions.
@@ -194,8 +196,10 @@ pub fn leases(view: &dyn View) -> Result<Vec<Lease>, Fault> {
         .collect()
 }
 
-/// The keys attached to a lease, in order; nothing if they take more than `bytes_max` together.
-pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Fault> {
+/// The keys attached to a lease, in order; nothing if they take more than `bytes_max` together. Like every read,
+/// it is rejected by a store that [is not readable](crate::State::check_readable).
+pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option<Vec<Bytes>>, ReadError> {
+    state(view)?.check_readable()?;
     let (from, to) = keys::attachment_bounds(id);
     let (mut found, mut bytes) = (Vec::new(), 0);
     for row in view.scan(from, to) {
@@ -253,7 +257,8 @@ pub(crate) fn is_deletable(view: &dyn View, id: LeaseId, mut bytes_left: usize) 
 /// to a revision, because granting a lease does not advance the revision.
 pub fn lease_hash(view: &dyn View) -> Result<u32, Fault> {
     let mut hash = 0;
-    for (from, to) in [keys::lease_bounds(), keys::all_attachments()] {
+    let attachments = (!state(view)?.is_retired()).then(keys::all_attachments);
+    for (from, to) in [keys::lease_bounds()].into_iter().chain(attachments) {
         for found in view.scan(from, to) {
             let (row_key, row) = found?;
             hash = hash::append(hash, &row_key, &row);

@@ -1,5 +1,5 @@
-//! Replicated state other than keys: leases, alarms, members, users, partition rules, reservations, the topology
-//! and the progress of an import.
+//! Replicated state other than keys: leases, alarms, members, users, partition rules, reservations, the topology,
+//! the groups that splits have retired, and the progress of an import.
 //!
 //! Invariant: this state is stored in the same engine as the keys, and changes in the same atomic batches.
 
@@ -11,4 +11,5 @@ pub mod member;
 pub mod partition_rules;
 pub mod quota_reserve;
 pub(crate) mod reserved_revisions;
+pub mod split;
 pub(crate) mod topology;

@@ -129,7 +129,7 @@ impl AddedRules {
         out.into()
     }
 
-    fn decode(row: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(row: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(row);
         let mut rules = Vec::new();
         while reader.remaining() > 0 {

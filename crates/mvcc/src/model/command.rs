@@ -11,6 +11,7 @@ use crate::model::auth::{AuthChange, ByUser, Need};
 use crate::model::import::Import;
 use crate::model::member::MemberRecord;
 use crate::model::rule_step::RuleStep;
+use crate::model::split::SplitStep;
 
 /// A request that may change the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub enum Command {
     Transaction(Box<txn::Entry>),
     /// A step of an import. Never stamped. Known from [`ClusterVersion::IMPORT`] on.
     Import(Box<Import>),
+    /// A step of a split. Never stamped, and takes no locks. Known from [`ClusterVersion::SPLITS`] on.
+    Split(Box<SplitStep>),
 }
 
 /// A command with its revision. With several partitions, no group counts revisions itself: the revision oracle
@@ -162,7 +165,7 @@ pub struct LeaseCheckpoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseStep {
     /// In group 0: records that these partitions are about to receive keys of these leases, and assigns a number to
-    /// each copy. Leases that have ended are skipped.
+    /// each copy. Leases that have ended are skipped, and so are partitions that a split has retired.
     Note(Vec<(LeaseInstance, GroupId)>),
     /// In a partition: creates copies with these numbers as their instances. A copy is skipped if the partition has
     /// seen leases end up to its number.
@@ -265,6 +268,7 @@ impl Command {
             | Self::Topology(_)
             | Self::Rule(_)
             | Self::Import(_)
+            | Self::Split(_)
             | Self::Auth(_) => false,
             Self::Transaction(entry) => matches!(**entry, txn::Entry::Prepare(_)),
             Self::ByUser(request) => request.command.needs_revision(),
@@ -296,6 +300,7 @@ impl Command {
             | Self::ByUser(_)
             | Self::Stamped(_) => false,
             Self::Import(step) => !matches!(**step, Import::Changes(_) | Import::Open { .. }),
+            Self::Split(step) => matches!(**step, SplitStep::Switch(_)),
         }
     }
 
@@ -322,7 +327,8 @@ impl Command {
             | Self::ClusterVersion(_)
             | Self::ReserveRevisions(_)
             | Self::Topology(_)
-            | Self::Import(_) => false,
+            | Self::Import(_)
+            | Self::Split(_) => false,
             Self::ByUser(request) => request.command.is_refused_by_standby(),
         }
     }

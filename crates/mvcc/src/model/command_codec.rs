@@ -19,6 +19,7 @@ use crate::model::command::{
 use crate::model::import::{self, Import};
 use crate::model::member::{MemberRecord, read_urls, write_urls};
 use crate::model::rule_step::{RuleStep, read_rule_count};
+use crate::model::split::SplitStep;
 use crate::model::validate::TXN_OPS_TOTAL_MAX;
 
 const VERSION: u8 = 1;
@@ -47,6 +48,7 @@ const ROUTED: u8 = 19;
 const RESERVE_REVISIONS: u8 = 20;
 const TOPOLOGY: u8 = 21;
 const IMPORT: u8 = 22;
+const SPLIT: u8 = 23;
 
 const STEP_NOTE: u8 = 1;
 const STEP_COPY: u8 = 2;
@@ -78,6 +80,12 @@ pub fn changes_users(entry: &Bytes) -> bool {
 #[must_use]
 pub fn is_import(entry: &Bytes) -> bool {
     matches!(unwrapped(entry), [IMPORT, ..])
+}
+
+/// Whether a log entry is a step of a split. The command is not decoded.
+#[must_use]
+pub fn is_split(entry: &Bytes) -> bool {
+    matches!(unwrapped(entry), [SPLIT, ..])
 }
 
 /// The revision up to which a log entry reserves revisions for the oracle, if it does. Other commands are not decoded.
@@ -230,10 +238,7 @@ impl Command {
             }
             Self::Topology(change) => {
                 out.push(TOPOLOGY);
-                put_varint(out, change.version);
-                put_bytes(out, &change.topology);
-                write_founders(out, &change.founders);
-                put_list(out, &change.step, write_member_step);
+                change.write(out);
             }
             Self::Rule(step) => {
                 out.push(RULE);
@@ -245,6 +250,10 @@ impl Command {
             }
             Self::Import(step) => {
                 out.push(IMPORT);
+                step.write(out);
+            }
+            Self::Split(step) => {
+                out.push(SPLIT);
                 step.write(out);
             }
             Self::ByUser(request) => {
@@ -319,16 +328,12 @@ impl Command {
             TRANSACTION => Self::Transaction(Box::new(txn::Entry::decode(reader.bytes("transaction entry")?)?)),
             ALARM => Self::Alarm(read_alarm(reader)?),
             MEMBER => Self::Member(MemberChange { founders: read_founders(reader)?, step: read_member_step(reader)? }),
-            TOPOLOGY => Self::Topology(Box::new(TopologyChange {
-                version: reader.varint("topology version")?,
-                topology: reader.bytes("topology")?,
-                founders: read_founders(reader)?,
-                step: reader.option(read_member_step)?,
-            })),
+            TOPOLOGY => Self::Topology(Box::new(TopologyChange::read(reader)?)),
             CLUSTER_VERSION => Self::ClusterVersion(read_cluster_version(reader)?),
             RESERVE_REVISIONS => Self::ReserveRevisions(Revision(reader.varint_signed("reserved revision")?)),
             RULE => Self::Rule(RuleStep::read(reader)?),
             IMPORT => Self::Import(Box::new(Import::read(reader)?)),
+            SPLIT => Self::Split(Box::new(SplitStep::read(reader)?)),
             AUTH => Self::Auth(AuthChange::read(reader)?),
             _ => return Err(reader.error("command kind")),
         })
@@ -339,7 +344,7 @@ impl Command {
             Self::Put(put) => put.key.len() + put.value.len() + 24,
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
-            Self::Import(_) => 64,
+            Self::Import(_) | Self::Split(_) => 64,
             Self::Topology(change) => change.topology.len() + 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),
@@ -442,6 +447,20 @@ fn read_alarm(reader: &mut Reader) -> Result<AlarmChange, DecodeError> {
 pub(crate) fn read_cluster_version(reader: &mut Reader) -> Result<ClusterVersion, DecodeError> {
     let level = reader.varint("cluster version")?;
     u32::try_from(level).map(ClusterVersion).map_err(|_| reader.error("cluster version"))
+}
+
+impl TopologyChange {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.version);
+        put_bytes(out, &self.topology);
+        write_founders(out, &self.founders);
+        put_list(out, &self.step, write_member_step);
+    }
+
+    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (version, topology) = (reader.varint("topology version")?, reader.bytes("topology")?);
+        Ok(Self { version, topology, founders: read_founders(reader)?, step: reader.option(read_member_step)? })
+    }
 }
 
 fn write_founders(out: &mut Vec<u8>, founders: &[MemberRecord]) {

@@ -15,4 +15,5 @@ pub mod reject;
 pub(crate) mod response_budget;
 pub mod rule_step;
 pub mod span;
+pub mod split;
 pub mod validate;

@@ -40,6 +40,7 @@ impl Command {
             | Self::Topology(_)
             | Self::ClusterVersion(_)
             | Self::Rule(_)
+            | Self::Split(_)
             | Self::Auth(_) => 0,
         }
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::model::import::ImportCursor;
 use crate::model::reject::Reject;
+use crate::model::split::SplitState;
 
 /// A key with everything stored about it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -104,6 +105,8 @@ pub enum OutcomeResult {
     Transaction,
     /// A step of an import: the cursor after it.
     Import(ImportCursor),
+    /// A step of a split: the state of the store after it.
+    Split(SplitState),
     /// The command was rejected and changed nothing.
     Rejected(Reject),
 }

@@ -15,6 +15,7 @@ use crate::model::outcome::{
     RangeResult, TxnResult,
 };
 use crate::model::reject::Reject;
+use crate::model::split::SplitState;
 
 const VERSION: u8 = 1;
 
@@ -39,6 +40,7 @@ const RESERVE_REVISIONS: u8 = 17;
 const LEASE_SEAL: u8 = 18;
 const TOPOLOGY: u8 = 19;
 const IMPORT: u8 = 20;
+const SPLIT: u8 = 21;
 
 impl Outcome {
     /// Encodes the outcome.
@@ -89,6 +91,10 @@ impl Outcome {
                 out.push(IMPORT);
                 cursor.write(&mut out);
             }
+            OutcomeResult::Split(split) => {
+                out.push(SPLIT);
+                split.write(&mut out);
+            }
             OutcomeResult::Member => out.push(MEMBER),
             OutcomeResult::ClusterVersion => out.push(CLUSTER_VERSION),
             OutcomeResult::Auth => out.push(AUTH),
@@ -128,6 +134,7 @@ impl Outcome {
             LEASE_SEAL => OutcomeResult::LeaseSeal(read_bool(&mut reader, "lease sealed")?),
             RESERVE_REVISIONS => OutcomeResult::ReserveRevisions,
             TOPOLOGY => OutcomeResult::Topology(reader.flag("topology flag")?),
+            SPLIT => OutcomeResult::Split(SplitState::read(&mut reader)?),
             IMPORT => OutcomeResult::Import(ImportCursor::read(&mut reader)?),
             MEMBER => OutcomeResult::Member,
             CLUSTER_VERSION => OutcomeResult::ClusterVersion,

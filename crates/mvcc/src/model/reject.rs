@@ -113,8 +113,8 @@ pub enum Reject {
     /// Members, alarms, users, roles and leases change through the log of group 0 alone. Not known to etcd.
     #[error("etcdserver: changes of members, alarms, users and leases belong into group 0")]
     NotInFirstGroup,
-    /// A new rule may have assigned the keys to another partition, and the member that routed the request does not know
-    /// the rule yet. That member retries. Not known to etcd.
+    /// A new rule or a split may have assigned the keys to another partition, and the member that routed the request
+    /// does not know that yet. That member retries. Not known to etcd.
     #[error("etcdserver: a rule for the partitions of these keys is being added, try again")]
     Moved,
     /// The store imports another, and accepts no other writes. Not known to etcd, like the following.

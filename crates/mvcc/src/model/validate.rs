@@ -43,6 +43,7 @@ impl Command {
             Self::Txn(txn) => txn.validate(limits),
             Self::LeaseGrant(grant) => grant.validate(),
             Self::Import(step) => step.validate(),
+            Self::Split(step) => step.validate(),
             Self::Auth(change) => change.validate(),
             Self::ByUser(request) => request.command.validate(limits),
             Self::Stamped(stamped) => stamped.command.validate(limits),

@@ -21,6 +21,9 @@ use crate::store::state::{State, state};
 /// The store is corrupt.
 pub fn revision_before_last(view: &dyn View, count: i64) -> Result<Option<Revision>, Fault> {
     let state = state(view)?;
+    if state.is_retired() {
+        return Ok(None);
+    }
     let (from, to) = keys::event_bounds(state.compacted.0, 0, state.revision.0);
     let (mut seen, mut last) = (0, None);
     for row in view.scan(from, to).rev() {
@@ -38,9 +41,9 @@ pub fn revision_before_last(view: &dyn View, count: i64) -> Result<Option<Revisi
 /// # Errors
 /// The store is corrupt.
 pub fn newest_revisions(view: &dyn View, through: Revision, limit: usize) -> Result<Vec<Revision>, Fault> {
-    let floor = state(view)?.compacted;
-    let mut revisions = Vec::new();
-    if through < floor {
+    let state = state(view)?;
+    let (floor, mut revisions) = (state.compacted, Vec::new());
+    if through < floor || state.is_retired() {
         return Ok(revisions);
     }
     let (from, to) = keys::event_bounds(floor.0, 0, through.0);
@@ -100,6 +103,7 @@ pub fn events_where(
     is_wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<EventPage, ReadError> {
     let state = state(view)?;
+    state.check_readable()?;
     if query.from < state.compacted {
         return Err(Reject::Compacted.into());
     }
@@ -180,7 +184,7 @@ fn complete(
 }
 
 /// The pair that was put at `revision`: current, superseded since, or replaced within its own revision.
-fn put_pair(view: &dyn View, revision: Revision, key: &Bytes) -> Result<KeyValue, Fault> {
+pub(crate) fn put_pair(view: &dyn View, revision: Revision, key: &Bytes) -> Result<KeyValue, Fault> {
     if let Some(row) = view.get(&keys::current(key))? {
         let header = rows::read_header(&row)?;
         if header.modified == revision.0 {

@@ -56,13 +56,15 @@ impl Joined {
     ///
     /// # Errors
     /// [`Reject::Compacted`] if the floor of a store is above the revision: a reader that requested no specific
-    /// revision retries with a newer one. A fault if a store is corrupt.
+    /// revision retries with a newer one. [`Reject::Moved`] if a store [is not readable](State::check_readable). A
+    /// fault if a store is corrupt.
     pub fn new(stores: Vec<Box<dyn View>>, revision: Revision) -> Result<Self, ReadError> {
         let revision = revision.max(State::FRESH.revision);
         let mut joined = State { revision, ..State::FRESH };
         let mut is_past = false;
         for store in &stores {
             let store = state(&**store)?;
+            store.check_readable()?;
             if !planted(Defect::FloorUnread) {
                 joined.compacted = joined.compacted.max(store.compacted);
             }

@@ -14,6 +14,7 @@ use crate::read::key_counts;
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::rows;
+use crate::store::state::state;
 
 /// A sampled key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,9 @@ pub struct Sampled {
 /// # Errors
 /// [`Fault`] of the engine.
 pub fn sample(view: &dyn View, keys_max: usize, bytes_max: u64) -> Result<Vec<Sampled>, Fault> {
+    if state(view)?.is_retired() {
+        return Ok(Vec::new());
+    }
     let buckets = key_counts::buckets(view)?;
     let all: u64 = buckets.iter().map(|(_, keys)| keys).sum();
     if all <= keys_max as u64 {

@@ -17,12 +17,12 @@ use std::sync::OnceLock;
 use base::Fault;
 use bytes::Bytes;
 
-use super::by_kind::{self, Rows};
 use super::saved_keys::SavedKeys;
 use super::saved_metadata::SavedMetadata;
 use crate::model::span::Span;
 use crate::read::key_counts::BucketBuilder;
 use crate::read::multi_partition::Joined;
+use crate::store::by_kind::{self, Rows};
 use crate::store::engine::{Scan, View};
 use crate::store::keys;
 use crate::store::state::state;

@@ -2,11 +2,11 @@
 //!
 //! Invariant: a snapshot file holds the rows of a single store, however many partitions the cluster has.
 
-mod by_kind;
 pub mod changes;
 pub mod merge_partitions;
 pub mod restore;
 pub mod saved_keys;
 pub mod saved_metadata;
+pub mod source_reader;
 pub mod split_partitions;
 pub mod verify;

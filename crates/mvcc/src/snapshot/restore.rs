@@ -10,6 +10,7 @@ use base::{Fault, Revision};
 use bytes::Bytes;
 
 use crate::model::span::Span;
+use crate::model::split::SplitState;
 use crate::store::engine::{Batch, View};
 use crate::store::keys;
 use crate::store::rows;
@@ -17,8 +18,8 @@ use crate::store::staged::Staged;
 use crate::store::state::State;
 
 /// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
-/// alarms, partition rules, reserved revisions, topology, origin, import and token secret. `bump` is added to the
-/// revision.
+/// alarms, partition rules, reserved revisions, topology, origin, import, splits and token secret. `bump` is added to
+/// the revision.
 pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>, Fault> {
     if is_dropped_on_restore(row_key) {
         return Ok(None);
@@ -29,7 +30,7 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
     let state = State::read(row)?;
     let bump = if planted(Defect::RestoreWithoutBump) { 0 } else { bump.max(1) };
     let revision = Revision(state.revision.max(state.compacted).0.saturating_add(bump));
-    Ok(Some(State { revision, compacted: revision, ..state }.encode()))
+    Ok(Some(State { revision, compacted: revision, split: SplitState::Unused, ..state }.encode()))
 }
 
 /// Whether a row means nothing in a new cluster, see [`restored`].
@@ -37,7 +38,7 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
 pub fn is_dropped_on_restore(row_key: &[u8]) -> bool {
     let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::RESERVED_REVISIONS, keys::TOPOLOGY, keys::ORIGIN]
         .contains(&row_key);
-    is_left || keys::belongs_to_members(row_key) || keys::is_import(row_key)
+    is_left || row_key == keys::RETIRED || keys::belongs_to_members(row_key) || keys::is_import(row_key)
 }
 
 /// The state among a snapshot's rows, if this row is it.
@@ -81,9 +82,9 @@ mod tests {
 
     #[test]
     fn the_revision_grows_everything_before_is_compacted_and_members_stay_behind() {
-        let old = State { revision: Revision(7), compacted: Revision(-1), keys: 3, ahead: 0 };
+        let old = State { revision: Revision(7), keys: 3, split: SplitState::Opened, ..State::FRESH };
         let new = restored(&Bytes::from_static(keys::STATE), old.encode(), 1000).unwrap().unwrap();
-        let expected = State { revision: Revision(1007), compacted: Revision(1007), keys: 3, ahead: 0 };
+        let expected = State { revision: Revision(1007), compacted: Revision(1007), keys: 3, ..State::FRESH };
         assert_eq!(State::read(new), Ok(expected));
         let row = Bytes::from_static(b"x");
         for gone in [&b"mmark"[..], b"n\0\0\0\0\0\0\0\x01", b"a\0\0\0\0\0\0\0\x01\x01", b"mtoken", b"mrules"] {

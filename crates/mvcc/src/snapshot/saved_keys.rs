@@ -10,12 +10,12 @@ use base::planted::{Defect, planted};
 use base::{Fault, LeaseId};
 use bytes::Bytes;
 
-use super::by_kind::{self, Rows};
 use crate::metadata::import::import_state;
 use crate::metadata::lease::{attached_leases, leases};
 use crate::model::span::Span;
 use crate::read::multi_partition::{Joined, merged};
 use crate::read::{key_counts, scan};
+use crate::store::by_kind::{self, Rows};
 use crate::store::engine::{Scan, View};
 use crate::store::state::latest;
 use crate::store::{keys, rows};

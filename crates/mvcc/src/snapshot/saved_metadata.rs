@@ -8,10 +8,10 @@ use std::ops::Bound;
 use base::{Fault, LeaseId, Revision};
 use bytes::Bytes;
 
-use super::by_kind::{self, Rows};
 use crate::metadata::lease::{self, Lease};
 use crate::read::key_counts::BucketBuilder;
 use crate::read::multi_partition::merged;
+use crate::store::by_kind::{self, Rows};
 use crate::store::engine::{Scan, View};
 use crate::store::keys;
 use crate::store::state::State;
@@ -74,7 +74,7 @@ impl SavedMetadata {
         count: u64,
         mut leases: Vec<LeaseId>,
     ) -> Result<Self, Fault> {
-        let state = State { revision, compacted: revision, keys: count, ahead: 0 };
+        let state = State { revision, compacted: revision, keys: count, ..State::FRESH };
         let mut made = Rows::from([(Bytes::from_static(keys::STATE), state.encode())]);
         leases.sort_unstable();
         leases.dedup();
@@ -104,8 +104,9 @@ impl SavedMetadata {
 
     /// The leases and store metadata of group 0, as far as they apply to a single store.
     fn of_cluster(&self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
-        let is_own =
-            |row_key: &Bytes| matches!(&row_key[..], keys::MARK | keys::SWEEP) || self.made.contains_key(row_key);
+        let is_own = |row_key: &Bytes| {
+            matches!(&row_key[..], keys::MARK | keys::SWEEP | keys::RETIRED) || self.made.contains_key(row_key)
+        };
         let rows = self.cluster.scan(from, to).filter(move |row| !matches!(row, Ok((row_key, _)) if is_own(row_key)));
         Box::new(rows.map(|row| {
             let (row_key, row) = row?;

@@ -189,7 +189,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
             if let Some((bucket, count)) = part.bucket_builder.finish() {
                 self.write(space, &bucket, count);
             }
-            let state = State { revision, compacted: self.floor.unwrap_or(revision), keys: part.keys, ahead: 0 };
+            let state = State { revision, compacted: self.floor.unwrap_or(revision), keys: part.keys, ..State::FRESH };
             self.write(space, keys::STATE, state.encode());
             self.write(space, keys::MARK, mark(space.group()));
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::apply::machine::{Machine, txn_records};
 use crate::metadata::lease::leases;
 use crate::metadata::member::members;
+use crate::model::split::SplitState;
 use crate::store::engine::{Batch, Engine as _, MemEngine};
 use crate::store::group_prefix::Space;
 use crate::store::keys;
@@ -51,10 +52,13 @@ impl Verifier {
     /// transaction. Their keys and buckets are complete, and they have no history; there the number is corrected.
     fn state(&self, row: Bytes) -> Result<State, Fault> {
         let state = State::read(row)?;
+        if state.is_retired() || matches!(state.split, SplitState::Receiving(_)) {
+            return Err(corrupt("the store lacks its keys because of a split".to_owned()));
+        }
         if state.keys != self.keys && state.compacted != state.revision {
             return Err(corrupt(format!("{} keys are recorded and {} are present", state.keys, self.keys)));
         }
-        Ok(State { keys: self.keys, ..state })
+        Ok(State { keys: self.keys, split: SplitState::Unused, ..state })
     }
 
     /// Loads what a member loads, after the last row.

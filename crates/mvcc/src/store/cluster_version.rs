@@ -65,7 +65,7 @@ impl VersionHistory {
         out.into()
     }
 
-    fn decode(row: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(row: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(row);
         let mut versions = Vec::new();
         while reader.remaining() > 0 {

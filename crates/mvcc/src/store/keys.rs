@@ -9,7 +9,7 @@
 //! n | member                           a member (see `metadata::member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
 //!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin,
-//!                                      import (see `metadata::import`)
+//!                                      import (see `metadata::import`), retired groups
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -75,6 +75,8 @@ pub(crate) const RESERVE: &[u8] = b"mreserve";
 pub(crate) const RESERVED_REVISIONS: &[u8] = b"mclock";
 /// The nodes and the replicas of the cluster (see `metadata::topology`).
 pub(crate) const TOPOLOGY: &[u8] = b"mtopology";
+/// The sources of finished splits (see `metadata::split`).
+pub(crate) const RETIRED: &[u8] = b"mretired";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.

@@ -2,10 +2,12 @@
 //!
 //! Invariant: the layout is a stored format, specified in `docs/formats/mvcc.md`.
 
+pub(crate) mod by_kind;
 pub mod cluster_version;
 pub mod engine;
 pub mod group_prefix;
 pub(crate) mod keys;
+pub(crate) mod retired;
 pub(crate) mod rows;
 pub(crate) mod staged;
 pub mod state;

@@ -9,7 +9,8 @@ use std::ops::Bound;
 use base::Fault;
 use bytes::Bytes;
 
-use crate::store::engine::{Batch, Scan, View, bounds_cross};
+use crate::store::engine::{Batch, Engine as _, MemEngine, Scan, View, bounds_cross};
+use crate::store::retired::{Retired, is_discarded};
 
 /// A view with rows on top.
 pub(crate) struct Staged {
@@ -45,6 +46,13 @@ impl Staged {
         let rows = self.scan(from, to).map(|row| Ok((row?.0, None))).collect::<Result<_, Fault>>()?;
         self.write(rows);
         Ok(())
+    }
+
+    /// Hides the rows that a retired store discards, and drops the changes to them. The sweep deletes those that exist.
+    pub(crate) fn hide_keys(&mut self) {
+        self.rows.retain(|row_key, _| !is_discarded(row_key));
+        let view = std::mem::replace(&mut self.view, MemEngine::new().view());
+        self.view = Box::new(Retired(view));
     }
 
     pub(crate) fn into_batch(self) -> Batch {
@@ -177,7 +185,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::store::engine::{Engine, MemEngine};
 
     type Pairs = Vec<(Bytes, Bytes)>;
 

@@ -1,13 +1,15 @@
-//! The rows about the store itself: its revision, compaction floor and counters, and the caller's mark.
+//! The rows about the store itself: its revision, compaction floor, counters and split state, and the caller's mark.
 //!
 //! Invariant: state and mark are written in the same atomic batch as the data they describe, so an engine always knows
 //! which log prefix it holds.
 
 use base::codec::{put_varint, put_varint_signed};
+use base::planted::{Defect, planted};
 use base::{DecodeError, Fault, Reader, Revision};
 use bytes::Bytes;
 
 use crate::model::reject::Reject;
+use crate::model::split::SplitState;
 use crate::store::engine::View;
 use crate::store::keys;
 
@@ -16,6 +18,8 @@ const VERSION: u8 = 1;
 const VERSION_IDLE: u8 = 2;
 /// The fields of the first version in any relation, followed by `ahead`.
 const VERSION_AHEAD: u8 = 3;
+/// The fields of the third version, where `ahead` may be 0, followed by the split state.
+const VERSION_SPLIT: u8 = 4;
 
 /// The store's revision, compaction floor and counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,14 +34,49 @@ pub struct State {
     /// How far the newest written revision is above `revision`. Nonzero only while a cross-partition transaction may
     /// still write at a lower one; the store is complete up to `revision`.
     pub ahead: u64,
+    /// The part that the store has in a split.
+    pub split: SplitState,
 }
 
 impl State {
     /// A store that was never written.
-    pub const FRESH: Self = Self { revision: Revision(1), compacted: Revision(-1), keys: 0, ahead: 0 };
+    pub const FRESH: Self =
+        Self { revision: Revision(1), compacted: Revision(-1), keys: 0, ahead: 0, split: SplitState::Unused };
+
+    /// Whether a split has sealed or retired the store. Its keys may then be written in other groups, so nothing may
+    /// vouch that it is complete at any revision.
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        matches!(self.split, SplitState::Sealed(..) | SplitState::Retired) && !planted(Defect::SealedReads)
+    }
+
+    /// Whether a split has replaced the store with its targets.
+    #[must_use]
+    pub const fn is_retired(&self) -> bool {
+        matches!(self.split, SplitState::Retired)
+    }
+
+    /// Of a store that is known to be the target of a split: whether it has not been opened yet.
+    #[must_use]
+    pub fn is_unopened(&self) -> bool {
+        self.is_unused() || matches!(self.split, SplitState::Receiving(_))
+    }
+
+    pub(crate) fn is_unused(&self) -> bool {
+        *self == Self::FRESH
+    }
+
+    /// Checks that the store may serve reads.
+    ///
+    /// # Errors
+    /// [`Reject::Moved`] if it is sealed or retired, or is still receiving the copy of a source.
+    pub fn check_readable(&self) -> Result<(), Reject> {
+        if self.is_sealed() || matches!(self.split, SplitState::Receiving(_)) { Err(Reject::Moved) } else { Ok(()) }
+    }
 
     /// Which state a read asks for: `None` is the latest, otherwise a past revision that is still readable.
     fn resolve(&self, revision: Revision) -> Result<Option<i64>, Reject> {
+        self.check_readable()?;
         if revision > self.revision {
             return Err(Reject::FutureRevision);
         }
@@ -64,7 +103,9 @@ impl State {
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(24);
+        let has_split = self.split != SplitState::Unused;
         out.push(match self.ahead {
+            _ if has_split => VERSION_SPLIT,
             0 if self.compacted > self.revision => VERSION_IDLE,
             0 => VERSION,
             _ => VERSION_AHEAD,
@@ -72,8 +113,11 @@ impl State {
         put_varint_signed(&mut out, self.revision.0);
         put_varint_signed(&mut out, self.compacted.0);
         put_varint(&mut out, self.keys);
-        if self.ahead > 0 {
+        if self.ahead > 0 || has_split {
             put_varint(&mut out, self.ahead);
+        }
+        if has_split {
+            self.split.write(&mut out);
         }
         out.into()
     }
@@ -89,7 +133,7 @@ impl State {
             revision: Revision(reader.varint_signed("revision")?),
             compacted: Revision(reader.varint_signed("compacted")?),
             keys: reader.varint("keys")?,
-            ahead: 0,
+            ..Self::FRESH
         };
         let is_idle = state.compacted > state.revision;
         let fits = match version {
@@ -98,6 +142,10 @@ impl State {
             VERSION_AHEAD => {
                 state.ahead = reader.varint("newest revision")?;
                 state.ahead > 0
+            }
+            VERSION_SPLIT => {
+                (state.ahead, state.split) = (reader.varint("newest revision")?, SplitState::read(&mut reader)?);
+                state.split != SplitState::Unused
             }
             _ => return Err(reader.error("state version")),
         };
@@ -138,7 +186,7 @@ mod tests {
 
     #[test]
     fn the_state_row_has_these_bytes() {
-        let state = State { revision: Revision(300), compacted: Revision(-1), keys: 7, ahead: 0 };
+        let state = State { revision: Revision(300), keys: 7, ..State::FRESH };
         assert_eq!(state.encode().as_ref(), b"\x01\xd8\x04\x01\x07");
         assert_eq!(State::decode(state.encode()), Ok(state));
         let idle = State { compacted: Revision(301), ..state };
@@ -147,6 +195,9 @@ mod tests {
         let ahead = State { ahead: 5, ..state };
         assert_eq!(ahead.encode().as_ref(), b"\x03\xd8\x04\x01\x07\x05");
         assert_eq!((State::decode(ahead.encode()), ahead.newest()), (Ok(ahead), Revision(305)));
+        let reopened = State { split: SplitState::Reopened { attempt: 9 }, ..state };
+        assert_eq!(reopened.encode().as_ref(), b"\x04\xd8\x04\x01\x07\0\x05\x09");
+        assert_eq!(State::decode(reopened.encode()), Ok(reopened));
     }
 
     #[test]
@@ -159,6 +210,9 @@ mod tests {
             b"\x01\x02\x04\0",
             b"\x01\x02\x01\0\0",
             b"\x03\x02\x01\0\0",
+            b"\x04\x02\x01\0\0",
+            b"\x04\x02\x01\0\0\0",
+            b"\x04\x02\x01\0\0\x07",
         ] {
             assert!(State::decode(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }

@@ -10,6 +10,9 @@
 //! events   . . . F . . . .      an event below the floor is deleted, with the version it replaced and its tombstone
 //!          x x x │              at the floor, only the replaced version is deleted: a watch may still start here
 //! ```
+//!
+//! While the store is the source of a split, the sweep stops at the copy floor. In a retired store, it deletes all rows
+//! about keys.
 
 use std::collections::BTreeMap;
 
@@ -20,17 +23,19 @@ use bytes::Bytes;
 use crate::model::outcome::EventKind;
 use crate::store::engine::{Batch, View};
 use crate::store::keys::{self, Rank};
-use crate::store::rows;
-use crate::store::state::{State, state};
+use crate::store::state::state;
+use crate::store::{retired, rows};
 
 const VERSION: u8 = 1;
+/// In a retired store: followed by the key of the next row to delete, or by nothing if there is none.
+const VERSION_RETIRED: u8 = 2;
 
 /// One step of a sweep.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sweep {
     /// Rows to delete, with the new position of the sweep; empty when there was nothing to do.
     pub batch: Batch,
-    /// Whether everything up to the floor has been swept once the batch is written.
+    /// Whether nothing more can be swept once the batch is written.
     pub done: bool,
 }
 
@@ -46,13 +51,19 @@ struct Cursor {
 /// Computes the next step of the sweep in `view`, examining at most `events_max` events (at least one). Sweeps of one
 /// engine must not overlap: write the batch before requesting the next step.
 pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
-    let State { revision: last, compacted: Revision(floor), .. } = state(view)?;
+    let state = state(view)?;
+    if state.is_retired() {
+        return sweep_retired(view, events_max);
+    }
+    let hold = state.split.source().map(|source| source.floor);
+    let (last, Revision(floor)) = (state.revision, hold.unwrap_or(state.compacted));
     let mut cursor = match view.get(keys::SWEEP)? {
         Some(row) => Cursor::decode(row)
             .map_err(|error| Fault::Corrupt { place: "row msweep".into(), detail: error.to_string() })?,
         None => Cursor { floor: -1, done: true, revision: 0, sub: 0 },
     };
-    if cursor.floor == floor && cursor.done {
+    // The copy floor of an idle store is below the floor that it may have been swept to.
+    if (cursor.floor == floor && cursor.done) || (hold.is_some() && cursor.floor > floor) {
         return Ok(Sweep { batch: Batch::default(), done: true });
     }
     if cursor.floor != floor {
@@ -60,7 +71,8 @@ pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
         cursor = Cursor { floor, done: false, revision: cursor.revision, sub: 0 };
     }
     let mut deleted = BTreeMap::new();
-    let (from, to) = keys::event_bounds(cursor.revision, cursor.sub, floor);
+    // An open transaction may still write above the last revision, and the cursor must not pass that.
+    let (from, to) = keys::event_bounds(cursor.revision, cursor.sub, floor.min(last.0));
     let mut stopped = false;
     for (seen, found) in view.scan(from, to).enumerate() {
         let (row_key, row) = found?;
@@ -78,6 +90,21 @@ pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
     }
     deleted.insert(Bytes::from_static(keys::SWEEP), Some(cursor.encode()));
     Ok(Sweep { batch: Batch { rows: deleted.into_iter().collect() }, done: cursor.done })
+}
+
+/// The position is stored, because a scan from the first row would pass all earlier deletions again.
+fn sweep_retired(view: &dyn View, rows_max: usize) -> Result<Sweep, Fault> {
+    let first = match view.get(keys::SWEEP)? {
+        Some(row) if row == [VERSION_RETIRED][..] => return Ok(Sweep { batch: Batch::default(), done: true }),
+        Some(row) if row.starts_with(&[VERSION_RETIRED]) => row.slice(1..),
+        _ => Bytes::new(),
+    };
+    let mut rest = retired::discarded(view, first);
+    let deleted = rest.by_ref().take(rows_max.max(1)).map(|found| Ok((found?.0, None)));
+    let mut rows = deleted.collect::<Result<Vec<_>, Fault>>()?;
+    let next = rest.next().transpose()?.map(|(row_key, _)| row_key).unwrap_or_default();
+    rows.push((Bytes::from_static(keys::SWEEP), Some([&[VERSION_RETIRED], &next[..]].concat().into())));
+    Ok(Sweep { batch: Batch::joined([Batch { rows }]), done: next.is_empty() })
 }
 
 fn sweep_event(

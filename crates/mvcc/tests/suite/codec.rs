@@ -8,12 +8,13 @@ use mvcc::{
     CompareTarget, DeleteRange, DeleteResult, Identity, Import, ImportChanges, ImportCursor, ImportEvent, ImportLeases,
     ImportUser, ImportUsers, KeyValue, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseGrantResult, LeaseInstance,
     LeaseRevoke, LeaseStep, MemberChange, MemberRecord, MemberStep, Op, OpOutcome, OpResult, Outcome, OutcomeResult,
-    Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder, SortTarget, Stamped,
-    TopologyChange, Txn, TxnResult,
+    Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder, SortTarget, SplitOpening,
+    SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch, Stamped, TopologyChange, Txn, TxnResult,
 };
 
 use crate::group::Group;
 use crate::import::{import, standby};
+use crate::split::step;
 use crate::store::{Store, bytes, delete, put, put_leased, put_of};
 
 /// Both directions of one format.
@@ -121,8 +122,8 @@ pub(crate) fn import_steps() -> [(Import, &'static [u8]); 8] {
 
 #[test]
 fn imports_have_these_bytes() {
-    for (step, golden) in import_steps() {
-        check_command(&import(step), &[b"\x01\x16", golden].concat());
+    for (next, golden) in import_steps() {
+        check_command(&import(next), &[b"\x01\x16", golden].concat());
     }
     let result = OutcomeResult::Import(ImportCursor { revision: Revision(3), events: 1 });
     check_outcome(&Outcome { revision: Revision(3), result }, b"\x01\x06\x14\x06\x01");
@@ -134,6 +135,65 @@ fn imports_have_these_bytes() {
     assert_eq!(row(&store, b"mimport/held\0\0\0\0"), &b"\x01\x01\x01k\x08"[..]);
     store.apply(&import(Import::Finish(Revision(3))));
     assert_eq!(row(&store, b"mimport/end"), &b"\x06"[..]);
+}
+
+/// One step of each kind, with its bytes after the kind of the command.
+pub(crate) fn split_steps() -> [(SplitStep, &'static [u8]); 8] {
+    let (from, to) = (ImportCursor::after(Revision(1)), ImportCursor::after(Revision(2)));
+    let events = vec![ImportEvent::Put(KeyValue { mod_revision: Revision(2), version: 1, ..kv() })];
+    let (rules, versions) = (bytes("\x01p\x01r\0"), bytes("\x02\x02"));
+    let opening = SplitOpening {
+        revision: Revision(2),
+        compacted: Revision(-1),
+        lease_number: 300,
+        has_sealed_copies: true,
+        rules,
+        versions,
+    };
+    let change = TopologyChange { version: 7, topology: bytes("t"), founders: Vec::new(), step: None };
+    let switch =
+        SplitSwitch { change, attempt: 1, source: GroupId(0), targets: vec![GroupId(1), GroupId(300)], rules: 0 };
+    [
+        (SplitStep::Begin { attempt: 1, rules: 300 }, b"\x01\x01\xac\x02"),
+        (SplitStep::Seal { attempt: 1 }, b"\x02\x01"),
+        (SplitStep::Receive { floor: Revision(-1) }, b"\x05\x01"),
+        (SplitStep::Copy(ImportChanges { from, to, events }), b"\x06\x02\0\x04\0\x01\0\x01k\x04\x04\x02\0\x01v"),
+        (SplitStep::Open(opening), b"\x07\x04\x01\xac\x02\x01\x05\x01p\x01r\0\x02\x02\x02"),
+        (SplitStep::Switch(switch), b"\x08\x07\x01t\0\0\x01\0\x02\x01\xac\x02\0"),
+        (SplitStep::Reopen { attempt: 300 }, b"\x03\xac\x02"),
+        (SplitStep::Retire, b"\x04"),
+    ]
+}
+
+#[test]
+fn splits_have_these_bytes() {
+    for (next, golden) in split_steps() {
+        let command = step(next);
+        check_command(&command, &[b"\x01\x17", golden].concat());
+        assert!(mvcc::is_split(&command.encode()) && !mvcc::is_import(&command.encode()));
+    }
+    let source = SplitSource { attempt: 300, floor: Revision(-1), has_floor_events: true, rules: 2 };
+    let seal = SplitSeal { revision: Revision(2), last: Revision(3), is_drained: false };
+    for (state, golden) in [
+        (SplitState::Unused, &b"\0"[..]),
+        (SplitState::Receiving(ImportCursor { revision: Revision(3), events: 1 }), b"\x01\x06\x01"),
+        (SplitState::Opened, b"\x02"),
+        (SplitState::Copying(source), b"\x03\xac\x02\x01\x01\x02"),
+        (SplitState::Sealed(source, seal), b"\x04\xac\x02\x01\x01\x02\x04\x06\0"),
+        (SplitState::Reopened { attempt: 1 }, b"\x05\x01"),
+        (SplitState::Retired, b"\x06"),
+    ] {
+        let outcome = Outcome { revision: Revision(3), result: OutcomeResult::Split(state) };
+        check_outcome(&outcome, &[b"\x01\x06\x15", golden].concat());
+    }
+
+    let mut store = Group::open(&Default::default(), 1);
+    store.apply_at(2, put("k", "v"));
+    store.apply(&step(SplitStep::Retire));
+    let piece = mvcc::sweep(&*store.view(), 2).unwrap();
+    assert!(piece.batch.rows.contains(&(bytes("msweep"), Some(bytes("\x02s")))) && !piece.done);
+    store.sweep(2);
+    assert_eq!(store.view().get(b"msweep"), Ok(Some(bytes("\x02"))));
 }
 
 #[test]

@@ -244,11 +244,12 @@ fn a_lone_member_salvages_whole_transactions() {
         }
         world.parts[0].apply_at(20, put("z", "1"));
         let shared = mvcc::Engine::view(&**world.parts[0].engine.shared()).into();
-        let found = mvcc::range(&mvcc::cross_partition::salvage(&shared, &groups).unwrap(), &span("a", "zz")).unwrap();
+        let found =
+            mvcc::range(&mvcc::cross_partition::salvage(&shared, &groups, &[]).unwrap(), &span("a", "zz")).unwrap();
         let keys: String = found.result.kvs.iter().map(|kv| char::from(kv.key[0])).collect();
         assert_eq!(keys, expected, "{protocol}: {steps}");
         // A partition that is given up does not roll the others back.
-        let alone = mvcc::cross_partition::salvage(&shared, &groups[..1]).unwrap();
+        let alone = mvcc::cross_partition::salvage(&shared, &groups[..1], &[]).unwrap();
         assert_eq!(mvcc::range(&alone, &get("z")).unwrap().result.count, 1, "{protocol}: {steps}");
     }
 }

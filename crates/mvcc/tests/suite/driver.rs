@@ -210,7 +210,7 @@ impl Driver {
         prop_assert_eq!(fault(mvcc::leases(&*view))?, expected);
         for id in [7, -1, i64::MAX].map(LeaseId) {
             prop_assert_eq!(fault(mvcc::lease(&*view, id))?, self.model.leases.get(&id).cloned());
-            prop_assert_eq!(fault(mvcc::attached(&*view, id, usize::MAX))?, Some(self.model.attached(id)));
+            prop_assert_eq!(mvcc::attached(&*view, id, usize::MAX), Ok(Some(self.model.attached(id))));
         }
         Ok(())
     }

@@ -5,9 +5,11 @@ use mvcc::{Command, Engine, Machine, MemEngine, Outcome, OutcomeResult};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
-use crate::codec::import_steps;
+use crate::codec::{import_steps, split_steps};
 use crate::generate;
+use crate::group::Group;
 use crate::import::{import, standby};
+use crate::split::step;
 
 /// Encoded commands of every kind.
 fn commands() -> Vec<Vec<u8>> {
@@ -45,6 +47,27 @@ fn a_step_of_an_import_is_executed_or_refused() {
         for (group, floor) in [(0, -1), (0, 2), (1, -1)] {
             let mut store = standby(&Default::default(), group, base::Revision(floor));
             store.apply(&command);
+            assert_eq!(Machine::open(&store.engine), Ok(store.machine));
+        }
+    });
+}
+
+/// Each input is applied after each prefix of the valid steps, as a source in group 0 and as a target.
+#[test]
+fn a_step_of_a_split_is_executed_or_refused() {
+    let steps = split_steps().map(|(next, _)| step(next));
+    let fuzz = fuzz::Fuzz::new("split", env!("CARGO_MANIFEST_DIR")).slow(8);
+    steps.iter().map(Command::encode).fold(fuzz, fuzz::Fuzz::seed).run(|input| {
+        let Ok(command @ Command::Split(_)) = Command::decode(Bytes::copy_from_slice(input)) else { return };
+        assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
+        for (group, before) in [(0, 0..0), (0, 0..2), (1, 0..0), (1, 2..3), (1, 2..4)] {
+            let mut store = Group::open(&Default::default(), group);
+            let commands: Vec<_> = steps[before].iter().chain([&command]).cloned().collect();
+            match store.try_apply_all(&commands) {
+                Ok((outcome, _)) => assert_eq!(Outcome::decode(outcome.encode()), Ok(outcome)),
+                // An opening may name a cluster version that this release does not know.
+                Err(fault) => assert!(matches!(fault, base::Fault::Refused(_)), "{fault}"),
+            }
             assert_eq!(Machine::open(&store.engine), Ok(store.machine));
         }
     });

@@ -29,4 +29,6 @@ mod rules;
 #[cfg(test)]
 mod snapshots;
 #[cfg(test)]
+mod split;
+#[cfg(test)]
 mod store;

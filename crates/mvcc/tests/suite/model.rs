@@ -224,7 +224,7 @@ impl Model {
                 return Ok(OutcomeResult::ClusterVersion);
             }
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
-            Command::ReserveRevisions(_) | Command::Topology(_) | Command::Import(_) => {
+            Command::ReserveRevisions(_) | Command::Topology(_) | Command::Import(_) | Command::Split(_) => {
                 unreachable!("they have tests of their own")
             }
             Command::Stamped(_) | Command::LeaseStep(_) | Command::Transaction(_) | Command::Rule(_) => {
@@ -551,6 +551,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::ReserveRevisions(_)
         | Command::Topology(_)
         | Command::Import(_)
+        | Command::Split(_)
         | Command::Rule(_)
         | Command::Auth(_)
         | Command::ByUser(_)

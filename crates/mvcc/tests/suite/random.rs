@@ -83,6 +83,7 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::ReserveRevisions
                 | OutcomeResult::Topology(_)
                 | OutcomeResult::Import(_)
+                | OutcomeResult::Split(_)
                 | OutcomeResult::LeaseSeal(_)
                 | OutcomeResult::Auth
                 | OutcomeResult::Rule

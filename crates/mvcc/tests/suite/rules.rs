@@ -11,5 +11,6 @@ mod leases;
 mod members;
 mod reads;
 mod refounding;
+mod splits;
 mod transactions;
 mod writes;

@@ -99,7 +99,7 @@ impl Part {
 /// What a command may read and write in its store. Where that is not known before, it is everything.
 #[must_use]
 pub fn footprint(command: &Command) -> Footprint {
-    locks_for(command.needs())
+    if matches!(command, Command::Split(_)) { Footprint::default() } else { locks_for(command.needs()) }
 }
 
 fn locks_for(needs: Vec<Need>) -> Footprint {

@@ -13,6 +13,7 @@ use txn::{Entry, Outcome, Progress, Record, Txn};
 use super::evaluation::{Evaluation, choose_branches};
 use crate::apply::machine::{Machine, TxnRecords, txn_records};
 use crate::metadata::import::import_state;
+use crate::metadata::split::without_split;
 use crate::model::command::Command;
 use crate::model::reject::ReadError;
 use crate::read::multi_partition::Joined;
@@ -22,37 +23,49 @@ use crate::store::staged::Staged;
 use crate::store::state::{State, state};
 
 /// The partitions in a view of their engine, with all open transactions ended, at the highest revision that shows no
-/// transaction in part.
+/// transaction in part. The `retired` sources of splits contribute only what they know about transactions. A partition
+/// that is sealed for an unfinished split is read like any other.
 ///
 /// # Errors
-/// The store is corrupt.
-pub fn salvage(shared: &Arc<dyn View>, partitions: &[GroupId]) -> Result<Joined, Fault> {
-    salvage_from(&partitions.iter().map(|group| (*group, Arc::clone(shared))).collect())
+/// The store is corrupt, or one of the `partitions` is retired or is the incomplete target of a split.
+pub fn salvage(shared: &Arc<dyn View>, partitions: &[GroupId], retired: &[GroupId]) -> Result<Joined, Fault> {
+    let engines = |groups: &[GroupId]| groups.iter().map(|group| (*group, Arc::clone(shared))).collect();
+    salvage_from(&engines(partitions), &engines(retired))
 }
 
 /// Like [`salvage`], with each partition in a view of the engine that holds it. A transaction keeps its writes in these
 /// partitions even if it had others in a partition that is not among them.
 ///
 /// # Errors
-/// The store is corrupt.
-pub fn salvage_from(engines: &BTreeMap<GroupId, Arc<dyn View>>) -> Result<Joined, Fault> {
-    let read = |group: &GroupId| Ok((*group, txn_records(&*Space::of(*group)?.part_of(&engines[group]))?));
-    let kept = RecordsByGroup(engines.keys().map(read).collect::<Result<_, Fault>>()?);
+/// As [`salvage`].
+pub fn salvage_from(
+    engines: &BTreeMap<GroupId, Arc<dyn View>>,
+    retired: &BTreeMap<GroupId, Arc<dyn View>>,
+) -> Result<Joined, Fault> {
+    let read = |(group, engine): (&GroupId, _)| Ok((*group, txn_records(&*Space::of(*group)?.part_of(engine))?));
+    let kept = RecordsByGroup(retired.iter().chain(engines).map(read).collect::<Result<_, Fault>>()?);
     let (mut stores, mut newest, mut floor) = (Vec::new(), State::FRESH.revision, State::FRESH.revision);
     // On a standby, a transaction has no record, and is whole up to the revision that every partition has imported.
     let mut imported = Revision(i64::MAX);
-    for (group, here) in &kept.0 {
+    for (group, here) in kept.0.iter().filter(|(group, _)| engines.contains_key(group)) {
         let open = here.records.iter().filter(|record| matches!(record.progress, Progress::Open { .. }));
         let ends = open.map(|record| Entry::Finish(record.txn.clone(), kept.outcome(&record.txn)));
-        let store = after(&engines[group], Space::of(*group)?, ends)?;
+        let store = without_split(after(&engines[group], Space::of(*group)?, ends)?)?;
         let state = state(&*store)?;
+        if state.check_readable().is_err() {
+            return Err(Fault::Refused(format!(
+                "this replica of partition {} lacks its keys because of a split: use the data of a member that has \
+                 applied the whole split",
+                group.0
+            )));
+        }
         (newest, floor) = (newest.max(state.revision), floor.max(state.compacted));
         if import_state(&*store)?.is_some() {
             imported = imported.min(state.revision);
         }
         stores.push(store);
     }
-    let revision = kept.first_torn().map_or(newest, |torn| Revision(torn.0 - 1));
+    let revision = kept.first_torn(|group| engines.contains_key(group)).map_or(newest, |torn| Revision(torn.0 - 1));
     Joined::new(stores, revision.min(imported).max(floor)).map_err(|error| match error {
         ReadError::Fault(fault) => fault,
         ReadError::Reject(reject) => unreachable!("a revision at or above all floors was rejected: {reject}"),
@@ -109,12 +122,13 @@ impl RecordsByGroup {
         accepted.max_by_key(|(attempt, _)| *attempt).map(|(_, outcome)| outcome.clone())
     }
 
-    /// The lowest revision of a transaction that one partition has written, and whose prepare another one lacks.
-    fn first_torn(&self) -> Option<Revision> {
+    /// The lowest revision of a transaction that one partition has written, and whose prepare a live one lacks. The
+    /// targets of a retired one have all its commits, however far its own replica lags.
+    fn first_torn(&self, is_live: impl Fn(&GroupId) -> bool) -> Option<Revision> {
         let torn = |Record { txn, progress, .. }: &Record| {
             let Progress::Closed(Outcome::Committed { revision, .. }) = progress else { return None };
             let is_unforgotten = |group| self.0.get(group).is_some_and(|there| txn.begin > there.floor);
-            let lacks = |group| is_unforgotten(group) && self.record(*group, txn).is_none();
+            let lacks = |group| is_live(group) && is_unforgotten(group) && self.record(*group, txn).is_none();
             txn.participants().iter().any(lacks).then_some(*revision)
         };
         self.0.values().flat_map(|here| &here.records).filter_map(torn).min()

@@ -17,6 +17,7 @@ use crate::model::command::AlarmChange;
 use crate::model::outcome::OutcomeResult;
 use crate::model::reject::Reject;
 use crate::model::rule_step::RuleStep;
+use crate::store::cluster_version::VersionHistory;
 use crate::store::keys;
 
 impl Apply<'_> {
@@ -45,10 +46,14 @@ impl Apply<'_> {
     pub(super) fn raise_cluster_version(&mut self, to: ClusterVersion) -> Result<OutcomeResult, Fault> {
         let mut versions = self.versions.as_ref().unwrap_or(&self.machine.versions).clone();
         if versions.raise(to, self.state.revision)? {
-            self.staged.put(Bytes::from_static(keys::CLUSTER_VERSION), versions.encode());
-            self.versions = Some(versions);
+            self.set_versions(versions);
         }
         Ok(OutcomeResult::ClusterVersion)
+    }
+
+    pub(super) fn set_versions(&mut self, versions: VersionHistory) {
+        self.staged.put(Bytes::from_static(keys::CLUSTER_VERSION), versions.encode());
+        self.versions = Some(versions);
     }
 
     pub(super) fn step_rule(&mut self, step: &RuleStep) -> OutcomeResult {

@@ -17,6 +17,7 @@ use crate::metadata::{lease, reserved_revisions};
 use crate::model::import::codec::write_events;
 use crate::model::import::{Import, ImportChanges, ImportCursor, ImportEvent, ImportUsers, NUMBER_MAX};
 use crate::model::reject::{ReadError, Reject};
+use crate::model::split::SplitState;
 use crate::store::engine::View as _;
 use crate::store::keys;
 
@@ -27,7 +28,7 @@ impl Apply<'_> {
         self.import
     }
 
-    /// Makes the store import from its revision on. No log entry does this: it is for a store that no cluster has used.
+    /// Makes the store import from its revision on. It is for a store that no cluster has used.
     ///
     /// `floor` is the compaction floor of the source. If it is above the store's revision, the store must not be read
     /// until the cursor has reached it.
@@ -47,7 +48,7 @@ impl Apply<'_> {
 
     /// Returns the cursor after the step.
     pub(crate) fn step_import(&mut self, step: &Import) -> Result<ImportCursor, ReadError> {
-        let mut state = self.import.ok_or(Reject::NotImporting)?;
+        let mut state = self.import.filter(|_| !self.is_receiving()).ok_or(Reject::NotImporting)?;
         match step {
             Import::Changes(changes) | Import::Record(changes) if changes.from != state.cursor => {}
             Import::Changes(_) | Import::Record(_) if state.is_frozen() => return Err(Reject::ImportFrozen.into()),
@@ -70,7 +71,7 @@ impl Apply<'_> {
             Import::Open { .. } if self.machine.space.is_first() => return Err(Reject::ImportMalformed.into()),
             Import::Open { revision, number } => {
                 self.check_end(&state, *revision)?;
-                self.open_partition(|_| Ok(*number))?;
+                self.open_partition(|_| Ok(*number), false)?;
                 return Ok(ImportCursor::after(*revision));
             }
         }
@@ -78,17 +79,23 @@ impl Apply<'_> {
         Ok(state.cursor)
     }
 
-    fn set_import(&mut self, state: ImportState) {
+    pub(super) fn set_import(&mut self, state: ImportState) {
+        if let SplitState::Receiving(cursor) = &mut self.state.split {
+            *cursor = state.cursor;
+        }
         self.staged.put(Bytes::from_static(keys::IMPORT), state.encode());
         self.import = Some(state);
     }
 
     pub(super) fn end_import(&mut self) -> Result<(), Fault> {
         self.import = None;
+        if self.is_receiving() {
+            self.state.split = SplitState::Opened;
+        }
         self.staged.delete_all(keys::import_bounds())
     }
 
-    fn import_changes(&mut self, state: &mut ImportState, changes: &ImportChanges) -> Result<(), ReadError> {
+    pub(super) fn import_changes(&mut self, state: &mut ImportState, changes: &ImportChanges) -> Result<(), ReadError> {
         let ImportChanges { from, to, .. } = *changes;
         let Plan { compacted, mut released, complete, held, held_bytes } = Plan::new(&self.staged, state, changes)?;
         // Sub numbers need not be consecutive. These are above those of earlier commands, whatever their events were.
@@ -117,7 +124,9 @@ impl Apply<'_> {
     /// Writes all events of one revision.
     fn write_revision(&mut self, events: &[ImportEvent]) -> Result<(), Fault> {
         let place = (events[0].revision().0, 0);
-        let mut writer = Writer::new(&mut self.staged, &mut self.state, place, self.changes.is_some());
+        // Watches have received these events from the source of the split.
+        let is_watched = self.changes.is_some() && !self.is_receiving();
+        let mut writer = Writer::new(&mut self.staged, &mut self.state, place, is_watched);
         events.iter().try_for_each(|event| writer.import(event))?;
         let written = writer.finish();
         self.keep(written);

@@ -75,8 +75,13 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Ends the import of a partition. It gets a copy of each lease of its keys, numbered by `number_of`.
-    pub(super) fn open_partition(&mut self, number_of: impl Fn(LeaseId) -> Result<u64, Fault>) -> Result<(), Fault> {
+    /// Ends the import of a partition. It gets a copy of each lease of its keys, numbered by `number_of`, and
+    /// sealed if `is_sealed`.
+    pub(super) fn open_partition(
+        &mut self,
+        number_of: impl Fn(LeaseId) -> Result<u64, Fault>,
+        is_sealed: bool,
+    ) -> Result<(), Fault> {
         let attached = lease::attached_leases(&self.staged, LeaseId(i64::MIN), usize::MAX)?;
         for copy in lease::leases(&self.staged)? {
             if attached.binary_search(&copy.id).is_err() {
@@ -85,7 +90,7 @@ impl Apply<'_> {
             }
         }
         for id in attached {
-            self.put_granted(Lease { id, instance: number_of(id)?, ..Lease::default() });
+            self.put_granted(Lease { id, instance: number_of(id)?, is_sealed, ..Lease::default() });
         }
         self.end_import()
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::Apply;
 use crate::metadata::lease::{self, Lease, LeaseChange, lease};
+use crate::metadata::split::retired_groups;
 use crate::model::command::{LeaseInstance, LeaseRevoke, LeaseStep};
 use crate::model::outcome::OutcomeResult;
 use crate::model::reject::{ReadError, Reject};
@@ -60,8 +61,8 @@ impl Apply<'_> {
     }
 
     fn note_partitions(&mut self, notes: &[(LeaseInstance, GroupId)]) -> Result<u64, Fault> {
-        let mut written = 0;
-        for (expected, partition) in notes {
+        let (mut written, retired) = (0, retired_groups(&self.staged)?);
+        for (expected, partition) in notes.iter().filter(|(_, partition)| !retired.contains(partition)) {
             let Some(mut found) = self.open_lease(expected)? else { continue };
             found.note(*partition, lease::next_instance(&mut self.staged)?);
             self.staged.put(keys::lease(found.id).into(), found.encode());

@@ -17,6 +17,7 @@ mod leases;
 mod members;
 mod planted;
 mod refound;
+mod split;
 mod txn_participant;
 
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use crate::model::outcome::{
 };
 use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
+use crate::model::split::SplitState;
 use crate::model::validate::Limits;
 use crate::read::key_counts::Buckets;
 use crate::store::cluster_version::VersionHistory;
@@ -81,7 +83,7 @@ impl Machine {
 
     pub(crate) fn of_view(view: &dyn View, space: Space) -> Result<Self, Fault> {
         let state = state(view)?;
-        let buckets = Buckets::load(view, state.keys)?;
+        let buckets = if state.is_retired() { Buckets::default() } else { Buckets::load(view, state.keys)? };
         let (alarms, reserve) = (alarms(view)?, Reserve::load(view)?);
         let (versions, auth) = (VersionHistory::load(view)?, Arc::new(Auth::load(view)?));
         let rules = Arc::new(AddedRules::load(view)?);
@@ -145,7 +147,10 @@ impl Machine {
         assert!(shown == self.state, "the view shows {shown:?}, the machine is at {:?}", self.state);
         let state = self.state;
         let response_bytes_left = limits::ANSWERS_BYTES_MAX;
-        let staged = Staged::new(self.buckets.over(view));
+        let mut staged = Staged::new(self.buckets.over(view));
+        if state.is_retired() {
+            staged.hide_keys();
+        }
         let (lease_changes, alarms, reserve) = (Vec::new(), self.alarms.clone(), self.reserve);
         let (auth, rules) = (Arc::clone(&self.auth), Arc::clone(&self.rules));
         let (prepared, import) = (self.prepared.clone(), self.import);
@@ -167,6 +172,7 @@ impl Machine {
             import,
             members_changed: false,
             topology_changed: false,
+            has_switched: false,
             stamp: None,
             response_bytes_left,
             broken: false,
@@ -194,6 +200,7 @@ pub struct Apply<'a> {
     import: Option<ImportState>,
     members_changed: bool,
     topology_changed: bool,
+    has_switched: bool,
     /// The revision of the stamped command in progress, and the number of events at it so far.
     stamp: Option<(i64, u32)>,
     /// The bytes of pairs that the responses of this batch may still contain in total.
@@ -290,7 +297,7 @@ impl Apply<'_> {
     /// Runs a command at its stamped revision, or else at the next revision.
     fn at_its_revision(&mut self, command: &Command, budget: &mut Budget) -> Result<OutcomeResult, ReadError> {
         if self.import.is_some() && command.is_refused_by_standby() {
-            return Err(Reject::Importing.into());
+            return Err(if self.is_receiving() { Reject::Moved } else { Reject::Importing }.into());
         }
         let Command::Stamped(stamped) = command else {
             if !self.machine.space.is_first() && command.needs_revision() {
@@ -309,6 +316,11 @@ impl Apply<'_> {
             }
             apply.dispatch(&stamped.command, budget)
         })
+    }
+
+    /// Whether the store imports as the target of a split, rather than as a standby.
+    const fn is_receiving(&self) -> bool {
+        matches!(self.state.split, SplitState::Receiving(_))
     }
 
     /// Whether a sender that knew only `known` rules may have routed these keys to the wrong partition.
@@ -330,6 +342,9 @@ impl Apply<'_> {
     /// Whatever does not fit into the budget is left out of the result.
     fn dispatch(&mut self, command: &Command, budget: &mut Budget) -> Result<OutcomeResult, ReadError> {
         command.validate(&Limits::SHARED)?;
+        if self.is_sealed_against(command) {
+            return Err(Reject::Moved.into());
+        }
         let command = self.permitted(command)?;
         let reserved = self.admit(command)?;
         let result = self.perform(command, budget)?;
@@ -380,6 +395,7 @@ impl Apply<'_> {
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,
             Command::Import(step) => OutcomeResult::Import(self.step_import(step)?),
+            Command::Split(step) => self.step_split(step)?,
             Command::Rule(step) => self.step_rule(step),
             Command::ByUser(_) | Command::Stamped(_) => panic!("a wrapped command contains another wrapper"),
         })
@@ -482,6 +498,9 @@ impl Apply<'_> {
             changes = self.machine.held_back.release(changes, self.state.revision);
         }
         self.machine.prepared = self.prepared;
+        if self.state.is_retired() {
+            (self.machine.buckets, self.machine.held_back) = Default::default();
+        }
         (batch, changes)
     }
 }

@@ -13,6 +13,7 @@ use txn::{Entry, Outcome, Progress};
 use super::{Apply, txn_records};
 use crate::metadata::lease::{self, Lease};
 use crate::metadata::partition_rules::{AddedRules, RuleFate};
+use crate::metadata::split::retired_groups;
 use crate::model::command::DeleteRange;
 use crate::model::reject::ReadError;
 use crate::model::response_budget::Budget;
@@ -34,13 +35,19 @@ impl Apply<'_> {
         // A leader without a majority may have appended writes with later revisions before it stepped down.
         let revision = revision.max(self.state.newest()).max(self.state.compacted);
         self.raise_cluster_version(level(cluster)?)?;
+        if retired_groups(cluster)?.contains(&self.machine.space.group()) {
+            // Even the seal may be lost. Members with an outdated map must not use the store again.
+            self.retire()?;
+        }
         if self.import.is_some() {
             // The entry that ended the import is lost. A copy without a note gets number 0, and is ended below.
             let group = self.machine.space.group();
             let noted = |lease: Lease| lease.noted.into_iter().find(|(partition, _)| *partition == group);
-            self.open_partition(|id| Ok(lease::lease(cluster, id)?.and_then(noted).map_or(0, |(_, number)| number)))?;
+            let number_of = |id| Ok(lease::lease(cluster, id)?.and_then(noted).map_or(0, |(_, number)| number));
+            self.open_partition(number_of, false)?;
         }
-        let (moved, ended) = (self.learn_rules(cluster)?, self.ended_copies(cluster)?);
+        let moved = self.learn_rules(cluster)?;
+        let ended = if self.state.is_retired() { Vec::new() } else { self.ended_copies(cluster)? };
         if !(moved.is_empty() && ended.is_empty()) {
             // They may have locked the keys that are about to be deleted.
             self.abort_open_transactions()?;
@@ -54,7 +61,9 @@ impl Apply<'_> {
         })?;
         self.state.compacted = revision;
         // A delayed copy may belong to a lease whose end is lost. Leases that still exist get new numbers.
-        self.raise_counter(keys::LEASES_ENDED, lease::granted(cluster)?)?;
+        if !self.state.is_retired() {
+            self.raise_counter(keys::LEASES_ENDED, lease::granted(cluster)?)?;
+        }
         // Transactions whose records are lost count as forgotten, so a request to commit one is not a fault.
         self.raise_counter(keys::TXN_FLOOR, revision.0.unsigned_abs())
     }
@@ -111,7 +120,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn raise_counter(&mut self, row_key: &'static [u8], to: u64) -> Result<(), Fault> {
+    pub(super) fn raise_counter(&mut self, row_key: &'static [u8], to: u64) -> Result<(), Fault> {
         if to > lease::counter(&self.staged, row_key)? {
             self.staged.put(Bytes::from_static(row_key), lease::encode_counter(to));
         }

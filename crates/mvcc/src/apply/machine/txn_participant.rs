@@ -94,6 +94,11 @@ impl Prepared {
         self.0.is_empty()
     }
 
+    /// Whether one of them has prepared at or below `revision`.
+    pub(super) fn has_any_through(&self, revision: Revision) -> bool {
+        self.0.first().is_some_and(|(prepared, _)| *prepared <= revision)
+    }
+
     fn follow(&mut self, record: &Record) {
         let Some(vote) = &record.vote else { return };
         match record.progress {
@@ -110,7 +115,8 @@ impl Prepared {
 
 impl HeldBack {
     pub(super) fn load(view: &dyn View, state: &State) -> Result<Self, Fault> {
-        let changes = if state.ahead > 0 { history::changes_ahead(view, state)? } else { Vec::new() };
+        let has_changes = state.ahead > 0 && !state.is_retired();
+        let changes = if has_changes { history::changes_ahead(view, state)? } else { Vec::new() };
         Ok(Self(changes.into_iter().map(|change| (change.revision, change)).collect()))
     }
 
@@ -142,6 +148,7 @@ impl Apply<'_> {
         let answer = txn::apply(&mut Records(self), entry, revision)?;
         let record = entry.txn().map(|txn| Records(self).record(txn.id)).transpose()?.flatten();
         self.txn_steps.push(TxnStep { entry: entry.clone(), answer, record });
+        self.drain(None);
         if self.stamp.is_none() {
             self.place(self.state.newest());
         }
@@ -241,7 +248,7 @@ impl Store for Records<'_, '_> {
 
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault> {
         let part = decoded(b"of a prepared transaction", operations.clone(), Part::decode)?;
-        if self.0.have_moved(part.rules(), || part.needs()) {
+        if self.0.refuses_prepares() || self.0.have_moved(part.rules(), || part.needs()) {
             return Ok(cross_partition::Evaluation::refusing(&part, Reject::Moved).encode());
         }
         Ok(cross_partition::evaluate(&self.0.staged, &self.0.state, &part)?.encode())
@@ -250,6 +257,11 @@ impl Store for Records<'_, '_> {
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {
         let part = decoded(b"of a prepared transaction", operations.clone(), Part::decode)?;
         let chosen = decoded(b"of a committed transaction", branch.clone(), Chosen::decode)?;
+        if self.0.state.is_retired() {
+            // Only after a recovery has lost the end of the log: the targets have these writes.
+            return Ok(());
+        }
+        self.0.drain(Some(revision));
         self.0.at(revision, |apply| apply.write_chosen(&part, &chosen))
     }
 }

@@ -13,6 +13,7 @@ use crate::model::reject::{ReadError, Reject};
 use crate::model::span::Span;
 use crate::store::engine::View;
 use crate::store::keys;
+use crate::store::state::state;
 
 /// The end of the key range that a permission covers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -130,7 +131,8 @@ impl Auth {
         (from, to): (Bound<Bytes>, Bound<Bytes>),
         view: &dyn View,
     ) -> Result<(), ReadError> {
-        if Self::is_root(user) {
+        // The keys of a retired store are checked in its targets.
+        if Self::is_root(user) || state(view)?.is_retired() {
             return Ok(());
         }
         for row in view.scan(from, to) {

@@ -56,6 +56,7 @@ impl Command {
             | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Import(_)
+            | Self::Split(_)
             | Self::Auth(_) => needs.push(Need::Root),
             Self::ByUser(request) => return request.command.needs(),
             Self::Stamped(stamped) => return stamped.command.needs(),
@@ -80,6 +81,7 @@ impl Command {
             | Self::ReserveRevisions(_)
             | Self::Topology(_)
             | Self::Rule(_)
+            | Self::Split(_)
             | Self::ClusterVersion(_) => false,
             Self::ByUser(_) | Self::Import(_) => true,
             Self::Stamped(stamped) => stamped.command.is_of_clients(),

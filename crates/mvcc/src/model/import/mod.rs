@@ -52,7 +52,7 @@ pub enum Import {
 }
 
 /// A position in the history of the source.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ImportCursor {
     /// All events up to this revision precede the position.
     pub revision: Revision,

@@ -268,7 +268,7 @@ fn a_snapshot_of_partitions_without_a_leader_has_whole_revisions_and_their_lease
     let [cluster, mut ahead, mut behind] = [0, 1, 2].map(|group| standby(&shared, group, NO_FLOOR));
     advance(&mut ahead, 3, &[created("a", 2, 7), created("half", 3, 0)]);
     advance(&mut behind, 2, &[created("b", 2, 8)]);
-    let partitions = mvcc::cross_partition::salvage(&shared.view().into(), &[GroupId(1), GroupId(2)]).unwrap();
+    let partitions = mvcc::cross_partition::salvage(&shared.view().into(), &[GroupId(1), GroupId(2)], &[]).unwrap();
     let saved = mvcc::Saved::new(mvcc::without_import(cluster.view()).unwrap(), partitions).unwrap();
     let state = mvcc::state(&saved).unwrap();
     assert_eq!((state.revision, state.keys, ttls(&saved)), (Revision(2), 2, vec![(7, 1), (8, 1)]));

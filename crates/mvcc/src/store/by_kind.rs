@@ -9,10 +9,10 @@ use bytes::Bytes;
 use crate::store::engine::{Scan, View, bounds_cross};
 
 /// Rows that no store has.
-pub(super) type Rows = BTreeMap<Bytes, Bytes>;
+pub(crate) type Rows = BTreeMap<Bytes, Bytes>;
 
 /// The rows between the bounds. `scan_kind` gets bounds that lie within one kind and do not cross.
-pub(super) fn scan<'a>(
+pub(crate) fn scan<'a>(
     from: Bound<Bytes>,
     to: Bound<Bytes>,
     scan_kind: impl Fn(u8, Bound<Bytes>, Bound<Bytes>) -> Scan<'a> + 'a,
@@ -24,17 +24,17 @@ pub(super) fn scan<'a>(
 }
 
 /// [`View::get`] by means of [`View::scan`].
-pub(super) fn get(view: &dyn View, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+pub(crate) fn get(view: &dyn View, key: &[u8]) -> Result<Option<Bytes>, Fault> {
     let key = Bytes::copy_from_slice(key);
     let found = view.scan(Bound::Included(key.clone()), Bound::Included(key)).next();
     found.transpose().map(|row| row.map(|(_, row)| row))
 }
 
-pub(super) fn of(rows: &Rows, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
+pub(crate) fn of(rows: &Rows, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
     Box::new(rows.range::<Bytes, _>((from, to)).map(|(row_key, row)| Ok((row_key.clone(), row.clone()))))
 }
 
-pub(super) fn nothing<'a>() -> Scan<'a> {
+pub(crate) fn nothing<'a>() -> Scan<'a> {
     Box::new(std::iter::empty())
 }
 
