@@ -13,7 +13,7 @@ use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::Full;
 use tracing::warn;
 
-use crate::config::{Config, GatewayUrls};
+use crate::config::{GatewayUrls, HttpConfig};
 use crate::gateway;
 use crate::http::{Cors, Guard, Refusal};
 use crate::shared::port::Port;
@@ -56,13 +56,13 @@ pub(super) enum Verdict {
 }
 
 impl Admission {
-    pub(crate) fn new(config: &Config, port: Arc<Port>, role: Role) -> Self {
-        let gateway_refusal = match (config.http.gateway, role) {
+    pub(crate) fn new(config: &HttpConfig, advertised_urls: &[String], port: Arc<Port>, role: Role) -> Self {
+        let gateway_refusal = match (config.gateway, role) {
             (GatewayUrls::All, _) | (GatewayUrls::HttpOnly, Role::HttpOnly) => None,
             (GatewayUrls::HttpOnly, Role::Clients) => Some(GATEWAY_ELSEWHERE),
             (GatewayUrls::None, _) => Some(GATEWAY_DISABLED),
         };
-        Self { port, role, guard: Guard::new(&config.http, &config.advertise_client_urls), gateway_refusal }
+        Self { port, role, guard: Guard::new(config, advertised_urls), gateway_refusal }
     }
 
     pub(super) fn check<B>(&self, request: &Request<B>, sender: Sender) -> Verdict {

@@ -25,9 +25,9 @@ use crate::state::MemberState;
 
 // These are looked up in every request, which is faster with a `HeaderName` than with a string.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+pub(crate) static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 /// etcd's Go client sends its major and minor version here.
-pub(super) static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+pub(crate) static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 /// The maximum number of digits in a timeout, according to the gRPC protocol.
 const DIGITS_MAX: usize = 8;
 
@@ -59,28 +59,38 @@ impl CallOptions {
     /// The conditions of a call; most calls have none.
     pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         let timeout = headers.get(&TIMEOUT).cloned();
-        let needs_leader = headers.get(&NEEDS_LEADER).is_some_and(|value| value == "true");
+        let needs_leader = needs_leader(headers);
         let is_before_3_6 = headers.get(&API_VERSION).is_some_and(|version| version == "3.4" || version == "3.5");
         (timeout.is_some() || needs_leader || is_before_3_6).then_some(Self { timeout, needs_leader, is_before_3_6 })
     }
 
-    /// Serves a call under its conditions, or responds with the error of the condition that fails.
-    pub(crate) async fn serve(self, leader: &LeaderWait, is_unary: bool, call: Serving<'_>) -> Response<AnswerBody> {
+    /// Serves a call under its conditions, or responds with the error of the condition that fails. Without
+    /// `leader`, the call itself checks for one.
+    pub(crate) async fn serve(
+        self,
+        leader: Option<&LeaderWait>,
+        is_unary: bool,
+        call: Serving<'_>,
+    ) -> Response<AnswerBody> {
         self.try_serve(leader, is_unary, call).await.unwrap_or_else(Status::into_http)
     }
 
     async fn try_serve(
         self,
-        leader: &LeaderWait,
+        leader: Option<&LeaderWait>,
         is_unary: bool,
         call: Serving<'_>,
     ) -> Result<Response<AnswerBody>, Status> {
         let timeout = self.timeout.as_ref().map(parse_timeout).transpose()?;
         // A timeout beyond the range of the clock is treated as no timeout.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (leadership, election_timeout) = (&leader.node_status.leadership, leader.election_timeout);
+        let leader =
+            leader.filter(|_| self.needs_leader).map(|wait| (&wait.node_status.leadership, wait.election_timeout));
         let responding = async {
-            if self.needs_leader && !leadership.is_known() && (is_unary || !leadership.begins(election_timeout).await) {
+            if let Some((leadership, election_timeout)) = leader
+                && !leadership.is_known()
+                && (is_unary || !leadership.begins(election_timeout).await)
+            {
                 return Err(Status::from(errors::no_leader()));
             }
             Ok(call.await)
@@ -95,7 +105,7 @@ impl CallOptions {
         if is_unary {
             return Ok(response);
         }
-        let missed = self.needs_leader.then(|| leadership.is_missed(election_timeout));
+        let missed = leader.map(|(leadership, election_timeout)| leadership.is_missed(election_timeout));
         let end = Box::pin(async move {
             tokio::select! {
                 () = if_any(deadline.map(sleep_until)) => errors::deadline_exceeded(),
@@ -104,6 +114,11 @@ impl CallOptions {
         });
         Ok(response.map(|inner| AnswerBody::from(tonic::body::Body::new(ConditionalBody { inner: Some(inner), end }))))
     }
+}
+
+/// Whether the client prefers an error to a response from a server without a leader.
+pub(crate) fn needs_leader(headers: &HeaderMap) -> bool {
+    headers.get(&NEEDS_LEADER).is_some_and(|value| value == "true")
 }
 
 async fn if_any(event: Option<impl Future<Output = ()>>) {

@@ -1,6 +1,7 @@
 //! Registers the gRPC services, with their message size limits and compression, and dispatches each call to one.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -15,41 +16,37 @@ use api::sinew::v1::partitions_server::PartitionsServer;
 use api::v3electionpb::election_server::ElectionServer;
 use api::v3lockpb::lock_server::LockServer;
 use base::limits;
-use futures_util::future::Either;
 use http::{Request, Response};
-use hyper::body::Incoming;
-use tokio::sync::watch;
 use tonic::Streaming;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, CompressionEncoding};
 use tonic::service::Routes;
-use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
+use tonic_health::pb::health_server::HealthServer;
 use tonic_prost::ProstCodec;
 use tower::Service as _;
 
 use crate::access::Access;
+use crate::access::caller::{CertificateName, Origin};
 use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::call_options::{CallOptions, LeaderWait};
 use crate::client_port::counted::{self, Received};
-use crate::client_port::open_calls::{self, OpenBody, OpenCalls};
+use crate::client_port::grpc_health::HealthService;
+use crate::client_port::open_calls::{self, OpenBody};
+use crate::client_port::service::{Common, Service};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
-use crate::client_port::{gzip, json_calls, streaming, unary};
-use crate::config::{ClientPing, Config};
+use crate::client_port::{gzip, streaming, unary};
+use crate::config::Config;
 use crate::errors;
-use crate::gateway::{self, Gateway};
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService, LockService,
     MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
 };
-use crate::http::Endpoints;
+use crate::http::{Endpoints, Health, HttpEndpoints as _, Probe};
 use crate::jobs::JobsService;
-use crate::metrics::Metrics;
 use crate::metrics::calls::{Call, Calls};
 use crate::request::{Authorizer, RequestPath};
 use crate::shared::call_timing;
-use crate::shared::clients::{Clients, Connection, ConnectionId};
-use crate::shared::readiness::Readiness;
+use crate::shared::clients::{Connection, ConnectionId};
 use crate::state::MemberState;
 use crate::watch::LocalHub;
 
@@ -81,17 +78,13 @@ type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> HandlerFutur
 /// Everything a client thread serves.
 pub(crate) struct Services {
     authorizer: Arc<Authorizer>,
-    pub(super) access: Arc<Access>,
-    pub(super) clients: Arc<Clients>,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) client_ping: ClientPing,
+    access: Arc<Access>,
+    common: Common,
     leader_wait: LeaderWait,
     slow_log: Arc<SlowLog>,
     endpoints: Endpoints,
-    pub(super) gateway: Gateway,
     watches: Arc<WatchService>,
     calls: Arc<Calls>,
-    pub(super) open: OpenCalls,
     /// The largest message of a request, in bytes.
     receive_max: usize,
     kv_calls: KvService,
@@ -110,7 +103,6 @@ pub(crate) struct Services {
     jobs: JobsServer<JobsService>,
     /// Health and reflection: seldom called, so they may take the longer way through a router.
     rest: Routes,
-    health: HealthReporter,
 }
 
 impl Services {
@@ -144,20 +136,16 @@ impl Services {
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
         let calls = state.metrics.calls.for_thread();
-        let (rest, health) = health_and_reflection();
+        let rest = health_and_reflection(Arc::new(Health::new(state, path)));
         Self {
             authorizer: Arc::clone(&path.authorizer),
             access: Arc::clone(&state.access),
-            clients: Arc::clone(&state.clients),
-            metrics: Arc::clone(&state.metrics),
-            client_ping: config.client_ping,
+            common: Common::new(&state.clients, &state.metrics, config.client_ping, receive_max),
             leader_wait: LeaderWait::new(config, state),
             slow_log: Arc::new(SlowLog::new(config, state)),
             endpoints: Endpoints::new(state, path),
-            gateway: Gateway::new(receive_max),
             watches: Arc::new(WatchService::new(config, state, path, hub)),
             calls,
-            open: OpenCalls::default(),
             receive_max,
             kv_calls,
             lease_calls,
@@ -174,37 +162,31 @@ impl Services {
             nodes,
             jobs,
             rest,
-            health,
+        }
+    }
+}
+
+impl Service for Services {
+    fn common(&self) -> &Common {
+        &self.common
+    }
+
+    fn identify<B>(&self, request: &mut Request<B>, address: SocketAddr, certificate: Option<&CertificateName>) {
+        if self.access.is_on() {
+            let call = request.uri().path().into();
+            request.extensions_mut().insert(Origin { address, call });
+            if let Some(certificate) = certificate.filter(|_| self.access.certificates_name_users) {
+                request.extensions_mut().insert(certificate.clone());
+            }
         }
     }
 
-    /// Makes gRPC's health service report `NOT_SERVING` until the member is ready.
-    pub(crate) async fn report_health(&self, readiness: watch::Receiver<Readiness>) {
-        self.health.set_service_status("", ServingStatus::NotServing).await;
-        tokio::spawn(report_readiness(self.health.clone(), readiness));
-    }
-
-    /// Serves a request received on a connection.
-    pub(super) fn respond(
-        self: Arc<Self>,
-        connection: &Arc<Connection>,
-        request: Request<Incoming>,
-    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
-        if gateway::is_path(request.uri().path()) {
-            // Boxed, so that it does not enlarge the future of every gRPC call.
-            Either::Left(Box::pin(json_calls::respond(self, Arc::clone(connection), request)))
-        } else {
-            Either::Right(self.call(connection, request.map(RequestBody::Direct)))
-        }
-    }
-
-    /// Serves a gRPC call, or a request for one of the [`Endpoints`].
-    pub(super) fn call(
+    fn call(
         self: Arc<Self>,
         connection: &Arc<Connection>,
         request: Request<RequestBody>,
     ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
-        let open = self.open.begin(&request);
+        let open = self.common.open.begin(&request);
         let is_grpc = request.method() == http::Method::POST;
         let version = request.headers().get(&super::call_options::API_VERSION);
         let call = if is_grpc && open.is_some() { self.calls.start(request.uri().path(), version) } else { None };
@@ -221,7 +203,9 @@ impl Services {
             Ok(open.hold(response, Some(timed)))
         }
     }
+}
 
+impl Services {
     fn dispatch(
         self: Arc<Self>,
         connection: ConnectionId,
@@ -269,7 +253,7 @@ impl Services {
                 None => serving.await.map(AnswerBody::Unary),
                 Some(options) => {
                     let serving = async { serving.await.map(AnswerBody::Unary) };
-                    Box::pin(options.serve(&self.leader_wait, true, Box::pin(serving))).await
+                    Box::pin(options.serve(Some(&self.leader_wait), true, Box::pin(serving))).await
                 }
             };
             Ok(counted::response(call, response))
@@ -297,7 +281,7 @@ impl Services {
             let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(AnswerBody::from) };
             let response = match options {
                 None => opening.await,
-                Some(options) => options.serve(&self.leader_wait, false, Box::pin(opening)).await,
+                Some(options) => options.serve(Some(&self.leader_wait), false, Box::pin(opening)).await,
             };
             Ok(counted::response(call, response))
         })
@@ -324,7 +308,7 @@ impl Services {
                 None => serving.await,
                 Some(options) => {
                     let is_unary = call.as_ref().is_some_and(Call::is_unary);
-                    options.serve(&self.leader_wait, is_unary, Box::pin(serving)).await
+                    options.serve(Some(&self.leader_wait), is_unary, Box::pin(serving)).await
                 }
             };
             Ok(counted::response(call, response))
@@ -334,7 +318,7 @@ impl Services {
     /// Whether the path of a request names a gRPC method.
     fn has_method<B>(&self, request: &Request<B>) -> bool {
         let path = request.uri().path();
-        path.starts_with(HEALTH) || path.starts_with(REFLECTION) || self.gateway.is_grpc_path(path)
+        is_health_or_reflection(path) || self.common.gateway.is_grpc_path(path)
     }
 
     async fn any(
@@ -367,7 +351,7 @@ impl Services {
             self.nodes.clone().call(request).await?
         } else if grpc && path.starts_with(JOBS) {
             self.jobs.clone().call(request).await?
-        } else if grpc && (path.starts_with(HEALTH) || path.starts_with(REFLECTION)) {
+        } else if grpc && is_health_or_reflection(path) {
             self.rest.clone().call(request.map(Body::new)).await?
         } else if is_grpc(&request) {
             tonic::Status::from(errors::unknown_method(path)).into_http()
@@ -378,39 +362,25 @@ impl Services {
     }
 }
 
-/// Makes gRPC's health service of one client thread report when the member is ready.
-async fn report_readiness(health: HealthReporter, mut readiness: watch::Receiver<Readiness>) {
-    // The sender lives as long as clients are served.
-    if readiness.wait_for(|readiness| readiness.is_reached()).await.is_ok() {
-        health.set_service_status("", ServingStatus::Serving).await;
-    }
-}
-
-fn health_and_reflection() -> (Routes, HealthReporter) {
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let health = health.accept_compressed(GZIP);
+pub(crate) fn health_and_reflection(probe: Arc<impl Probe>) -> Routes {
+    let health = HealthServer::new(HealthService(probe)).accept_compressed(GZIP);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(api::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let valid = "the committed descriptors are valid: checked by a test";
-    let routes = Routes::new(health)
+    Routes::new(health)
         .add_service(reflection().build_v1().expect(valid))
         .add_service(reflection().build_v1alpha().expect(valid))
-        .prepare();
-    (routes, reporter)
+        .prepare()
 }
 
-pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_health_or_reflection(path: &str) -> bool {
+    path.starts_with(HEALTH) || path.starts_with(REFLECTION)
+}
+
+pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-}
-
-#[cfg(test)]
-mod tests {
-    #[tokio::test]
-    async fn the_committed_descriptors_are_valid() {
-        drop(super::health_and_reflection());
-    }
 }

@@ -84,6 +84,12 @@ pub(crate) fn packed(framed: &[u8]) -> Bytes {
     prefixed.into()
 }
 
+/// Marks a request as one that neither uses nor accepts compression.
+pub(crate) fn unmark(headers: &mut HeaderMap) {
+    headers.remove(&ENCODING);
+    headers.remove(ACCEPTED);
+}
+
 /// Marks a response as compressed.
 pub(crate) fn mark(headers: &mut HeaderMap) {
     headers.insert(&ENCODING, HeaderValue::from_static(GZIP));

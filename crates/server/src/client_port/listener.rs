@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http::{Request, Version};
+use futures_util::future;
+use http::{Request, Response, Version};
 use http_body_util::{BodyExt as _, Either};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -21,13 +22,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tracing::{debug, warn};
 
-use crate::access::caller::{CertificateName, Origin};
+use crate::access::caller::CertificateName;
 use crate::client_port::admission::{Admission, Sender, Verdict};
-use crate::client_port::connection;
+use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::connection_limit::Permits;
-use crate::client_port::dispatch::Services;
+use crate::client_port::open_calls::OpenBody;
+use crate::client_port::service::Service;
+use crate::client_port::{connection, json_calls};
 use crate::config::{Address, Listen};
-use crate::shared::clients::Connected;
+use crate::gateway;
+use crate::shared::clients::{Connected, Connection};
 use crate::shared::listening::Acceptor;
 
 /// How long open requests may take to finish at shutdown.
@@ -53,7 +57,7 @@ pub(crate) fn with_ports(urls: &[String], configured: &[Listen], bound: &[Addres
 
 /// Accepts and serves until `stop` changes; then lets open requests finish.
 pub(crate) async fn serve(
-    services: Arc<Services>,
+    services: Arc<impl Service>,
     listener: Acceptor,
     admission: Arc<Admission>,
     connections: Permits,
@@ -70,7 +74,7 @@ pub(crate) async fn serve(
         };
         match accepted {
             Ok((stream, address)) => {
-                let metrics = &services.metrics;
+                let metrics = &services.common().metrics;
                 // Without a free permit the connection is closed at once, so that the client can try another member.
                 let Some(permit) = connections.try_acquire(admission.role) else {
                     metrics.client_connections_refused.add(1);
@@ -101,7 +105,7 @@ pub(crate) async fn serve(
 }
 
 async fn connection(
-    services: Arc<Services>,
+    services: Arc<impl Service>,
     stream: Stream,
     address: SocketAddr,
     permit: OwnedSemaphorePermit,
@@ -119,25 +123,18 @@ async fn connection(
     if let Some(CertificateName(name)) = &certificate {
         debug!(%address, ?name, "a client with a certificate has connected");
     }
-    let builder = connection::builder(streams_max, services.client_ping);
-    let certificate = certificate.filter(|_| services.access.certificates_name_users);
-    let connected = services.clients.connected(address);
+    let builder = connection::builder(streams_max, services.common().client_ping);
+    let connected = services.common().clients.connected(address);
     let connection = Arc::clone(&connected.connection);
     let sender = Sender { address, uses_tls: matches!(stream, Socket::Secure(_)) };
     let (io, presence) = connection::io(stream);
     let service = service_fn(|mut request: Request<Incoming>| {
-        if services.access.is_on() {
-            let call = request.uri().path().into();
-            request.extensions_mut().insert(Origin { address, call });
-            if let Some(certificate) = &certificate {
-                request.extensions_mut().insert(certificate.clone());
-            }
-        }
+        services.identify(&mut request, address, certificate.as_ref());
         if request.version() < Version::HTTP_2 {
             request.extensions_mut().insert(presence.clone());
         }
         let admitted = match admission.check(&request, sender) {
-            Verdict::Serve(cors) => Ok((cors, Arc::clone(&services).respond(&connection, request))),
+            Verdict::Serve(cors) => Ok((cors, respond(Arc::clone(&services), &connection, request))),
             Verdict::Respond(response) => Err(Box::pin(after_body(request.into_body(), *response))),
         };
         async move {
@@ -162,6 +159,20 @@ async fn connection(
     };
     if let Err(error) = ended {
         debug!(%address, %error, "client connection ended");
+    }
+}
+
+/// Serves a request that was admitted.
+fn respond<S: Service>(
+    service: Arc<S>,
+    connection: &Arc<Connection>,
+    request: Request<Incoming>,
+) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<S> {
+    if gateway::is_path(request.uri().path()) {
+        // Boxed, so that it does not enlarge the future of every gRPC call.
+        future::Either::Left(Box::pin(json_calls::respond(service, Arc::clone(connection), request)))
+    } else {
+        future::Either::Right(service.call(connection, request.map(RequestBody::Direct)))
     }
 }
 

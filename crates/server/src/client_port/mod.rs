@@ -6,7 +6,9 @@
 //!   connection_limit, open_calls ── limits on connections per node and on calls per thread
 //!   connection ── HTTP settings of one connection, over `authority` (reads) and `tls::Coalesced` (writes)
 //!     presence ── notices that an HTTP/1 client has left
-//!     dispatch ── finds the service of a call; `json_calls` passes JSON through `crate::gateway` first
+//!     service ── what serves the calls, a member or an edge; `json_calls` passes JSON through `crate::gateway` first
+//!     dispatch ── a member's: finds the gRPC service of a call
+//!     grpc_health ── the gRPC health service
 //!     call_options ── conditions that metadata sets for any call: a deadline, a leader
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
 //! probes ── ports that serve only health and metrics (`crate::http`)
@@ -14,19 +16,21 @@
 
 pub(crate) mod admission;
 mod authority;
-mod body;
-mod call_options;
+pub(crate) mod body;
+pub(crate) mod call_options;
 mod connection;
 pub(crate) mod connection_limit;
-mod counted;
+pub(crate) mod counted;
 pub(crate) mod dispatch;
+mod grpc_health;
 pub(crate) mod gzip;
 mod json_calls;
 pub(crate) mod listener;
 mod messages;
-mod open_calls;
+pub(crate) mod open_calls;
 mod presence;
 pub(crate) mod probes;
+pub(crate) mod service;
 mod slow_calls;
-mod streaming;
+pub(crate) mod streaming;
 pub(crate) mod unary;

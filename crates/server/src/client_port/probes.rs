@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, watch};
 use tracing::{debug, warn};
 
 use crate::client_port::connection;
-use crate::http::Endpoints;
+use crate::http::HttpEndpoints;
 use crate::shared::listening::Acceptor;
 use crate::shared::port::{Port, PortProtocol};
 
@@ -35,7 +35,7 @@ const PROBES: PortProtocol =
 
 /// Accepts and serves until `stop` changes.
 pub(crate) async fn serve(
-    endpoints: Arc<Endpoints>,
+    endpoints: Arc<impl HttpEndpoints>,
     listener: Acceptor,
     port: Arc<Port>,
     mut stop: watch::Receiver<bool>,
@@ -66,11 +66,11 @@ pub(crate) async fn serve(
     }
 }
 
-async fn serve_connection(endpoints: Arc<Endpoints>, stream: Stream, address: SocketAddr, port: &Port) {
+async fn serve_connection(endpoints: Arc<impl HttpEndpoints>, stream: Stream, address: SocketAddr, port: &Port) {
     let Some(stream) = port.greet(stream, address, HEADER_TIMEOUT, &PROBES).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         let endpoints = Arc::clone(&endpoints);
-        async move { Ok::<_, Infallible>(endpoints.serve(&request).await) }
+        async move { Ok::<_, Infallible>(endpoints.serve(&request.map(drop)).await) }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);

@@ -43,24 +43,28 @@ where
         Err(status) => return status.into_http(),
     };
     let compresses = is_compressed && gzip::is_accepted(&head.headers);
-    let message = match call_timing::waits(Stage::Receiving, receive(body, bytes_max, is_compressed)).await {
-        Ok(message) => message,
-        Err(status) => return status.into_http(),
-    };
+    let message =
+        match call_timing::waits(Stage::Receiving, receive(body, bytes_max, is_compressed)).await.and_then(decode) {
+            Ok(message) => message,
+            Err(status) => return status.into_http(),
+        };
     let request = Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
     match handler(request).await {
-        Ok(response) if compresses => Box::pin(compressed_response(response)).await,
-        Ok(response) => encode_response(response),
+        Ok(response) => respond(response, compresses).await,
         Err(status) => status.into_http(),
     }
 }
 
+/// Encodes the response to a call.
+pub(crate) async fn respond<R: Message>(response: Response<R>, compresses: bool) -> http::Response<UnaryBody> {
+    if compresses { Box::pin(compressed_response(response)).await } else { encode_response(response) }
+}
+
 /// The one message of a call, which may be compressed if the call `is_compressed`.
-async fn receive<B, M>(mut body: B, bytes_max: usize, is_compressed: bool) -> Result<M, Status>
+pub(crate) async fn receive<B>(mut body: B, bytes_max: usize, is_compressed: bool) -> Result<Bytes, Status>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
-    M: Message + Default,
 {
     let mut whole = Bytes::new();
     while let Some(frame) = body.frame().await {
@@ -82,7 +86,11 @@ where
         whole = gzip::unpack(&whole, bytes_max)?;
     }
     call_timing::received(&whole);
-    M::decode(whole).map_err(|error| Status::internal(format!("cannot decode the request message: {error}")))
+    Ok(whole)
+}
+
+pub(crate) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::internal(format!("cannot decode the request message: {error}")))
 }
 
 fn joined(first: Bytes, second: &Bytes) -> Bytes {

@@ -29,7 +29,7 @@ impl Wake for Shared {
 
 /// A readiness flag that the connection sets and the stream checks.
 #[derive(Debug)]
-pub(super) struct InputReadiness {
+pub(crate) struct InputReadiness {
     shared: Arc<Shared>,
     /// The waker that is passed to the connection.
     waker: Waker,
@@ -41,14 +41,14 @@ pub(super) struct InputReadiness {
 
 impl InputReadiness {
     /// Starts as ready, so that the connection is polled at least once.
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let task = Waker::noop().clone();
         let shared = Arc::new(Shared { woken: AtomicBool::new(false), task: Mutex::new(task.clone()) });
         Self { waker: Waker::from(Arc::clone(&shared)), shared, task, may_be_ready: true }
     }
 
     /// Whether the connection may have input. If not, `task` is woken when some arrives.
-    pub(super) fn may_have_input(&mut self, task: &Waker) -> bool {
+    pub(crate) fn may_have_input(&mut self, task: &Waker) -> bool {
         if !self.task.will_wake(task) {
             self.task.clone_from(task);
             self.shared.task.lock().clone_from(task);
@@ -59,12 +59,12 @@ impl InputReadiness {
     }
 
     /// The waker to poll the connection with.
-    pub(super) const fn waker(&self) -> &Waker {
+    pub(crate) const fn waker(&self) -> &Waker {
         &self.waker
     }
 
     /// Records that all input is consumed. The connection wakes the task when more arrives.
-    pub(super) fn drained(&mut self) {
+    pub(crate) fn drained(&mut self) {
         self.may_be_ready = false;
     }
 }

@@ -7,7 +7,7 @@ use prost::Message as _;
 
 /// Splits a response into fragments below `bytes_max`, as far as its events allow. All but the last have `fragment`
 /// set.
-pub(super) fn fragments(mut response: pb::WatchResponse, bytes_max: usize) -> VecDeque<pb::WatchResponse> {
+pub(crate) fn fragments(mut response: pb::WatchResponse, bytes_max: usize) -> VecDeque<pb::WatchResponse> {
     let events = std::mem::take(&mut response.events);
     // Bytes of the `fragment` flag, and of the tag and length before each event.
     let (empty, overhead) = (response.encoded_len() + 2, 1 + 10);

@@ -11,10 +11,9 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use mvcc::AlarmKind;
 use node::consistency::Consistency;
-use serde_json::json;
 use tokio::sync::watch;
 
-use super::{Query, json_response, text};
+use super::{Probe, Query, health_response, text};
 use crate::errors::Error;
 use crate::metrics::Metrics;
 use crate::request::{NodeClient, OnLearner, Reader, RequestPath};
@@ -59,7 +58,7 @@ impl Check {
 }
 
 /// Runs health checks.
-pub(super) struct Health {
+pub(crate) struct Health {
     node: Arc<NodeClient>,
     reader: Arc<Reader>,
     stores: Arc<Stores>,
@@ -71,7 +70,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             node: Arc::clone(&path.node),
             reader: Arc::clone(&path.reader),
@@ -115,14 +114,10 @@ impl Health {
 
     /// `/readyz?consistency=LEVEL`: whether this member serves reads at each of the given levels.
     async fn probe_levels(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
-        let mut checks = vec![Check::DataCorruption];
-        for level in query.all("consistency") {
-            // Some HTTP clients escape the `=` of `bounded=1s`.
-            match level.replace("%3D", "=").replace("%3d", "=").parse() {
-                Ok(level) => checks.push(Check::Read(level)),
-                Err(advice) => return text(StatusCode::BAD_REQUEST, &format!("invalid consistency level: {advice}\n")),
-            }
-        }
+        let checks: Vec<_> = match query.levels() {
+            Ok(levels) => [Check::DataCorruption].into_iter().chain(levels.into_iter().map(Check::Read)).collect(),
+            Err(problem) => return text(StatusCode::BAD_REQUEST, &problem),
+        };
         self.probe(&checks, query).await
     }
 
@@ -174,10 +169,7 @@ impl Health {
             return unhealthy("RAFT NO LEADER");
         }
         let check = if serializable { Check::SerializableRead } else { Check::LinearizableRead };
-        match self.run(check).await {
-            Ok(()) => json_response(StatusCode::OK, &json!({ "health": "true", "reason": "" })),
-            Err(reason) => unhealthy(&format!("RANGE ERROR:{reason}")),
-        }
+        health_response(self.run(check).await.map_err(|reason| format!("RANGE ERROR:{reason}")))
     }
 
     async fn run(&self, check: Check) -> Result<(), String> {
@@ -196,9 +188,7 @@ impl Health {
                 Ok(Err(status)) => Err(status.to_string()),
                 Err(_) => Err(String::from("etcdserver: request timed out")),
             },
-            Check::Read(_) if !self.readiness.borrow().is_reached() => {
-                Err(String::from("this member is still starting"))
-            }
+            Check::Read(_) if !self.has_started() => Err(String::from("this member is still starting")),
             Check::Read(level) => match tokio::time::timeout(PROBE_TIMEOUT, self.read_at(level)).await {
                 Ok(result) => result.map_err(|status| status.to_string()),
                 Err(_) => Err(String::from("etcdserver: request timed out")),
@@ -216,8 +206,7 @@ impl Health {
     /// A linearizable read. It covers the local partitions only during startup, because it would wake the idle ones.
     async fn read(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
-        let is_starting = !self.readiness.borrow().is_reached();
-        if is_starting
+        if !self.has_started()
             && depends_on_partitions(&self.topology.get())
             && let Layout::Partitioned(_) = self.stores.layout()
         {
@@ -234,6 +223,16 @@ impl Health {
     }
 }
 
+impl Probe for Health {
+    fn has_started(&self) -> bool {
+        self.readiness.borrow().is_reached()
+    }
+
+    async fn serves(&self, level: Consistency) -> bool {
+        self.run(Check::DataCorruption).await.is_ok() && self.run(Check::Read(level)).await.is_ok()
+    }
+}
+
 fn unhealthy(reason: &str) -> Response<Full<Bytes>> {
-    json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({ "health": "false", "reason": reason }))
+    health_response(Err(reason.to_owned()))
 }

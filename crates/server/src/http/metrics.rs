@@ -5,11 +5,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::Response;
 use http_body_util::Full;
 use placement::Reach;
 
-use super::text;
+use super::metrics_response;
 use crate::metrics::{Gauges, Metrics};
 use crate::request::{NodeClient, RequestPath};
 use crate::shared::certificates::Certificates;
@@ -85,9 +85,6 @@ impl Exporter {
             alarms: self.quota.alarms(),
             certificates: self.certificates.kept(),
         };
-        let mut response = text(StatusCode::OK, &self.metrics.render(&gauges));
-        let kind = http::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-        response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-        response
+        metrics_response(&self.metrics.render(&gauges))
     }
 }

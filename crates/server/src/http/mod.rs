@@ -8,17 +8,67 @@ mod metrics;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use node::consistency::Consistency;
 use serde_json::json;
 
 use crate::config::API_VERSION;
 use crate::request::RequestPath;
 use crate::state::MemberState;
-use health::Health;
 use metrics::Exporter;
 
 pub(crate) use guard::{Cors, Guard, Refusal};
+pub(crate) use health::Health;
 
-/// The HTTP endpoints of one client thread.
+/// What gRPC health checks ask a member or an edge.
+pub(crate) trait Probe: Send + Sync + 'static {
+    /// Whether startup is complete.
+    fn has_started(&self) -> bool;
+
+    /// Whether reads at this level succeed now.
+    fn serves(&self, level: Consistency) -> impl Future<Output = bool> + Send;
+}
+
+/// The HTTP endpoints of a member or an edge.
+pub(crate) trait HttpEndpoints: Send + Sync + 'static {
+    /// Serves `/health`.
+    fn health(&self, query: &Query<'_>) -> impl Future<Output = Response<Full<Bytes>>> + Send;
+
+    /// Serves `/livez`, `/readyz` and the paths below them. Any other path is not found.
+    fn probe(&self, path: &str, query: &Query<'_>) -> impl Future<Output = Response<Full<Bytes>>> + Send;
+
+    /// Serves `/metrics`.
+    fn metrics(&self) -> Response<Full<Bytes>>;
+
+    /// Serves one request.
+    fn serve(&self, request: &Request<()>) -> impl Future<Output = Response<Full<Bytes>>> + Send {
+        async {
+            let query = Query::new(request.uri().query().unwrap_or_default());
+            let path = request.uri().path();
+            if request.method() != Method::GET && request.method() != Method::HEAD {
+                return match path.split('/').nth(1) {
+                    Some("health" | "version" | "metrics" | "livez" | "readyz") => {
+                        text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served at this path\n")
+                    }
+                    _ => not_found(),
+                };
+            }
+            match path {
+                "/health" => self.health(&query).await,
+                "/version" => json_response(
+                    StatusCode::OK,
+                    &json!({
+                        "etcdserver": API_VERSION, "etcdcluster": "3.7.0", "storage": "3.7.0",
+                        "sinew": env!("CARGO_PKG_VERSION"),
+                    }),
+                ),
+                "/metrics" => self.metrics(),
+                _ => self.probe(path, &query).await,
+            }
+        }
+    }
+}
+
+/// The HTTP endpoints of one client thread of a member.
 pub(crate) struct Endpoints {
     health: Health,
     metrics: Exporter,
@@ -28,36 +78,24 @@ impl Endpoints {
     pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self { health: Health::new(state, path), metrics: Exporter::new(state, path) }
     }
+}
 
-    /// Serves one request.
-    pub(crate) async fn serve<B>(&self, request: &Request<B>) -> Response<Full<Bytes>> {
-        let query = Query::new(request.uri().query().unwrap_or_default());
-        let path = request.uri().path();
-        if request.method() != Method::GET && request.method() != Method::HEAD {
-            return match path.split('/').nth(1) {
-                Some("health" | "version" | "metrics" | "livez" | "readyz") => {
-                    text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served at this path\n")
-                }
-                _ => not_found(),
-            };
-        }
-        match path {
-            "/health" => self.health.serve_health(&query).await,
-            "/version" => json_response(
-                StatusCode::OK,
-                &json!({
-                    "etcdserver": API_VERSION, "etcdcluster": "3.7.0", "storage": "3.7.0",
-                    "sinew": env!("CARGO_PKG_VERSION"),
-                }),
-            ),
-            "/metrics" => self.metrics.serve(),
-            _ => self.health.serve_probe(path, &query).await,
-        }
+impl HttpEndpoints for Endpoints {
+    async fn health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
+        self.health.serve_health(query).await
+    }
+
+    async fn probe(&self, path: &str, query: &Query<'_>) -> Response<Full<Bytes>> {
+        self.health.serve_probe(path, query).await
+    }
+
+    fn metrics(&self) -> Response<Full<Bytes>> {
+        self.metrics.serve()
     }
 }
 
 /// Parses `a=b&c` queries, without decoding percent-escapes.
-struct Query<'a>(&'a str);
+pub(crate) struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {
     fn new(query: &'a str) -> Self {
@@ -72,16 +110,36 @@ impl<'a> Query<'a> {
         self.pairs().any(|(found, _)| found == name)
     }
 
-    fn all(&self, name: &str) -> impl Iterator<Item = &'a str> {
+    /// The values of `consistency`, or what is wrong with one.
+    pub(crate) fn levels(&self) -> Result<Vec<Consistency>, String> {
+        // Some HTTP clients escape the `=` of `bounded=1s`.
+        let levels = self.all("consistency").map(|level| level.replace("%3D", "=").replace("%3d", "=").parse());
+        levels.collect::<Result<_, _>>().map_err(|advice| format!("invalid consistency level: {advice}\n"))
+    }
+
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &'a str> {
         self.pairs().filter(move |(found, _)| *found == name).map(|(_, value)| value)
     }
 }
 
-fn text(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
+pub(crate) fn text(status: StatusCode, body: &str) -> Response<Full<Bytes>> {
     respond(status, "text/plain; charset=utf-8", Bytes::copy_from_slice(body.as_bytes()))
 }
 
-fn not_found() -> Response<Full<Bytes>> {
+/// The response of `/health`, with the reason if the check has failed.
+pub(crate) fn health_response(checked: Result<(), String>) -> Response<Full<Bytes>> {
+    match checked {
+        Ok(()) => json_response(StatusCode::OK, &json!({ "health": "true", "reason": "" })),
+        Err(reason) => json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({ "health": "false", "reason": reason })),
+    }
+}
+
+/// The response of `/metrics`.
+pub(crate) fn metrics_response(metrics: &str) -> Response<Full<Bytes>> {
+    respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", Bytes::copy_from_slice(metrics.as_bytes()))
+}
+
+pub(crate) fn not_found() -> Response<Full<Bytes>> {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 

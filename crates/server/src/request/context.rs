@@ -62,7 +62,10 @@ impl Context {
 }
 
 /// Parses the value of a key. Two different values are rejected: either could guarantee less than the client relies on.
-fn parse_option<T: FromStr<Err: Display>>(metadata: &MetadataMap, key: &'static str) -> Result<Option<T>, Error> {
+pub(crate) fn parse_option<T: FromStr<Err: Display>>(
+    metadata: &MetadataMap,
+    key: &'static str,
+) -> Result<Option<T>, Error> {
     let invalid = |reason: &dyn Display| Error::invalid(format!("sinew: {key}: {reason}"));
     let mut values = metadata.get_all(key).into_iter();
     let Some(first) = values.next() else { return Ok(None) };

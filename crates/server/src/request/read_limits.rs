@@ -2,6 +2,7 @@
 //!
 //! Invariant: a read holds its permit until it ends, even if its client disconnects.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,9 +29,14 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct ResponsePermit(#[expect(dead_code, reason = "held, not used")] Arc<OwnedSemaphorePermit>);
 
-/// The permits of one member for expensive reads.
+/// A member's expensive reads: its permits, and the stores that they are for.
 pub(crate) struct BlockingReads {
     stores: Arc<Stores>,
+    permits: ReadPermits,
+}
+
+/// The permits of one process for expensive reads.
+pub(crate) struct ReadPermits {
     large_reads: Arc<Semaphore>,
     large_merges: Arc<Semaphore>,
     history_reads: Arc<Semaphore>,
@@ -39,13 +45,7 @@ pub(crate) struct BlockingReads {
 
 impl BlockingReads {
     pub(super) fn new(state: &MemberState) -> Self {
-        Self {
-            stores: Arc::clone(&state.stores),
-            large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
-            large_merges: Arc::new(Semaphore::new(LARGE_MERGES_MAX)),
-            history_reads: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
-            large_responses: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX / SMALL_RESPONSE_BYTES)),
-        }
+        Self { stores: Arc::clone(&state.stores), permits: ReadPermits::new() }
     }
 
     /// Runs a read that may be slow or large on a blocking thread.
@@ -57,9 +57,28 @@ impl BlockingReads {
         let stores = Arc::clone(&self.stores);
         self.run(move || view.read(&stores, read)).await
     }
+}
 
-    /// Like [`Self::read`], for a read that has its own view.
-    pub(super) async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+impl Deref for BlockingReads {
+    type Target = ReadPermits;
+
+    fn deref(&self) -> &ReadPermits {
+        &self.permits
+    }
+}
+
+impl ReadPermits {
+    pub(crate) fn new() -> Self {
+        Self {
+            large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
+            large_merges: Arc::new(Semaphore::new(LARGE_MERGES_MAX)),
+            history_reads: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
+            large_responses: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX / SMALL_RESPONSE_BYTES)),
+        }
+    }
+
+    /// Like [`BlockingReads::read`], for a read that has its own view.
+    pub(crate) async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let permit = self.read_permit().await?;
         call_timing::waits(Stage::Reading, run(permit, read)).await
     }

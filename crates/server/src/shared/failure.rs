@@ -1,6 +1,8 @@
 //! Stopping the node: the first fault on any thread stops it, and every waiter receives the reason.
 
-use std::sync::OnceLock;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
 
 use base::Fault;
 use parking_lot::{Condvar, Mutex};
@@ -53,6 +55,21 @@ impl Failure {
         }
         drop(end);
         self.announce();
+    }
+
+    /// Runs `work` on a named thread; a fault, or a panic, stops the node.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        name: &'static str,
+        work: impl FnOnce() -> Result<(), Fault> + Send + 'static,
+    ) -> std::io::Result<JoinHandle<()>> {
+        let failure = Arc::clone(self);
+        let panicked = move |_| Err(Fault::Refused(format!("internal error: the {name} thread panicked; see the log")));
+        std::thread::Builder::new().name(format!("sinew-{name}")).spawn(move || {
+            if let Err(fault) = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(panicked) {
+                failure.fail(name, fault);
+            }
+        })
     }
 
     /// The node was asked to stop and did.

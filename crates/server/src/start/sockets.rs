@@ -12,9 +12,9 @@ use crate::shared::listening::{Acceptor, Listening};
 use crate::shared::port::Port;
 
 /// A listening socket and its TLS settings.
-pub(super) type Bound<L = Listening> = (L, Arc<Port>);
+pub(crate) type Bound<L = Listening> = (L, Arc<Port>);
 
-pub(super) fn listen(
+pub(crate) fn listen(
     addresses: &[Listen],
     tls: Option<&Arc<Tls>>,
     socket_mode: u32,
@@ -53,11 +53,11 @@ pub(super) fn listen_if_possible(
     Ok(bound)
 }
 
-pub(super) fn local_addresses(listeners: &[Bound]) -> Vec<Address> {
+pub(crate) fn local_addresses(listeners: &[Bound]) -> Vec<Address> {
     listeners.iter().map(|(listener, _)| listener.address.clone()).collect()
 }
 
-pub(super) fn clone_all(listeners: &[Bound]) -> Result<Vec<Bound>, StartError> {
+pub(crate) fn clone_all(listeners: &[Bound]) -> Result<Vec<Bound>, StartError> {
     let clone = |(listener, port): &Bound| {
         let listener = listener.try_clone().map_err(|error| StartError::Thread("client", error))?;
         Ok((listener, Arc::clone(port)))
@@ -65,7 +65,7 @@ pub(super) fn clone_all(listeners: &[Bound]) -> Result<Vec<Bound>, StartError> {
     listeners.iter().map(clone).collect()
 }
 
-pub(super) fn to_async(listeners: Vec<Bound>) -> Result<Vec<Bound<Acceptor>>, Fault> {
+pub(crate) fn to_async(listeners: Vec<Bound>) -> Result<Vec<Bound<Acceptor>>, Fault> {
     let convert = |(listener, port): Bound| {
         let listener = listener.register().map_err(|error| Fault::Io {
             operation: "listen",
