@@ -74,7 +74,7 @@ impl TlsArgs {
             ..Settings::default()
         };
         let uses_tls_by_default = has_files || self.insecure_transport == Some(false);
-        let security = Security { uses_tls_by_default, settings, ..Security::default() };
+        let security = Security::new(settings, uses_tls_by_default);
         if has_files {
             security.tls()?;
         }
@@ -83,6 +83,11 @@ impl TlsArgs {
 }
 
 impl Security {
+    /// The files in `settings` are loaded when an endpoint first needs them.
+    pub fn new(settings: Settings, uses_tls_by_default: bool) -> Self {
+        Self { uses_tls_by_default, settings, ..Self::default() }
+    }
+
     fn tls(&self) -> Result<Arc<Tls>, String> {
         self.loaded.get_or_init(|| Tls::load(self.settings.clone()).map(Arc::new)).clone()
     }

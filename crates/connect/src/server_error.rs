@@ -3,6 +3,7 @@
 //! The etcd API uses one gRPC code for many errors, so the text is the only way to distinguish them. Invariant: only
 //! texts that are fixed by etcd or sent by a release of Sinew are listed here, and callers match on [`ServerError`].
 
+use api::etcdserverpb::WatchResponse;
 use tonic::Status;
 
 /// The error of `Authenticate` if authentication is disabled.
@@ -87,6 +88,12 @@ impl ServerError {
     pub fn parse(message: &str) -> Option<Self> {
         PREFIXES.iter().find(|(prefix, _)| message.starts_with(prefix)).map(|&(_, error)| error)
     }
+}
+
+/// The error with which a watch was canceled or rejected. Servers send it as text, formatted by `grpc-go`.
+pub fn watch_cancellation(response: &WatchResponse) -> Status {
+    let reason = response.cancel_reason.as_str();
+    Status::unknown(reason.split_once(" desc = ").map_or(reason, |(_, message)| message))
 }
 
 /// Whether a message has the prefix of etcd's errors.

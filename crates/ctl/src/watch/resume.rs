@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use connect::client::{AttemptError, describe};
+use connect::server_error::watch_cancellation;
 use connect::{Client, Failure, Settings};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -207,11 +208,9 @@ impl Watcher {
     }
 }
 
-/// The error with which the creation of a watch was rejected. Servers send it as text, formatted by `grpc-go`.
+/// The error with which the creation of a watch was rejected.
 pub(crate) fn rejection(response: &WatchResponse) -> Option<Status> {
-    let reason = response.cancel_reason.as_str();
-    let message = reason.split_once(" desc = ").map_or(reason, |(_, message)| message);
-    (response.created && response.canceled).then(|| Status::unknown(message))
+    (response.created && response.canceled).then(|| watch_cancellation(response))
 }
 
 /// Whether every other endpoint would return the same error.
