@@ -348,7 +348,7 @@ impl Drop for Cluster {
 }
 
 #[expect(clippy::print_stderr, reason = "a failed test shows what the nodes said")]
-fn show_tail(name: &str, log: &Path) {
+pub(crate) fn show_tail(name: &str, log: &Path) {
     let bytes = fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().collect();

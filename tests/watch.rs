@@ -33,7 +33,7 @@ impl Stream {
         Self::try_open(client, false).await.expect("a stream")
     }
 
-    async fn try_open(client: &Client, needs_leader: bool) -> Result<Self, Status> {
+    pub(crate) async fn try_open(client: &Client, needs_leader: bool) -> Result<Self, Status> {
         let (requests, outgoing) = mpsc::channel(100_000);
         let mut request = Request::new(ReceiverStream::new(outgoing));
         if needs_leader {
@@ -52,7 +52,7 @@ impl Stream {
         self.send(RequestUnion::CreateRequest(create));
     }
 
-    fn cancel(&self, watch_id: i64) {
+    pub(crate) fn cancel(&self, watch_id: i64) {
         self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     }
 
@@ -60,13 +60,18 @@ impl Stream {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 
-    async fn try_next(&mut self) -> Result<WatchResponse, Status> {
+    pub(crate) async fn try_next(&mut self) -> Result<WatchResponse, Status> {
         let next = tokio::time::timeout(TIMEOUT, self.responses.message()).await.expect("a response in time");
         next.map(|response| response.expect("the stream goes on"))
     }
 
     pub(crate) async fn next(&mut self) -> WatchResponse {
         self.try_next().await.expect("a response")
+    }
+
+    /// The next response of a watch that may be idle for any time.
+    pub(crate) async fn next_without_timeout(&mut self) -> WatchResponse {
+        self.responses.message().await.expect("a response").expect("the stream continues")
     }
 
     /// Creates a watch; the answer must be the next response.

@@ -2,6 +2,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | [`edge`] | an edge: a copy of a prefix without a node, behind the same client port |
 //! | [`start`] | starts and stops all threads; determines this member's identity; restores snapshots |
 //! | [`client_port`] | accepts client connections; decodes calls and encodes responses |
 //! | [`gateway`] | the JSON gateway: transcodes HTTP and WebSocket requests to gRPC calls |
@@ -30,6 +31,7 @@ mod background;
 mod client_port;
 mod clock;
 pub mod config;
+mod edge;
 mod errors;
 #[cfg(test)]
 mod fuzz_tests;
@@ -52,6 +54,7 @@ pub use config::{
     API_VERSION, Address, AllowList, AutoCompaction, ClientPing, ClusterState, Config, GatewayUrls, HostName,
     HttpConfig, InitialMember, Listen, PRIVATE_SOCKET_MODE, SLOW_REQUEST, TlsMode, WebOrigin,
 };
+pub use edge::{Edge, EdgeConfig};
 pub use shared::peer_url::same_peer_urls;
 pub use shared::readiness::Readiness;
 pub use start::export::{Exported, export_to_etcd};

@@ -19,7 +19,7 @@ use ctl::{MigrateArgs, TopArgs, VerifyArgs};
 use crate::cert::CertArgs;
 use crate::demo::DemoArgs;
 use crate::recover::RecoverArgs;
-use crate::serve::{ServeFlags, Sources};
+use crate::serve::{EdgeFlags, ServeFlags, Sources};
 use crate::shell_docs::{CompletionArgs, ManualArgs};
 use crate::sim::SimArgs;
 use crate::sim::compare::CompareArgs;
@@ -68,6 +68,8 @@ struct Cli {
 enum Action {
     /// Run a cluster member
     Serve(Box<ServeFlags>),
+    /// Serve reads and watches from a local copy, and forward all other requests
+    Edge(Box<EdgeFlags>),
     /// Run a local test cluster in this terminal
     Demo(DemoArgs),
     /// Generate TLS certificates for testing
@@ -122,6 +124,8 @@ enum CtlCommand {
 pub(crate) enum Invocation {
     /// Run a member.
     Serve(Box<ServeFlags>, Sources),
+    /// Run an edge.
+    Edge(Box<EdgeFlags>, Sources),
     /// Run a cluster.
     Demo(DemoArgs),
     /// Generate certificates.
@@ -167,6 +171,7 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
             sources.notes.extend(ignored.iter().map(|note| sources.substitute(note)).collect::<Vec<_>>());
             Invocation::Serve(flags, sources)
         }
+        Action::Edge(flags) => Invocation::Edge(flags, sources),
         Action::Demo(arguments) => Invocation::Demo(arguments),
         Action::Cert(arguments) => Invocation::Cert(arguments),
         Action::Status => Invocation::Status(globals()?),
@@ -199,7 +204,10 @@ pub(crate) fn documented() -> Command {
     for name in subcommands_with_globals() {
         command = command.mut_subcommand(name, with_globals);
     }
-    command.mut_subcommand("serve", go_style).mut_subcommand("bench", go_style)
+    command
+        .mut_subcommand("serve", go_style)
+        .mut_subcommand("edge", crate::serve::edge_command)
+        .mut_subcommand("bench", go_style)
 }
 
 /// Adds the global client flags, preserving the subcommand's description.
@@ -249,6 +257,11 @@ fn expand(
         double_dashes(&mut args, &serve);
         let gathered = crate::serve::gather(args, &serve, lookup);
         return gathered.map_err(|text| clap::Error::raw(ErrorKind::ValueValidation, format!("{text}\n")));
+    }
+    if first == "edge" {
+        let edge = EdgeFlags::augment_args(Command::new("edge"));
+        let (args, used) = with_environment(args, 2, &edge, &["SINEW_"], lookup);
+        return Ok((args, Sources::from_variables(used)));
     }
     if first == "bench" {
         // The other flags of `bench` differ from etcdctl's, even where the names match.

@@ -34,6 +34,7 @@ fn main() -> ExitCode {
     let args = std::env::args_os().collect();
     match cli::parse(args, &|name| std::env::var_os(name)) {
         Ok(Invocation::Serve(flags, sources)) => exit(serve::run(&flags, &sources)),
+        Ok(Invocation::Edge(flags, sources)) => exit(serve::run_edge(&flags, &sources)),
         Ok(Invocation::Demo(arguments)) => exit(demo::run(&arguments)),
         Ok(Invocation::Recover(arguments)) => exit(recover::run(&arguments)),
         Ok(Invocation::Cert(arguments)) => exit(cert::run(&arguments, &mut io::stdout().lock())),

@@ -17,8 +17,7 @@ impl Member {
     /// # Errors
     /// Returns the reason why the server could not start.
     pub(crate) fn start(config: Config) -> Result<Self, String> {
-        disable_huge_pages();
-        shorten_purge_delay();
+        tune_allocator();
         let server = Server::start(config).map_err(|error| error.to_string())?;
         Ok(Self { server })
     }
@@ -49,6 +48,12 @@ impl Member {
     pub(crate) fn kill(self) {
         self.server.kill();
     }
+}
+
+/// Tunes the allocator for a long-running server.
+pub(crate) fn tune_allocator() {
+    disable_huge_pages();
+    shorten_purge_delay();
 }
 
 /// Disables transparent huge pages for this process.

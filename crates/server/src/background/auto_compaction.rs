@@ -28,7 +28,7 @@ const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
 
 /// When to compact, and up to where.
 #[derive(Debug)]
-struct AutoCompactor {
+pub(crate) struct AutoCompactor {
     policy: AutoCompaction,
     /// The revisions that were recorded, oldest first, as far back as the retention.
     samples: VecDeque<Revision>,
@@ -38,7 +38,7 @@ struct AutoCompactor {
 }
 
 impl AutoCompactor {
-    fn new(policy: AutoCompaction, now: Instant) -> Self {
+    pub(crate) fn new(policy: AutoCompaction, now: Instant) -> Self {
         let first = match policy {
             AutoCompaction::Periodic(retention) => retention,
             AutoCompaction::Revisions(_) => Duration::ZERO,
@@ -47,7 +47,7 @@ impl AutoCompactor {
     }
 
     /// Time between two calls of `poll`.
-    fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         match self.policy {
             AutoCompaction::Periodic(retention) => (retention.min(PERIOD_MAX) / 10).max(Duration::from_millis(1)),
             AutoCompaction::Revisions(_) => REVISIONS_INTERVAL,
@@ -55,7 +55,7 @@ impl AutoCompactor {
     }
 
     /// Records the current revision; returns the revision to compact now, if there is one.
-    fn poll(&mut self, now: Instant, current: Revision) -> Option<Revision> {
+    pub(crate) fn poll(&mut self, now: Instant, current: Revision) -> Option<Revision> {
         let revision = match self.policy {
             AutoCompaction::Periodic(retention) => {
                 let polls = retention.as_nanos() / self.interval().as_nanos();
@@ -72,7 +72,7 @@ impl AutoCompactor {
     }
 
     /// Records that `revision` has been compacted, by this member or by a client.
-    fn on_compacted(&mut self, now: Instant, revision: Revision) {
+    pub(crate) fn on_compacted(&mut self, now: Instant, revision: Revision) {
         self.compacted = revision;
         if let AutoCompaction::Periodic(retention) = self.policy {
             self.due = now + retention.min(PERIOD_MAX);

@@ -104,7 +104,9 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
             .or(flags.experimental_warning_unary_request_duration)
             .unwrap_or(server::SLOW_REQUEST),
         client_ping: client_ping(flags),
-        watch_progress_interval: watch_progress_interval(flags),
+        watch_progress_interval: progress_interval(
+            flags.watch_progress_notify_interval.or(flags.experimental_watch_progress_notify_interval),
+        ),
         client_threads: flags.client_threads,
         descriptors_max: rlimit::descriptors(),
         cache_bytes: flags.cache_bytes,
@@ -194,7 +196,7 @@ fn initial_cluster(flags: &ServeFlags, listened: Vec<Url>) -> Result<(Vec<Url>, 
 }
 
 /// Parses the retention as etcd does: a bare number means hours or revisions, and 0 keeps everything.
-fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, String> {
+pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, String> {
     const FLAG: &str = "auto-compaction-retention";
     let number = retention.parse::<u32>().ok();
     match (mode, number) {
@@ -223,14 +225,18 @@ fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn check_limits(flags: &ServeFlags) -> Result<(), String> {
-    if flags.max_request_bytes == 0 || flags.max_request_bytes > limits::REQUEST_BYTES_CEILING {
+pub(super) fn check_request_bytes(bytes: usize) -> Result<(), String> {
+    if bytes == 0 || bytes > limits::REQUEST_BYTES_CEILING {
         return Err(format!(
-            "--max-request-bytes: {} is not between 1 and {}; split larger values across several keys",
-            flags.max_request_bytes,
+            "--max-request-bytes: {bytes} is not between 1 and {}; split larger values across several keys",
             limits::REQUEST_BYTES_CEILING
         ));
     }
+    Ok(())
+}
+
+fn check_limits(flags: &ServeFlags) -> Result<(), String> {
+    check_request_bytes(flags.max_request_bytes)?;
     if flags.max_txn_ops == 0 {
         return Err("--max-txn-ops: 0 would allow no transactions; use 128 or omit the flag".to_owned());
     }
@@ -286,8 +292,7 @@ fn client_ping(flags: &ServeFlags) -> ClientPing {
 }
 
 /// Zero selects the default, and a value below the minimum is raised to it, as in etcd.
-fn watch_progress_interval(flags: &ServeFlags) -> Duration {
-    let requested = flags.watch_progress_notify_interval.or(flags.experimental_watch_progress_notify_interval);
+pub(super) fn progress_interval(requested: Option<Duration>) -> Duration {
     match requested {
         None | Some(Duration::ZERO) => limits::WATCH_PROGRESS_INTERVAL,
         Some(interval) => interval.max(limits::WATCH_PROGRESS_INTERVAL_MIN),

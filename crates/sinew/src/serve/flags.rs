@@ -242,6 +242,6 @@ pub(crate) struct ServeFlags {
 /// Default of `--name`.
 pub(super) const DEFAULT_NAME: &str = "default";
 /// Default of `--cache-bytes`.
-const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+pub(super) const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// Default of `--log-rotation-config-json`, as in etcd: old files are never removed.
 const ROTATION: &str = r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0}"#;

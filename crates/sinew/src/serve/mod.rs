@@ -1,4 +1,4 @@
-//! `sinew serve`: runs one cluster member, configured with etcd's flags.
+//! `sinew serve`: runs one cluster member, configured with etcd's flags. `edge` runs an edge with some of them.
 //!
 //! ```text
 //! arguments, variables, file -> flags -> server::Config -> running member -> signal or fault -> exit code
@@ -6,6 +6,7 @@
 
 mod compatibility;
 mod config;
+mod edge;
 mod file;
 mod flags;
 mod http_flags;
@@ -17,6 +18,7 @@ mod tls_flags;
 mod urls;
 
 pub(crate) use compatibility::{ignored_flags, with_compatibility};
+pub(crate) use edge::{EdgeFlags, edge_command, run_edge};
 pub(crate) use flags::ServeFlags;
 pub(crate) use ready::when_ready;
 pub(crate) use sources::{Sources, gather};

@@ -18,7 +18,7 @@ use super::systemd::ServiceManager;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How far each progress notification extends the startup timeout.
 const TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
-const READY: &str = "ready to serve client requests";
+pub(super) const READY: &str = "ready to serve client requests";
 const NO_LEADER: &str = "waiting for a leader: a majority of the members must be running and able to reach each other";
 const CATCHING_UP: &str = "catching up with the other members";
 

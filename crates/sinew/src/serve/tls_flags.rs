@@ -238,7 +238,7 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
 }
 
 /// A certificate and its key: both or none.
-fn pair(
+pub(super) fn pair(
     (certificate, key): (&Option<PathBuf>, &Option<PathBuf>),
     certificate_flag: &str,
     key_flag: &str,

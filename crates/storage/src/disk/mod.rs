@@ -15,8 +15,7 @@ use std::sync::Arc;
 use base::Fault;
 
 pub use mem::{MemDisk, WriteFault};
-pub(crate) use os::io_fault;
-pub use os::{OsDisk, SyncMode};
+pub use os::{OsDisk, SyncMode, io_fault};
 pub use path::{create_directories, sync_name};
 pub use space::FreeSpace;
 pub use unchanged::UnchangedDisk;

@@ -46,7 +46,7 @@ impl OsDisk {
 }
 
 /// Translates an operating system error. A full disk is marked, since the operator can fix it.
-pub(crate) fn io_fault(operation: &'static str, path: &Path, error: &io::Error) -> Fault {
+pub fn io_fault(operation: &'static str, path: &Path, error: &io::Error) -> Fault {
     let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
     let cause = if full {
         format!("{DISK_FULL} ({error}); free space on the file system that holds {}", path.display())

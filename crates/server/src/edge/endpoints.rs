@@ -1,0 +1,97 @@
+//! The health checks and metrics of an edge. They describe its copy, and are never forwarded.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use http_body_util::Full;
+use node::consistency::{Consistency, Recency};
+
+use super::reads;
+use super::standing::{Caller, LinkState};
+use super::state::EdgeState;
+use crate::clock;
+use crate::http::{HttpEndpoints, Probe, Query, health_response, metrics_response, not_found, text};
+use crate::metrics::{counter, gauge, process};
+
+/// Serves `/health`, `/livez`, `/readyz` and `/metrics`, and gRPC health.
+pub(super) struct EdgeEndpoints(pub(super) Arc<EdgeState>);
+
+impl EdgeEndpoints {
+    /// Whether the copy serves a read at this level now, or else why not.
+    async fn check(&self, level: Consistency) -> Result<(), String> {
+        // A snapshot read must name a revision; it is served whenever an eventual read is.
+        let level = if level == Consistency::Snapshot { Consistency::Eventual } else { level };
+        match reads::open(&self.0, Caller::EDGE, Recency::at(level)).await {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) if self.has_started() => Err("the edge is not following an upstream".to_owned()),
+            Ok(None) => Err("the edge has not loaded its copy yet".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+impl Probe for EdgeEndpoints {
+    fn has_started(&self) -> bool {
+        self.0.standing().cursor.is_some()
+    }
+
+    async fn serves(&self, level: Consistency) -> bool {
+        self.check(level).await.is_ok()
+    }
+}
+
+impl HttpEndpoints for EdgeEndpoints {
+    async fn health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
+        let is_serializable = query.all("serializable").any(|value| value == "true");
+        health_response(self.check(if is_serializable { Consistency::Eventual } else { Consistency::Strong }).await)
+    }
+
+    async fn probe(&self, path: &str, query: &Query<'_>) -> Response<Full<Bytes>> {
+        let levels = match (path.trim_end_matches('/'), query.levels()) {
+            ("/livez", _) => Vec::new(),
+            ("/readyz", Ok(levels)) if levels.is_empty() => vec![Consistency::Strong],
+            ("/readyz", Ok(levels)) => levels,
+            ("/readyz", Err(problem)) => return text(StatusCode::BAD_REQUEST, &problem),
+            _ => return not_found(),
+        };
+        for level in levels {
+            if let Err(reason) = self.check(level).await {
+                return text(StatusCode::SERVICE_UNAVAILABLE, &format!("[-]{level} failed: {reason}\n"));
+            }
+        }
+        text(StatusCode::OK, "ok\n")
+    }
+
+    fn metrics(&self) -> Response<Full<Bytes>> {
+        let (edge, standing, mut text) = (&*self.0, self.0.standing(), String::new());
+        let out = &mut text;
+        let is_following = standing.link == LinkState::Following;
+        gauge(out, "sinew_edge_following", "Whether the edge follows an upstream.", u8::from(is_following));
+        let help = "Whether the cluster has authentication enabled.";
+        gauge(out, "sinew_edge_authentication", help, u8::from(standing.has_auth));
+        if let Some(staleness_ms) = standing.staleness_ms(clock::now(), clock::unix_ms) {
+            gauge(out, "sinew_edge_staleness_seconds", "How stale the copy may be.", staleness_ms as f64 / 1000.0);
+        }
+        counter(out, "sinew_edge_loads_total", "Copies that were loaded.", &edge.loads);
+        counter(out, "sinew_edge_local_reads_total", "Reads served from the copy.", &edge.local_reads);
+        counter(out, "sinew_edge_forwarded_calls_total", "Calls passed to an upstream.", &edge.forwarded_calls);
+        if let Some(copy) = edge.copy() {
+            let (stats, watches) = (copy.store.engine.stats(), copy.publisher.counts());
+            let size = stats.disk_bytes + stats.memtable_bytes;
+            gauge(out, "etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk.", size);
+            if let Ok(state) = copy.state() {
+                gauge(out, "etcd_debugging_mvcc_current_revision", "Current revision.", state.revision);
+                gauge(out, "etcd_debugging_mvcc_compact_revision", "Last compacted revision.", state.compacted);
+                gauge(out, "etcd_debugging_mvcc_keys_total", "Number of keys in the copy.", state.keys);
+            }
+            gauge(out, "etcd_debugging_mvcc_watcher_total", "Watches served from the copy.", watches.watchers);
+            let help = "Watches that are not up to date.";
+            gauge(out, "etcd_debugging_mvcc_slow_watcher_total", help, watches.slow_watchers);
+        }
+        gauge(out, "sinew_client_connections_open", "Client connections that are open.", edge.clients.count());
+        edge.metrics.calls.write(out);
+        process::write(out);
+        metrics_response(&text)
+    }
+}

@@ -1,0 +1,26 @@
+//! The metadata that edges read and add.
+
+use http::{Extensions, HeaderMap, HeaderName};
+
+use super::standing::Caller;
+use crate::access::caller::{CertificateName, PROXY_HEADER};
+use crate::client_port::call_options;
+
+/// In a response from a copy: see [`Standing::staleness_ms`](super::standing::Standing::staleness_ms).
+pub(super) static STALENESS: HeaderName = HeaderName::from_static("sinew-staleness-ms");
+/// In a request: the id of each edge that it has passed.
+pub(super) static VIA: HeaderName = HeaderName::from_static("sinew-via");
+/// Marks the requests with which an edge follows its upstream.
+pub(super) static FOLLOWER: HeaderName = HeaderName::from_static("sinew-follower");
+/// Makes members and edges ignore the certificate of the connection.
+pub(super) static PROXIED: HeaderName = HeaderName::from_static(PROXY_HEADER);
+
+/// The sender of a request.
+pub(super) fn caller(headers: &HeaderMap, extensions: &Extensions) -> Caller {
+    Caller {
+        has_certificate: extensions.get::<CertificateName>().is_some(),
+        is_proxied: headers.contains_key(&PROXIED),
+        needs_leader: call_options::needs_leader(headers),
+        is_follower: headers.contains_key(&FOLLOWER),
+    }
+}
