@@ -51,11 +51,9 @@ impl Store {
     }
 
     pub(super) fn write_delay(&self, bytes: usize) -> Duration {
+        let delay = delay(self.level0_runs.load(Ordering::Relaxed), bytes as f64 / self.options.memtable_bytes as f64);
         // Without disk space no compaction would end the delays.
-        if self.disk_full.is_short() {
-            return Duration::ZERO;
-        }
-        delay(self.level0_runs.load(Ordering::Relaxed), bytes as f64 / self.options.memtable_bytes as f64)
+        if delay.is_zero() || self.disk_full.is_short() { Duration::ZERO } else { delay }
     }
 
     pub(super) fn is_level0_full(&self) -> bool {

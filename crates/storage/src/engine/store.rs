@@ -443,9 +443,9 @@ impl Store {
 
     /// Lets new views see the version of the tree that a compaction has made, and deletes the tables that it replaced.
     ///
-    /// A table's file is deleted with its last handle, and deleting gigabytes takes seconds. The handles in `before`
-    /// outlive those of the tree, which drops its own under a lock that every read needs.
-    fn settle_versions(&self, before: Vec<Table>) -> Result<(), Fault> {
+    /// A table's file is deleted with its last handle, and deleting gigabytes takes seconds. The handles in the version
+    /// `before` outlive those of the tree, which drops its own under a lock that every read needs.
+    fn settle_versions<Version>(&self, before: Version) -> Result<(), Fault> {
         self.disk_full.learn(self.tree.current_version().iter_tables().map(Table::id));
         let writer = self.writer.lock();
         let published = self.seqno.get();
@@ -460,10 +460,6 @@ impl Store {
         let removed = self.remove_versions();
         drop(before);
         removed
-    }
-
-    fn current_tables(&self) -> Vec<Table> {
-        self.tree.current_version().iter_tables().cloned().collect()
     }
 
     /// Removes the versions of the tree that no view needs, and the tables that only they contain.
@@ -497,12 +493,11 @@ impl Store {
         } else {
             frugal_strategy()
         };
-        let (before, oldest) = (self.tree.current_version().id(), self.oldest_level0_table());
-        let tables = self.current_tables();
+        let (before, oldest) = (self.tree.current_version(), self.oldest_level0_table());
         self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;
-        let worked = self.tree.current_version().id() != before;
+        let worked = self.tree.current_version().id() != before.id();
         if worked {
-            self.settle_versions(tables)?;
+            self.settle_versions(before)?;
             // Deeper levels may be compacted first, which saves scans nothing.
             if self.oldest_level0_table() != oldest {
                 self.extra_seeks.store(0, Ordering::Relaxed);
@@ -518,9 +513,9 @@ impl Store {
             if self.tree.table_count() == 0 {
                 return Ok(());
             }
-            let tables = self.current_tables();
+            let before = self.tree.current_version();
             self.tree.major_compact(TABLE_BYTES, self.watermark()).map_err(|error| self.fault("compact", &error))?;
-            self.settle_versions(tables)?;
+            self.settle_versions(before)?;
             self.extra_seeks.store(0, Ordering::Relaxed);
             Ok(())
         })
