@@ -2,6 +2,9 @@
 
 use api::etcdserverpb::LeaseGrantRequest;
 use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 
 use crate::client::{get_request, put_request, with_metadata};
 use crate::cluster::{Cluster, is_reference, unused_url};
@@ -72,9 +75,20 @@ fn a_learner_reports_its_levels() {
         assert_eq!(readyz("").await.expect("a response").0, 503);
         assert_eq!(readyz("consistency=weak").await.expect("a response").0, 400);
 
+        let mut health = HealthClient::new(cluster.client(1).channel());
+        let service = |level: &str| HealthCheckRequest { service: format!("sinew.consistency.{level}") };
+        assert_eq!(health.check(service("weak")).await.expect_err("no such level").code(), Code::NotFound);
+        let mut strong = health.watch(service("strong")).await.expect("a stream").into_inner();
+        let mut next_status = async || strong.message().await.expect("no error").expect("a change").status();
+        while next_status().await != ServingStatus::Serving {}
+
         cluster.kill(0);
-        let (code, body) = readyz("consistency=eventual&consistency=strong").await.expect("a response");
+        let (probed, changed) = tokio::join!(readyz("consistency=eventual&consistency=strong"), next_status());
+        let (code, body) = probed.expect("a response");
         assert!(code == 503 && body.contains("[+]eventual_read ok") && body.contains("[-]strong_read"), "{body}");
+        assert_eq!(changed, ServingStatus::NotServing);
+        let eventual = health.check(service("eventual")).await.expect("a response").into_inner();
+        assert_eq!(eventual.status(), ServingStatus::Serving);
     });
 }
 

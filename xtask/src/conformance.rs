@@ -57,6 +57,7 @@ const CHECKS: &[(&str, Check)] = &[
     (jobs::NAME, jobs::run),
     (faults::NAME, faults::run),
     (scenarios::PATRONI, scenarios::patroni),
+    (scenarios::HAPROXY, scenarios::haproxy),
     (scenarios::ROUND_TRIP, scenarios::round_trip),
     (scenarios::SWITCH, scenarios::switch),
 ];

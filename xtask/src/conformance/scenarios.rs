@@ -1,5 +1,6 @@
-//! Scenarios with third-party servers: a failover of PostgreSQL under Patroni, and migrations from and to a real etcd.
-//! Their scripts check the outcome themselves, so there is no transcript to compare.
+//! Scenarios with third-party servers: a failover of PostgreSQL under Patroni, HAProxy in front of members and an edge,
+//! and migrations from and to a real etcd. Their scripts check the outcome themselves, so there is no
+//! transcript to compare.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,6 +14,7 @@ use crate::say;
 
 /// Their names on the command line.
 pub(super) const PATRONI: &str = "patroni";
+pub(super) const HAPROXY: &str = "haproxy";
 pub(super) const ROUND_TRIP: &str = "round-trip";
 pub(super) const SWITCH: &str = "switch";
 
@@ -22,6 +24,8 @@ const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 const POSTGRESQL: [&str; 3] = ["postgresql-15", "postgresql-client-15", "libpq5"];
 /// Two for each database server: PostgreSQL's and Patroni's.
 const PATRONI_PORTS: usize = 4;
+/// The proxy's and the edge's.
+const HAPROXY_PORTS: usize = 2;
 /// Two for each member that a migration script starts.
 const MIGRATION_PORTS: usize = 14;
 
@@ -29,7 +33,7 @@ const MIGRATION_PORTS: usize = 14;
 pub(super) fn patroni(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
     install(PYTHON, work, install_requirements)?;
     install(PATRONI, work, |folder| {
-        install_postgresql(folder)?;
+        unpack_with_libraries(folder, &POSTGRESQL)?;
         let mut pip = Command::new(work.join(PYTHON).join("bin/pip"));
         pip.args(["--python", SYSTEM_PYTHON, "--quiet", "install", "--no-deps", "--upgrade", "--target"]);
         pip.env("PIP_ROOT_USER_ACTION", "ignore");
@@ -41,6 +45,19 @@ pub(super) fn patroni(root: &Path, work: &Path, binary: &Path) -> Result<(), Str
     command.arg(work.join(PATRONI)).arg(SYSTEM_PYTHON);
     command.args([cluster.endpoints(), cluster.process_ids(), joined(&free_ports(PATRONI_PORTS)?)]);
     run_command(&mut command).map_err(|cause| format!("Patroni failed: {cause}\n{}", cluster.logs()))
+}
+
+/// Runs HAProxy with the configuration in `deploy`.
+pub(super) fn haproxy(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
+    install(PYTHON, work, install_requirements)?;
+    install(HAPROXY, work, |folder| unpack_with_libraries(folder, &[HAPROXY]))?;
+    say("==> HAProxy in front of three members and an edge");
+    let data = work.join("cluster");
+    let cluster = Cluster::start(binary, &data, Some("raft"), &[], None)?;
+    let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/haproxy_routes.py"));
+    command.arg(work.join(HAPROXY)).arg(root.join("deploy/haproxy/haproxy.cfg")).arg(binary).arg(data.join("edge"));
+    command.args([cluster.endpoints(), cluster.process_ids(), joined(&free_ports(HAPROXY_PORTS)?)]);
+    run_command(&mut command).map_err(|cause| format!("HAProxy failed: {cause}\n{}", cluster.logs()))
 }
 
 /// Moves a store from etcd to Sinew and back.
@@ -65,12 +82,12 @@ fn migration(title: &str, script: &Path, work: &Path, binary: &Path) -> Result<(
     run_command(command.env("DATA", &data).env("PORTS", joined(&free_ports(MIGRATION_PORTS)?)))
 }
 
-/// PostgreSQL and the libraries that this machine lacks, unpacked without installing them.
-fn install_postgresql(folder: &Path) -> Result<(), String> {
+/// Unpacks Debian packages and the libraries that this machine lacks for them, without installing them.
+fn unpack_with_libraries(folder: &Path, wanted: &[&str]) -> Result<(), String> {
     unpack(folder, || {
-        let mut packages = missing_packages(&POSTGRESQL)?;
-        packages.retain(|name| name.starts_with("lib") && !POSTGRESQL.contains(&name.as_str()));
-        packages.extend(POSTGRESQL.map(str::to_owned));
+        let mut packages = missing_packages(wanted)?;
+        packages.retain(|name| name.starts_with("lib") && !wanted.contains(&name.as_str()));
+        packages.extend(wanted.iter().map(|name| (*name).to_owned()));
         Ok(packages)
     })
 }
