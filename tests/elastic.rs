@@ -36,7 +36,7 @@ async fn assert_ballast(cluster: &Cluster) {
 }
 
 /// Collects the revision and key of every event from `start` through [`LAST_KEY`], on a stream that must not end.
-async fn watch_everything(client: &Client, start: i64) -> JoinHandle<Vec<(i64, String)>> {
+pub(crate) async fn watch_everything(client: &Client, start: i64) -> JoinHandle<Vec<(i64, String)>> {
     let everything = WatchCreateRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     let mut stream = Stream::open(client).await;
     stream.created(from(start, everything)).await;
@@ -55,7 +55,7 @@ async fn watch_everything(client: &Client, start: i64) -> JoinHandle<Vec<(i64, S
 }
 
 /// Ends the watches. They must have seen what a new watch finds in the history.
-async fn assert_complete(watches: Vec<JoinHandle<Vec<(i64, String)>>>, client: &Client, start: i64) {
+pub(crate) async fn assert_complete(watches: Vec<JoinHandle<Vec<(i64, String)>>>, client: &Client, start: i64) {
     let last = put(client, LAST_KEY, "").await;
     let history = watch_everything(client, start).await.await.expect("the history");
     assert_eq!(history.last().map(|(revision, _)| *revision), Some(last));

@@ -1,5 +1,6 @@
-//! Benchmarks of scale-out: the work per node at several cluster sizes, latency during moves, and a store that is
-//! larger than any node. They print the figures of `docs/performance.md`, and assert only that requests succeed.
+//! Benchmarks of scale-out: the work per node at several cluster sizes, latency during moves and growth, and a store
+//! that is larger than any node. They print the figures of `docs/performance.md`, and assert only that requests
+//! succeed.
 //!
 //! ```text
 //! export SINEW_TEST_BINARY=$PWD/target/release/sinew
@@ -8,6 +9,7 @@
 //!
 //! Nodes that share two cores cannot be faster together, so the figures compare the work of the busiest node.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -16,8 +18,10 @@ use api::sinew::v1::node::State;
 use api::sinew::v1::nodes_client::NodesClient;
 use api::sinew::v1::partitions_client::PartitionsClient;
 use api::sinew::v1::{ConfigureNodesRequest, ListNodesRequest, ListNodesResponse, ListPartitionsRequest};
+use futures_util::future::join_all;
 use serde_json::Value;
 
+use crate::client::Client;
 use crate::cluster::{Cluster, binary};
 use crate::metrics::metrics;
 use crate::scale::say;
@@ -33,6 +37,8 @@ const QUOTA_US: u64 = 12_000;
 const CPU_CGROUPS: &str = "/sys/fs/cgroup/cpu";
 /// Each value is alone in its block, so it does not compress although all values are alike.
 const LARGE_VALUE_BYTES: u64 = 256 * 1024;
+/// More than etcd's limit of 8 GiB.
+const LARGE_STORE_BYTES: u64 = 9 << 30;
 /// The longest wait for a rebuild.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(900);
 
@@ -42,7 +48,7 @@ fn measure(benchmark: impl Future<Output = ()>) {
 }
 
 /// Runs `sinew bench` against these nodes, and returns its measurement. No request may fail.
-async fn bench(endpoints: Vec<String>, flags: &str) -> Value {
+pub(crate) async fn bench(endpoints: Vec<String>, flags: &str) -> Value {
     let measurement = run_bench(endpoints, flags).await;
     assert_eq!(measurement["failed"], 0, "{measurement}");
     measurement
@@ -161,7 +167,8 @@ async fn fill(cluster: &Cluster, bytes: u64) -> f64 {
     keys as f64 - number(&load["operations"])
 }
 
-/// The number of keys that the partitions record. Counting them with a range would read all the values.
+/// The number of keys that one replica of each partition records, which may lag just after a write. Counting them with
+/// a range would read all the values.
 async fn count_keys(cluster: &Cluster) -> u64 {
     let listed = PartitionsClient::new(cluster.client(0).channel()).list(ListPartitionsRequest::default()).await;
     listed.expect("the partitions").into_inner().partitions.iter().map(|partition| partition.keys).sum()
@@ -193,6 +200,51 @@ fn latency_during_moves() {
     });
 }
 
+/// Writes one key again and again until `is_done`, and returns the longest time between two acknowledgements.
+async fn longest_pause(client: Client, key: String, is_done: &Cell<bool>) -> Duration {
+    let (mut longest, mut last) = (Duration::ZERO, Instant::now());
+    while !is_done.get() {
+        client.put(&key, "").await.expect("a put");
+        longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    longest
+}
+
+/// Prints the duration of `work`, and the longest pause of any of 64 writers, each in a directory of its own.
+async fn report_pauses(cluster: &Cluster, label: &str, work: impl Future<Output = ()>) {
+    let (is_done, started, clients) = (Cell::new(false), Instant::now(), cluster.clients());
+    let writer = |nth: usize| longest_pause(clients[nth % clients.len()].clone(), format!("writer{nth}/key"), &is_done);
+    let (pauses, ()) = tokio::join!(join_all((0..64).map(writer)), async {
+        work.await;
+        // Members switch to the new partitions after the command has seen them.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        is_done.set(true);
+    });
+    say(&format!("{label}: {:.0?}, longest pause {:.0?}", started.elapsed(), pauses.iter().max().expect("a writer")));
+}
+
+#[test]
+#[ignore = "a benchmark of five minutes; see the head of this file"]
+fn pauses_during_growth() {
+    measure(async {
+        let cluster = Cluster::start(3).await;
+        let keys = "--keys=1000000000000 --total=1000000 --value-size=100 --clients=256 --duration=1h";
+        bench(cluster.endpoints(), &format!("{SPREAD} {keys}")).await;
+        say(&format!("{} keys", count_keys(&cluster).await));
+        report_pauses(&cluster, "no change", tokio::time::sleep(Duration::from_secs(20))).await;
+        for count in ["8", "16"] {
+            let mut grow = cluster.client_command(0, &["partition", "grow", "--to", count]);
+            let growing = async {
+                let status = tokio::task::spawn_blocking(move || grow.status()).await;
+                assert!(status.expect("a thread").expect("it starts").success());
+            };
+            report_pauses(&cluster, &format!("growth to {count} partitions"), growing).await;
+        }
+        say(&format!("{} keys", count_keys(&cluster).await));
+    });
+}
+
 /// Prints the stored size and the peak of resident memory of each node.
 async fn report_sizes(cluster: &Cluster) {
     let listed = list(cluster).await;
@@ -217,9 +269,8 @@ fn more_data_than_any_node_holds() {
         assert!(space.f_bavail * space.f_frsize > 60 << 30, "less than 60 GiB are free: set TMPDIR to a larger disk");
         let mut cluster = start(6, &[PARTITIONS, "--replication-factor=3", "--quota-backend-bytes=10737418240"]).await;
         let (started, small_keys) = (Instant::now(), count_keys(&cluster).await);
-        let failed = fill(&cluster, 9 << 30).await;
-        let keys = count_keys(&cluster).await - small_keys;
-        say(&format!("{keys} keys with {} MiB written in {:.0?}", (keys * LARGE_VALUE_BYTES) >> 20, started.elapsed()));
+        let failed = fill(&cluster, LARGE_STORE_BYTES).await;
+        say(&format!("{} MiB written in {:.0?}", LARGE_STORE_BYTES >> 20, started.elapsed()));
         report_sizes(&cluster).await;
 
         let grace = ConfigureNodesRequest { grace_period_ms: Some(10_000), ..Default::default() };
@@ -235,8 +286,8 @@ fn more_data_than_any_node_holds() {
         }
         say(&format!("rebuilt {:.0?} after the kill, with a grace period of 10 s", killed.elapsed()));
         report_sizes(&cluster).await;
-        assert_eq!(count_keys(&cluster).await, small_keys + keys);
         // Checked last, so that a long run yields its other figures.
         assert_eq!(failed, 0.0, "puts failed");
+        assert_eq!(count_keys(&cluster).await, small_keys + LARGE_STORE_BYTES / LARGE_VALUE_BYTES);
     });
 }

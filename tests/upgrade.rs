@@ -11,9 +11,14 @@ use api::sinew::v1::ImportLeasesRequest;
 use tonic::Code;
 
 use crate::background::Background;
+use crate::client::prefix_request;
 use crate::cluster::{Cluster, run_to_end};
+use crate::elastic::{assert_complete, watch_everything};
+use crate::joining::assert_even;
+use crate::judge::Judge;
 use crate::load::{Load, within};
 use crate::transactions::SIXTEEN;
+use crate::watch::put;
 use crate::{TIMEOUT, eventually, run};
 
 /// The first release, as `cargo xtask release` builds it.
@@ -73,6 +78,9 @@ fn rolling_upgrade(old: &Path, old_level: u32, flags: &[&str]) {
                 // An import step in the log would stop the member that runs the old release.
                 let refused = cluster.client(at).import().leases(ImportLeasesRequest::default()).await;
                 assert_eq!(refused.expect_err("it is not a standby").code(), Code::FailedPrecondition);
+                // So would a step of a split.
+                let refused = cluster.command(at, &["partition", "grow", "--to", "32", "--command-timeout=60s"]).await;
+                assert!(refused.code == Some(1) && refused.err.contains("version"), "{refused:?}");
             }
             load.progress(200).await;
         }
@@ -106,6 +114,51 @@ fn rolling_upgrade_from_second_release_with_one_partition() {
 #[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
 fn rolling_upgrade_from_second_release_with_sixteen_partitions() {
     rolling_upgrade(&second_release(), 2, &SIXTEEN);
+}
+
+#[test]
+#[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
+fn with_an_upgrade_from_second_release_one_partition_grows_to_eight_on_five_nodes() {
+    within(async {
+        let mut cluster = Cluster::prepare(3, &[]);
+        for at in 0..3 {
+            cluster.nodes[at].program = Some(second_release());
+            cluster.restart(at);
+        }
+        cluster.wait_ready().await;
+        wait_for_format(&cluster, 2).await;
+        let client = cluster.client(0);
+        let first = put(&client, "old/0", "").await;
+        for number in 0..200 {
+            put(&client, &format!("old{}/{}", number % 20, number % 50), number.to_string()).await;
+        }
+        let written = client.range(prefix_request("old")).await.expect("a read");
+        let mut prng = crate::seed(42);
+        let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
+        for at in 0..3 {
+            start_as(&mut cluster, at, None).await;
+        }
+        wait_for_format(&cluster, 3).await;
+        judge.verdict().await;
+
+        // No member restarts from here on, so no request may fail and no watch may end.
+        let mut watches = Vec::new();
+        for client in cluster.clients() {
+            watches.push(watch_everything(&client, first).await);
+        }
+        let judge = Judge::of_planned_changes(&cluster.endpoints(), prng.below(1 << 32)).await;
+        cluster.succeeds(0, &["partition", "grow", "--to", "8"]).await;
+        cluster.join(&[]).await;
+        let last = cluster.join(&[]).await;
+        let placement = cluster.settled().await;
+        judge.verdict_without_errors().await;
+
+        assert_eq!(placement.partitions.len(), 8);
+        assert_even(placement.nodes.iter().map(|node| node.replicas), 24);
+        let client = cluster.client(last);
+        assert_eq!(client.range(prefix_request("old")).await.expect("a read").kvs, written.kvs);
+        assert_complete(watches, &client, first).await;
+    });
 }
 
 #[test]
