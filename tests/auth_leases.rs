@@ -12,38 +12,38 @@ use crate::remote_procedures::{ABSENT_REPLICAS, keys};
 use crate::run;
 
 /// A user at one member.
-struct Session {
-    client: Client,
-    token: String,
+pub(crate) struct Session {
+    pub(crate) client: Client,
+    pub(crate) token: String,
 }
 
 impl Session {
-    async fn new(client: Client, user: &str) -> Self {
+    pub(crate) async fn new(client: Client, user: &str) -> Self {
         Self { token: sign_in(client.channel(), user).await.expect("a token"), client }
     }
 
-    async fn grant(&self) -> i64 {
+    pub(crate) async fn grant(&self) -> i64 {
         let request = with(&self.token, pb::LeaseGrantRequest { id: 0, ttl: 600 });
         LeaseClient::new(self.client.channel()).lease_grant(request).await.expect("a lease").into_inner().id
     }
 
-    async fn attach(&self, key: &str, lease: i64) -> Result<(), Status> {
+    pub(crate) async fn attach(&self, key: &str, lease: i64) -> Result<(), Status> {
         self.client.kv().put(with(&self.token, pb::PutRequest { lease, ..put_request(key, "v") })).await.map(drop)
     }
 
-    async fn revoke(&self, id: i64) -> Result<(), Status> {
+    pub(crate) async fn revoke(&self, id: i64) -> Result<(), Status> {
         let request = with(&self.token, pb::LeaseRevokeRequest { id });
         LeaseClient::new(self.client.channel()).lease_revoke(request).await.map(drop)
     }
 
-    async fn renew(&self, id: i64) -> Result<(), Status> {
+    pub(crate) async fn renew(&self, id: i64) -> Result<(), Status> {
         let requests = with(&self.token, tokio_stream::once(pb::LeaseKeepAliveRequest { id }));
         let response = self.client.leases().lease_keep_alive(requests).await?.into_inner().message().await?;
         assert!(response.is_some_and(|response| response.ttl > 0));
         Ok(())
     }
 
-    async fn attached(&self, id: i64) -> Result<Vec<bytes::Bytes>, Status> {
+    pub(crate) async fn attached(&self, id: i64) -> Result<Vec<bytes::Bytes>, Status> {
         let request = with(&self.token, pb::LeaseTimeToLiveRequest { id, keys: true });
         Ok(self.client.leases().lease_time_to_live(request).await?.into_inner().keys)
     }
@@ -52,7 +52,7 @@ impl Session {
         self.client.leases().lease_leases(with(&self.token, pb::LeaseLeasesRequest {})).await.map(drop)
     }
 
-    async fn sees(&self, key: &str) -> bool {
+    pub(crate) async fn sees(&self, key: &str) -> bool {
         self.client.kv().range(with(&self.token, get_request(key))).await.expect("a read").into_inner().count == 1
     }
 }

@@ -41,7 +41,7 @@ async fn write_during<T>(client: &Client, change: impl Future<Output = T>) -> Ve
 }
 
 /// The remaining chunks of a stream, as one response.
-async fn rest_of(mut chunks: Streaming<RangeStreamResponse>) -> RangeResponse {
+pub(crate) async fn rest_of(mut chunks: Streaming<RangeStreamResponse>) -> RangeResponse {
     let mut whole = RangeResponse::default();
     while let Some(chunk) = chunks.message().await.expect("a chunk") {
         let chunk = chunk.range_response.expect("a range");

@@ -1,13 +1,14 @@
 //! The cluster metadata in a snapshot file, and how a restore or a recovery uses it.
 //!
 //! Invariant: a restored cluster partitions its keys like the original unless flags override that, and starts above
-//! every revision that the original's oracle could have issued when the state was read.
+//! every revision that the original's oracle could have issued when the state was read. Splits are not carried
+//! over: a cluster that has grown is restored as if it had been founded with its partitions and rules.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{DecodeError, Fault, GroupId, Reader, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRule, AddedRules, Joined, KeySummary, RuleFate, Saved, Splitter, View};
-use placement::{BadRules, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule};
+use placement::{BadRules, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule, Topology};
 
 use crate::revision_oracle::end_of_window;
 use crate::routing::Routing;
@@ -33,7 +34,15 @@ impl Layout {
         Ok(Self { map: founded.with_added(added)?, founded })
     }
 
-    /// The partitions and all rules.
+    /// The layout that replaces a map with splits: the next power of two of partitions, with the same rules.
+    fn flattened(grown: &PartitionMap) -> Result<Self, Fault> {
+        let count = u16::try_from(grown.partitions().len().next_power_of_two()).unwrap_or(u16::MAX);
+        let count = PartitionCount::new(count).map_err(|error| damaged("mtopology", &error))?;
+        let layout = PartitionMap::new(count, grown.rules().cloned().collect()).and_then(|map| Self::new(map, []));
+        layout.map_err(|error| damaged("mtopology", &error))
+    }
+
+    /// The partitions and all rules. It has no splits.
     #[must_use]
     pub const fn map(&self) -> &PartitionMap {
         &self.map
@@ -44,7 +53,7 @@ impl Layout {
     /// # Errors
     /// The given rules conflict, or there is only one partition for them.
     pub fn overridden(&self, count: Option<PartitionCount>, rules: &[Rule]) -> Result<Self, BadRules> {
-        let count = count.unwrap_or_else(|| self.map.count());
+        let count = count.unwrap_or_else(|| self.map.founding_count());
         if count == PartitionCount::ONE || !rules.is_empty() {
             return Self::new(PartitionMap::new(count, rules.to_vec())?, []);
         }
@@ -62,7 +71,7 @@ impl Layout {
     /// # Errors
     /// Those of [`Splitter::new`].
     pub fn splitter(&self, start: Revision) -> Result<Splitter<impl Fn(&[u8]) -> GroupId>, Fault> {
-        let partitions = self.map.count().partitions().map(PartitionId::group);
+        let partitions = self.map.partitions().map(PartitionId::group);
         let mut splitter = Splitter::new(partitions, |key| self.map.partition_of(key).group())?;
         let in_force = |rule: &Rule| AddedRule {
             prefix: Bytes::copy_from_slice(rule.prefix()),
@@ -92,12 +101,16 @@ pub struct Origin {
 impl Origin {
     /// Describes a cluster with several partitions by its store of group 0, for data at `revision`.
     fn of(cluster: &dyn View, founded: &Partitioning, window: u64, revision: Revision) -> Result<Self, Fault> {
-        let map = Routing::new(&founded.map, &AddedRules::load(cluster)?)?.map().clone();
+        let map = routing(cluster, founded)?.map().clone();
+        let layout = match map.splits() {
+            [] => Layout { founded: founded.map.clone(), map },
+            _ => Layout::flattened(&map)?,
+        };
         let mark = mvcc::mark(cluster)?.map(kernel::wire::decode_mark).transpose();
         let index = mark.map_err(|error| damaged("mmark", &error))?.unwrap_or_default().position.index;
         let issued_max =
             mvcc::reserved_revisions(cluster)?.unwrap_or_else(|| end_of_window(founded.start, window, index));
-        Ok(Self { revision, horizon: issued_max.max(revision), layout: Layout { founded: founded.map.clone(), map } })
+        Ok(Self { revision, horizon: issued_max.max(revision), layout })
     }
 
     /// A cluster with one partition, at `revision`. This is also assumed of a snapshot without a description.
@@ -125,7 +138,7 @@ impl Origin {
         let mut out = Vec::new();
         put_varint_signed(&mut out, self.revision.0);
         put_varint_signed(&mut out, self.horizon.0);
-        put_bytes(&mut out, self.layout.map.count().to_string().as_bytes());
+        put_bytes(&mut out, self.layout.map.founding_count().to_string().as_bytes());
         put_varint(&mut out, self.layout.founded.rules().count() as u64);
         for rule in self.layout.founded.rules().chain(self.layout.added()) {
             put_bytes(&mut out, rule.to_string().as_bytes());
@@ -195,12 +208,19 @@ pub(crate) fn metadata(
     Ok(mvcc::with_origin(keys.finish(cluster, revision)?, origin.encode()))
 }
 
+/// The routing in a store of group 0.
+pub(crate) fn routing(cluster: &dyn View, founded: &Partitioning) -> Result<Routing, Fault> {
+    let topology = mvcc::topology(cluster)?.map(|(_, encoded)| Topology::decode(encoded)).transpose();
+    let splits = topology.map_err(|error| damaged("mtopology", &error))?.map(|topology| topology.splits);
+    Routing::new(&founded.map, &splits.unwrap_or_default(), &AddedRules::load(cluster)?)
+}
+
 fn read_text<T: std::str::FromStr>(reader: &mut Reader, what: &'static str) -> Result<T, DecodeError> {
     let bytes = reader.bytes(what)?;
     std::str::from_utf8(&bytes).ok().and_then(|text| text.parse().ok()).ok_or_else(|| reader.error(what))
 }
 
-fn damaged(row: &str, error: &DecodeError) -> Fault {
+fn damaged(row: &str, error: &dyn std::error::Error) -> Fault {
     Fault::Corrupt { place: format!("row {row}"), detail: error.to_string() }
 }
 
@@ -209,6 +229,7 @@ mod tests {
     use base::Index;
     use kernel::Mark;
     use mvcc::{Command, Engine as _, Machine, MemEngine};
+    use placement::{Division, PartitionSplit};
 
     use super::*;
 
@@ -241,6 +262,17 @@ mod tests {
         assert_eq!(check(None, &["c/=keys"]), Some(layout("16 1 c/=keys", &[])));
         assert_eq!(check(Some("1"), &[]), Some(Layout::default()));
         assert_eq!(check(Some("1"), &["c/=keys"]), None);
+    }
+
+    #[test]
+    fn a_grown_cluster_is_restored_into_the_next_power_of_two_with_all_rules() {
+        let division = Division::Prefix("a/=3".parse().unwrap());
+        let split = PartitionSplit { source: PartitionId(1), targets: (3..=6).map(PartitionId).collect(), division };
+        let grown = layout("2 1 a/=2", &["b/=keys"]).map.with_splits(&[split]).unwrap();
+        let flattened = Layout::flattened(&grown).unwrap();
+        let rules: Vec<_> = flattened.founded.rules().map(ToString::to_string).collect();
+        assert_eq!((flattened.map.partitions().len(), flattened.map.splits()), (8, &[][..]));
+        assert!(rules.len() == 2 && ["a/=3", "b/=keys"].iter().all(|rule| rules.contains(&(*rule).to_owned())));
     }
 
     #[test]

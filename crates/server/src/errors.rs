@@ -242,6 +242,7 @@ impl From<StoreError> for Error {
         match error {
             StoreError::NotHere(_) => Self::unavailable(format!("sinew: {error}")),
             StoreError::Compacted => Reject::Compacted.into(),
+            StoreError::Moved => Reject::Moved.into(),
             StoreError::Fault(fault) => fault.into(),
         }
     }
@@ -252,6 +253,7 @@ impl From<Failure> for Error {
         match failure {
             Failure::Incomplete => Uncertainty::Timeout.into(),
             Failure::Contention => overloaded(),
+            Failure::Sealed => split_timed_out(),
             Failure::Rejected(reject) => reject.into(),
             Failure::Fault(fault) => fault.into(),
         }
@@ -299,6 +301,10 @@ impl From<Error> for HolderError {
 impl HostError for Error {
     fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
+    }
+
+    fn is_moved(&self) -> bool {
+        matches!(self, Self::Rejected(Reject::Moved))
     }
 }
 
@@ -407,6 +413,14 @@ pub(crate) fn acks_not_supported() -> Error {
 
 pub(crate) fn snapshot_without_revision() -> Error {
     Error::invalid("sinew: a snapshot read needs a revision: use the revision of an earlier response")
+}
+
+/// A request has waited too long for a sealed partition to be switched or reopened.
+pub(crate) fn split_timed_out() -> Error {
+    Error::unavailable(
+        "sinew: the request was not applied, because a partition that it needs is being split: retry, and see `sinew \
+         status` if this persists",
+    )
 }
 
 pub(crate) fn overloaded() -> Error {

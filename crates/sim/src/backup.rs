@@ -4,7 +4,7 @@
 //! Invariant: writing, restoring and starting use the server's code. The only differences are that the engine is in
 //! memory and that the new cluster's log is not written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(crate) fn check(rows: Box<dyn View>, map: &PartitionMap, expected: &dyn View
     let rows = through_file(rows)?;
     let origin = rows.iter().find_map(|(key, row)| Origin::in_row(key, row).transpose()).transpose()?;
     let origin = origin
-        .filter(|origin| origin.layout.map() == map)
+        .filter(|origin| is_restored_as(map, origin.layout.map()))
         .ok_or_else(|| wrong("the partition map is missing or differs"))?;
     let (revision, keys) = (mvcc::state(expected)?.revision, all_keys(expected)?);
     let start = origin.start(BUMP);
@@ -44,7 +44,7 @@ pub(crate) fn check(rows: Box<dyn View>, map: &PartitionMap, expected: &dyn View
         Layout::new(founded.expect("no rules"), ["=keys".parse().expect("a rule")]).expect("one rule")
     };
     for layout in [Layout::default(), if map.has_several() { origin.layout.clone() } else { spread() }] {
-        let count = layout.map().count();
+        let count = layout.map().founding_count();
         let restored = Restored::new(&rows, &origin, layout)?;
         let found = all_keys(&restored.partitions_at(start)?)?;
         if found != keys {
@@ -59,6 +59,15 @@ pub(crate) fn check(rows: Box<dyn View>, map: &PartitionMap, expected: &dyn View
         }
     }
     Ok(())
+}
+
+/// Whether a cluster with the map `saved` is meant to be restored with `restored`. Splits are not carried over.
+fn is_restored_as(saved: &PartitionMap, restored: &PartitionMap) -> bool {
+    if saved.splits().is_empty() {
+        return saved == restored;
+    }
+    let rules = |map: &PartitionMap| map.rules().map(ToString::to_string).collect::<BTreeSet<_>>();
+    restored.partitions().len() == saved.partitions().len().next_power_of_two() && rules(saved) == rules(restored)
 }
 
 /// The rows after they were written to a file, read from it and verified. None of them may need a correction.
@@ -106,7 +115,7 @@ impl Restored {
     }
 
     fn partitions(&self) -> impl Iterator<Item = GroupId> {
-        self.layout.map().count().partitions().map(PartitionId::group)
+        self.layout.map().partitions().map(PartitionId::group)
     }
 
     fn view(&self, group: GroupId) -> Box<dyn View> {
@@ -121,14 +130,15 @@ impl Restored {
     /// Checks that every key is in the partition that the restored rules name, and is attached to an existing lease.
     fn check_placement_and_leases(&self, keys: &RangeResult) -> Result<(), Fault> {
         let cluster = self.view(GroupId::META);
-        let routing = Routing::new(&self.layout.partitioning(Revision(1)).map, &AddedRules::load(&*cluster)?)?;
+        let routing = Routing::new(&self.layout.partitioning(Revision(1)).map, &[], &AddedRules::load(&*cluster)?)?;
         for pair in &keys.kvs {
             let partition = self.view(routing.map().partition_of(&pair.key).group());
             let read = mvcc::range(&*partition, &RangeRequest { key: pair.key.clone(), ..RangeRequest::default() });
             if !read.is_ok_and(|read| read.result.count == 1) {
                 return Err(wrong(&format!("{:?} is not in its partition", pair.key)));
             }
-            let attached = mvcc::attached(&*partition, pair.lease, usize::MAX)?.unwrap_or_default();
+            let attached = mvcc::attached(&*partition, pair.lease, usize::MAX);
+            let attached = attached.map_err(|error| wrong(&error.to_string()))?.unwrap_or_default();
             if pair.lease.0 != 0 && (mvcc::lease(&*cluster, pair.lease)?.is_none() || !attached.contains(&pair.key)) {
                 return Err(wrong(&format!("{:?} has lost its lease", pair.key)));
             }

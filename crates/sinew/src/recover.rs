@@ -145,6 +145,9 @@ fn new_cluster(data_dir: &Path, before: &Path, recovered: &Recovered) -> Vec<Str
                 .to_owned(),
         ]);
     }
+    lines.extend(recovered.repartitioned.map(|count| {
+        format!("The cluster had grown. It has {count} partitions now: omit --partitions and --partition-rule.")
+    }));
     lines.extend([if recovered.was_managed { NEXT_STEPS_MANAGED } else { NEXT_STEPS }, OLD_MEMBERS].map(str::to_owned));
     lines
 }
@@ -179,6 +182,7 @@ mod tests {
             missing: Vec::new(),
             outdated: Vec::new(),
             was_managed: false,
+            repartitioned: None,
             keys: 3,
             revision: Revision(7),
             continues_at: Revision(17),
@@ -203,7 +207,8 @@ mod tests {
         let expected =
             ["may be missing", "is in /data/before", "member add", "revision 17", "Its log stays in /fast/wal"];
         check(&options, &done, &expected, "--join");
-        check(&options, &Recovered { was_managed: true, ..done }, &["--join"], "member add");
+        let grown = Recovered { was_managed: true, repartitioned: "8".parse().ok(), ..done };
+        check(&options, &grown, &["--join", "8 partitions now"], "member add");
     }
 
     #[test]

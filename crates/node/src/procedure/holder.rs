@@ -119,7 +119,7 @@ async fn attached<H: Host>(
 ) -> Result<Response, H::Error> {
     let (_, view) = latest(host, partitions).await?;
     let keys = host.run_read(move || mvcc::attached(&view, lease, bytes_max.min(ANSWER_BYTES_MAX))).await?;
-    Ok(Response::Attached(keys.map_err(Failure::Fault)?))
+    Ok(Response::Attached(keys.map_err(Failure::from)?))
 }
 
 /// The current revision, and the partitions at that revision.

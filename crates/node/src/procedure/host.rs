@@ -19,6 +19,8 @@ pub enum Failure {
     Incomplete,
     /// The request was not applied: concurrent requests made every attempt fail.
     Contention,
+    /// The request was not applied: one of its partitions stayed sealed for too long.
+    Sealed,
     /// The state machine rejected a step that the procedure issued on its own.
     Rejected(Reject),
     /// A local store cannot be read, or a partition returned a result that cannot be decoded.
@@ -38,6 +40,9 @@ impl From<ReadError> for Failure {
 pub trait HostError: From<Failure> + From<CallError> {
     /// Whether the request that failed may have been applied.
     fn is_unknown(&self) -> bool;
+
+    /// Whether it is [`Reject::Moved`], after which the request can be routed again.
+    fn is_moved(&self) -> bool;
 }
 
 /// How a cross-partition transaction ended.
@@ -63,7 +68,7 @@ pub trait Host {
     /// What makes this member's remote calls.
     type Caller: Caller;
 
-    /// The partition rules as the local replica of group 0 has them.
+    /// The partitions and their rules as the local replica of group 0 has them.
     fn routing(&self) -> Arc<Routing>;
 
     /// The users and roles as the local replica of group 0 has them.
@@ -124,4 +129,9 @@ pub trait Host {
 
     /// Waits for the given time.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
+
+    /// Waits for `timeout`. A host should return earlier if [`Routing::epoch`] leaves `_epoch`.
+    fn wait_for_routing(&self, _epoch: u32, timeout: Duration) -> impl Future<Output = ()> {
+        self.sleep(timeout)
+    }
 }

@@ -98,5 +98,8 @@ impl LeaseCopies {
 }
 
 fn local_copy(host: &impl Host, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, Failure> {
-    host.view(partition).and_then(|view| mvcc::lease(&*view, lease)).map_err(Failure::Fault)
+    let view = host.view(partition).map_err(Failure::Fault)?;
+    // A sealed partition accepts no copy, so the request for one would only wait.
+    mvcc::state(&*view).map_err(Failure::Fault)?.check_readable().map_err(Failure::Rejected)?;
+    mvcc::lease(&*view, lease).map_err(Failure::Fault)
 }

@@ -6,7 +6,8 @@
 //!
 //! | file | procedure |
 //! |---|---|
-//! | `write` | routes a write, proposes it, and retries it if it was routed by outdated rules |
+//! | `write` | routes a write, proposes it, and retries it if its keys have moved |
+//! | `reroute` | waits for the end of a split or the decision on a rule |
 //! | `partition_write` | writes to one partition, through the local replica or a holder |
 //! | `lease_copies` | copies leases to the partitions of a write |
 //! | `leases` | checks permissions for the keys of a lease, lists them, and waits for their deletion |
@@ -27,6 +28,7 @@ mod lease_copies;
 mod leases;
 mod partition_write;
 mod query;
+mod reroute;
 mod rules;
 mod scatter;
 mod write;
@@ -44,5 +46,5 @@ pub use holder::serve_query;
 pub use host::{Decision, Failure, Host, HostError};
 pub use leases::{AttachedKeys, attached_keys, authorize_leases, may_access_all_keys, seal};
 pub use partition_write::serve_write;
-pub use rules::{RuleRefusal, add_rule};
-pub use write::write;
+pub use rules::{RuleRefusal, add_rule, decide_proposed_rule};
+pub use write::{cover_switch, write};

@@ -48,7 +48,8 @@ pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
 /// local.
 pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Bytes) -> Result<Outcome, H::Error> {
     loop {
-        if let Some(caller) = host.caller()
+        // Group 0 is on every member, and takes these steps even after it has been retired as a partition.
+        if let Some(caller) = host.caller().filter(|_| group != GroupId::META)
             && let Some(outcome) = write_remote(caller, group, payload.clone()).await?
         {
             return Ok(outcome);

@@ -7,8 +7,6 @@
 //!
 //! Invariant: a key is never stored in a partition other than the one it is routed to.
 
-use std::time::Duration;
-
 use base::planted::planted;
 use base::{Defect, GroupId, Revision};
 use bytes::Bytes;
@@ -19,14 +17,6 @@ use super::host::{Failure, Host};
 use super::partition_write::propose_step;
 use super::query::{Query, Response};
 use super::scatter::{scatter, settle};
-use crate::routing::Routing;
-
-/// How often a rejected write checks whether the rule has been decided.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// After this many checks the write decides the rule itself.
-const POLLS_BEFORE_DECIDING: u32 = 50;
-/// After this many checks the write fails.
-const POLLS_MAX: u32 = 250;
 
 /// Why a rule was not added.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,7 +40,7 @@ pub async fn add_rule<H: Host>(host: &H, rule: &Rule) -> Result<Result<(), RuleR
     if routing.map().rules().any(|known| known == rule) {
         return Ok(Ok(()));
     }
-    if let Err(error) = routing.map().with_added([rule.clone()]) {
+    if let Err(error) = routing.map().check_addition(rule) {
         return Ok(Err(RuleRefusal::Invalid(error)));
     }
     let prefix = Bytes::copy_from_slice(rule.prefix());
@@ -70,30 +60,12 @@ pub async fn add_rule<H: Host>(host: &H, rule: &Rule) -> Result<Result<(), RuleR
     })
 }
 
-/// The wait of a write that a partition has rejected for being routed by outdated rules.
-#[derive(Default)]
-pub(super) struct RuleWait {
-    polls: u32,
-}
-
-impl RuleWait {
-    /// Waits until another attempt is worthwhile. Returns false if the write has waited for too long.
-    pub(super) async fn should_retry<H: Host>(&mut self, host: &H, used: &Routing) -> Result<bool, H::Error> {
-        host.catch_up().await?;
-        self.polls += 1;
-        if host.routing().known() == used.known() {
-            match self.polls {
-                POLLS_MAX.. => return Ok(false),
-                POLLS_BEFORE_DECIDING => decide_proposed_rule(host).await?,
-                _ => host.sleep(POLL_INTERVAL).await,
-            }
-        }
-        Ok(true)
-    }
-}
-
-/// Decides the proposed rule, if there is one, and waits until this member has applied the decision.
-async fn decide_proposed_rule<H: Host>(host: &H) -> Result<(), H::Error> {
+/// Decides the proposed rule, if there is one, and waits until this member has applied the decision. A split
+/// cannot begin while a rule is undecided, so a request for more partitions calls this first.
+///
+/// # Errors
+/// The first error of the host, or a [`Failure`]. The call is safe to repeat.
+pub async fn decide_proposed_rule<H: Host>(host: &H) -> Result<(), H::Error> {
     let rules = added_rules(host)?;
     let Some(rule) = rules.proposed() else { return Ok(()) };
     let number = rules.count();
@@ -119,7 +91,7 @@ async fn propose<H: Host>(host: &H, group: GroupId, step: RuleStep) -> Result<()
     }
 }
 
-fn added_rules(host: &impl Host) -> Result<AddedRules, Failure> {
+pub(super) fn added_rules(host: &impl Host) -> Result<AddedRules, Failure> {
     host.view(GroupId::META).and_then(|view| AddedRules::load(&*view)).map_err(Failure::Fault)
 }
 

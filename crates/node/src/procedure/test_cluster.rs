@@ -183,7 +183,7 @@ impl Host for Member<'_> {
 
     fn routing(&self) -> Arc<Routing> {
         let map = PartitionMap::new(PartitionCount::new(2).unwrap(), Vec::new()).unwrap();
-        Arc::new(Routing::new(&map, &AddedRules::load(&*self.cluster.view(GroupId::META)).unwrap()).unwrap())
+        Arc::new(Routing::new(&map, &[], &AddedRules::load(&*self.cluster.view(GroupId::META)).unwrap()).unwrap())
     }
 
     fn auth(&self) -> Arc<Auth> {

@@ -48,6 +48,10 @@ impl HostError for Error {
     fn is_unknown(&self) -> bool {
         *self == Self::Unknown
     }
+
+    fn is_moved(&self) -> bool {
+        *self == Self::Procedure(Failure::Rejected(Reject::Moved))
+    }
 }
 
 /// Two empty partitions at revision 9. Proposals get the scripted results, in order.
@@ -69,7 +73,7 @@ impl Host for Scripted {
 
     fn routing(&self) -> Arc<Routing> {
         let map = PartitionMap::new(PartitionCount::new(2).unwrap(), Vec::new()).unwrap();
-        Arc::new(Routing::new(&map, &AddedRules::default()).unwrap())
+        Arc::new(Routing::new(&map, &[], &AddedRules::default()).unwrap())
     }
 
     fn auth(&self) -> Arc<Auth> {
@@ -177,7 +181,7 @@ fn a_write_is_retried_after_a_rejection_but_never_after_an_error() {
 #[test]
 fn retries_are_bounded() {
     let times = |count, reject| (0..count).map(move |_| rejected(reject));
-    assert_eq!(run(&put(0), None, times(250, Reject::Moved)), rejected(Reject::Moved));
+    assert_eq!(run(&put(0), None, times(55, Reject::Moved)), Err(Failure::Sealed.into()));
     assert_eq!(run(&put(7), Some(false), times(2, Reject::LeaseNotFound)), rejected(Reject::LeaseNotFound));
     assert_eq!(run(&put(7), Some(true), times(16, Reject::LeaseNotFound)), Err(Failure::Contention.into()));
 }
@@ -190,6 +194,10 @@ fn a_compaction_that_reached_only_some_partitions_is_not_reported_as_not_applied
     assert_eq!(run(&compact(5), None, [Err(Error::NotApplied), done()]), Err(Failure::Incomplete.into()));
     assert_eq!(run(&compact(5), None, [Err(Error::NotApplied), Err(Error::Unknown)]), Err(Error::Unknown));
     assert_eq!(run(&compact(5), None, [Err(Error::NotApplied), Err(Error::NotApplied)]), Err(Error::NotApplied));
+    let moved = || rejected(Reject::Moved);
+    assert_eq!(run(&compact(5), None, [moved(), done(), moved(), done()]), done());
+    assert_eq!(run(&compact(5), None, [moved(), done(), Err(Error::NotApplied)]), Err(Failure::Incomplete.into()));
+    assert_eq!(run(&compact(5), None, [moved(), Err(Error::NotApplied)]), Err(Error::NotApplied));
     assert_eq!(run(&compact(10), None, []), rejected(Reject::FutureRevision));
 }
 

@@ -1,4 +1,4 @@
-//! A write on a cluster with several partitions: route it, propose it, and retry it if the rules have changed.
+//! A write on a cluster with several partitions: route it, propose it, and retry it if its keys have moved.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use mvcc::{
 };
 
 use super::compaction::compact;
-use super::host::{Failure, Host};
+use super::host::{Failure, Host, HostError};
 use super::import::{finish_import, import_changes, is_standby};
 use super::lease_copies::LeaseCopies;
 use super::leases::revoke;
 use super::partition_write::write_partition;
 use super::query::{Query, Response};
-use super::rules::RuleWait;
+use super::reroute::Reroute;
 use super::scatter::{current_revision, execute, scatter};
 use crate::TxnPart;
 use crate::remote::Caller as _;
@@ -39,34 +39,67 @@ pub async fn write<H: Host>(
     if host.is_importing() && command.is_refused_by_standby() && Box::pin(is_standby(host)).await? {
         return Ok(Outcome { revision: host.known_revision(), result: OutcomeResult::Rejected(Reject::Importing) });
     }
-    let mut rule_wait = RuleWait::default();
+    let mut reroute = Reroute::default();
     loop {
         let routing = host.routing();
-        let route = routing::of_command(&routing, command);
+        match attempt(host, command, identity, authorized, &routing).await {
+            Ok(Outcome { result: OutcomeResult::Rejected(Reject::Moved), .. }) => {}
+            Err(error) if error.is_moved() => {}
+            result => return result,
+        }
+        Box::pin(reroute.wait(host, &routing)).await?;
+    }
+}
+
+/// Completes the outcome of a command that a member with one partition has proposed in group 0, if the member has
+/// several by now. A command without keys is applied after the switch too, at a revision that has stopped advancing.
+///
+/// # Errors
+/// [`Failure::Incomplete`] if the host needs the exact revision, and cannot get it.
+pub async fn cover_switch<H: Host>(host: &H, command: &Command, outcome: Outcome) -> Result<Outcome, H::Error> {
+    let routing = host.routing();
+    let has_keys = || routing::of_command(&routing, command) != Route::Group(GroupId::META);
+    if !routing.map().has_several() || has_keys() || matches!(outcome.result, OutcomeResult::Rejected(_)) {
+        return Ok(outcome);
+    }
+    let revision = match current_revision(host, Vec::new()).await {
+        Err(_) if host.needs_exact_revision() => return Err(Failure::Incomplete.into()),
+        revision => revision.unwrap_or_else(|_| host.known_revision()),
+    };
+    Ok(Outcome { revision: revision.max(outcome.revision), ..outcome })
+}
+
+/// Routes and proposes a command once. It has not been applied if the result is [`Reject::Moved`].
+async fn attempt<H: Host>(
+    host: &H,
+    command: &Command,
+    identity: Option<&Identity>,
+    authorized: Index,
+    routing: &Routing,
+) -> Result<Outcome, H::Error> {
+    let route = routing::of_command(routing, command);
+    let payload = match (route, command) {
+        // A retired group 0 rejects the plain command, which a member that still has one partition sends without
+        // checking the keys of the lease. The host has checked them, or the user may write all keys.
+        (_, Command::LeaseRevoke(LeaseRevoke { id })) if routing.began_with_one() => {
+            Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id: *id, instance: u64::MAX })).encode_by(identity)
+        }
         // Users are stored in group 0, so no other group can check an identity.
-        let payload = match identity.filter(|_| route == Route::Group(GroupId::META)) {
-            Some(identity) => command.encode_by(Some(identity)),
-            None => command.encode_routed(routing.known()),
-        };
-        match route {
-            Route::Group(GroupId::META) | Route::EveryPartition { .. } => {
-                host.admit(GroupId::META, command, &payload)?
-            }
-            Route::CrossPartition => host.admit_remote(&payload)?,
-            // It is admitted by the member that proposes it.
-            Route::Group(_) => {}
-        }
-        // The rarer routes are boxed to keep the future of a put small.
-        let outcome = match route {
-            Route::Group(GroupId::META) => Box::pin(write_metadata(host, command, identity, payload, &routing)).await?,
-            Route::Group(partition) => write_partition(host, partition, command, &payload, authorized).await?,
-            Route::CrossPartition => Box::pin(transact(host, command, &routing, authorized)).await?,
-            Route::EveryPartition { floor } => Box::pin(compact(host, floor, payload)).await?,
-        };
-        let has_moved = outcome.result == OutcomeResult::Rejected(Reject::Moved);
-        if !has_moved || !Box::pin(rule_wait.should_retry(host, &routing)).await? {
-            return Ok(outcome);
-        }
+        (Route::Group(GroupId::META), _) if identity.is_some() => command.encode_by(identity),
+        _ => command.encode_routed(routing.known()),
+    };
+    match route {
+        Route::Group(GroupId::META) | Route::EveryPartition { .. } => host.admit(GroupId::META, command, &payload)?,
+        Route::CrossPartition => host.admit_remote(&payload)?,
+        // It is admitted by the member that proposes it.
+        Route::Group(_) => {}
+    }
+    // The rarer routes are boxed to keep the future of a put small.
+    match route {
+        Route::Group(GroupId::META) => Box::pin(write_metadata(host, command, identity, payload, routing)).await,
+        Route::Group(partition) => write_partition(host, partition, command, &payload, authorized).await,
+        Route::CrossPartition => Box::pin(transact(host, command, routing, authorized)).await,
+        Route::EveryPartition { floor } => Box::pin(compact(host, floor, payload)).await,
     }
 }
 

@@ -159,6 +159,12 @@ impl Locator {
         if !is_unknown && self.has_lost_any(partitions) { HolderError::NotHere } else { error }
     }
 
+    /// Whether a partition has been split, so that no holder will serve it again.
+    #[must_use]
+    pub fn is_retired(&self, partition: GroupId) -> bool {
+        matches!(&self.holders, Holders::Table(table) if table.is_retired(partition))
+    }
+
     /// Whether each partition has holders of its own.
     #[must_use]
     pub const fn has_table(&self) -> bool {

@@ -19,7 +19,8 @@
 //! call from its own replica and never calls onward, so calls cannot form a cycle.
 //!
 //! Partitions move, and members learn of it at different moments. A request whose local replica has left meanwhile
-//! continues like one that another member has refused with [`HolderError::NotHere`], by the current table.
+//! continues like one that another member has refused with [`HolderError::NotHere`], by the current table. A request
+//! for a partition that is sealed or retired fails with `Reject::Moved`, and the host routes it again.
 
 mod caller;
 mod envelope;

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use base::{GroupId, Instant, NodeId};
 use bytes::Bytes;
+use mvcc::Reject;
 
 use super::caller::{CallError, CallFailure, Caller, call};
-use super::envelope::{Call, Service};
+use super::envelope::{Call, HolderError, Service};
 use super::locator::Locator;
 
 /// The backoff after the first round. It doubles with each round.
@@ -68,13 +69,16 @@ impl Retry {
     /// and starts a new round.
     ///
     /// # Errors
-    /// The error of the last attempt, once the deadline has passed.
+    /// The error of the last attempt, once the deadline has passed. [`Reject::Moved`] if a partition is retired.
     pub async fn assign(
         &mut self,
         caller: &impl Caller,
         partitions: &[GroupId],
     ) -> Result<BTreeMap<Target, Vec<GroupId>>, CallError> {
         loop {
+            if caller.locator(|locator| partitions.iter().any(|partition| locator.is_retired(*partition))) {
+                return Err(CallError::Holder(HolderError::Rejected(Reject::Moved)));
+            }
             if let Some(error) = self.last_error.as_ref().filter(|_| caller.now() >= self.deadline) {
                 return Err(error.clone());
             }

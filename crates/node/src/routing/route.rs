@@ -49,6 +49,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::Topology(_)
         | Command::Rule(_)
         | Command::Import(_)
+        | Command::Split(_)
         | Command::Auth(_) => return Route::Group(GroupId::META),
     };
     match reach {
@@ -100,7 +101,7 @@ mod tests {
     #[test]
     fn a_command_is_routed_to_the_partitions_of_all_its_keys() {
         let map = PartitionMap::new(PartitionCount::new(16).unwrap(), Vec::new()).unwrap();
-        let routing = |map: &PartitionMap| Routing::new(map, &mvcc::AddedRules::default()).unwrap();
+        let routing = |map: &PartitionMap| Routing::new(map, &[], &mvcc::AddedRules::default()).unwrap();
         let of = |key: &str| map.partition_of(key.as_bytes()).group();
         assert_ne!(of("a/1"), of("b/1"), "the test needs two partitions");
         let compare = Compare {

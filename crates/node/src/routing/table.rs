@@ -1,28 +1,29 @@
-//! The routing table of a member: the cluster's initial partition rules, and the added ones that it has applied.
+//! The routing table of a member: the cluster's founding map, and the splits and added rules that it has applied.
 //!
 //! Invariant: no key existed under a prefix when its rule took effect. A read at an earlier revision scans every
-//! partition, and a read at a later one follows the rule.
+//! partition, and a read at a later one follows the rule. A split copies the history, so reads at any revision follow it.
 
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRules, RuleFate, Span, prefix_overlaps};
-use placement::{PartitionId, PartitionMap, Reach, Rule};
+use placement::{PartitionCount, PartitionId, PartitionMap, PartitionSplit, Reach, Rule};
 
 /// Maps keys to partitions.
 #[derive(Clone, Debug)]
 pub struct Routing {
     map: PartitionMap,
+    epoch: u32,
     known: u32,
     /// Prefixes with a rule that was added, and since when it is in force.
     since: Vec<(Bytes, Revision)>,
 }
 
 impl Routing {
-    /// The rules that a cluster was founded with, and those that were added.
+    /// The map that a cluster was founded with, after its finished splits, and with the rules that were added.
     ///
     /// # Errors
-    /// An added rule cannot be parsed, or conflicts with the others.
-    pub fn new(founded: &PartitionMap, added: &AddedRules) -> Result<Self, Fault> {
+    /// A split does not fit the map, or an added rule cannot be parsed or conflicts with the others.
+    pub fn new(founded: &PartitionMap, splits: &[PartitionSplit], added: &AddedRules) -> Result<Self, Fault> {
         let (mut rules, mut since) = (Vec::new(), Vec::new());
         for added in added.all() {
             if let RuleFate::InForce(revision) = added.fate {
@@ -31,9 +32,11 @@ impl Routing {
                 since.push((added.prefix.clone(), revision));
             }
         }
-        let map = founded.with_added(rules).map_err(|error| damaged(&error))?;
+        let map = founded.with_splits(splits).map_err(|error| damaged(&error))?;
+        let map = map.with_added(rules).map_err(|error| damaged(&error))?;
         let undecided = u32::from(added.proposed().is_some());
-        Ok(Self { map, known: added.count() - undecided, since })
+        let epoch = u32::try_from(splits.len()).map_err(|error| damaged(&error))?;
+        Ok(Self { map, epoch, known: added.count() - undecided, since })
     }
 
     /// The partitions and all rules in force.
@@ -41,14 +44,37 @@ impl Routing {
         &self.map
     }
 
+    /// The number of finished splits. Routings with the same epoch have the same partitions.
+    pub const fn epoch(&self) -> u32 {
+        self.epoch
+    }
+
+    /// Whether group 0 held the keys before it was split.
+    pub fn began_with_one(&self) -> bool {
+        self.epoch > 0 && self.map.founding_count() == PartitionCount::ONE
+    }
+
     /// How many added rules are decided.
     pub const fn known(&self) -> u32 {
         self.known
     }
 
-    /// The groups that replicate these partitions, in ascending order.
+    /// The groups that replicate these partitions, in ascending order. A reach from an older routing may name a
+    /// partition that is retired. It is returned all the same, because no groups would read as no keys.
     pub fn groups(&self, reach: Reach) -> Vec<GroupId> {
-        self.map.count().partitions().filter(|partition| reach.contains(*partition)).map(PartitionId::group).collect()
+        match reach {
+            Reach::One(partition) => vec![partition.group()],
+            Reach::All => self.map.partitions().map(PartitionId::group).collect(),
+        }
+    }
+
+    /// The live partitions that hold the keys of these partitions, which may be retired, in ascending order.
+    pub fn successors(&self, partitions: &[GroupId]) -> Vec<GroupId> {
+        let partitions = partitions.iter().filter_map(|group| u16::try_from(group.0).ok()).map(PartitionId);
+        let mut successors: Vec<_> =
+            partitions.flat_map(|partition| self.map.successors(partition)).map(PartitionId::group).collect();
+        successors.sort_unstable();
+        successors
     }
 
     /// The partitions that may hold keys from `key` on and below `range_end`, as etcd names ranges, in the state at
@@ -76,5 +102,5 @@ impl Routing {
 }
 
 fn damaged(error: &dyn std::error::Error) -> Fault {
-    Fault::Corrupt { place: "added rules for partitions".to_owned(), detail: error.to_string() }
+    Fault::Corrupt { place: "the splits and added rules of partitions".to_owned(), detail: error.to_string() }
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::AlarmType;
 use api::etcdserverpb::downgrade_request::DowngradeAction;
-use base::{NodeId, Revision};
+use base::{GroupId, NodeId, Revision};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
+use placement::Reach;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
@@ -41,12 +42,15 @@ fn is_version(text: &str) -> bool {
 }
 
 /// Lists the partitions held here that lack a leader or a replica. A problem that also affects group 0 concerns a whole
-/// member or the cluster, and is reported as such.
-fn partition_problems(status: &NodeStatus, holds_all: bool) -> Vec<String> {
+/// member or the cluster, and is reported as such. The targets of a split and retired groups are not partitions.
+fn partition_problems(status: &NodeStatus, partitions: &[GroupId], holds_all: bool) -> Vec<String> {
     const NAMED_MAX: usize = 8;
-    let (is_led, all) = (status.look(|status| status.leader.is_some()), status.leaders().len().saturating_sub(1));
+    let is_led = status.look(|status| status.leader.is_some());
+    let is_partition = |group: &GroupId| *group != GroupId::META && partitions.contains(group);
+    let all = status.leaders().into_iter().filter(|(group, _)| is_partition(group)).count();
     let scope = if holds_all { "" } else { " held here" };
     let problems = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
+    let problems = problems.map(|(what, groups)| (what, groups.into_iter().filter(is_partition).collect::<Vec<_>>()));
     let messages = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
         let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
         let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
@@ -137,7 +141,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let leaderless = self.node_status.look(|status| status.leader.is_none());
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = self.quota.alarms().into_iter().map(alarm_text);
-        let problems = partition_problems(&self.node_status, self.stores.holds_all());
+        let problems = partition_problems(&self.node_status, &self.stores.groups(Reach::All), self.stores.holds_all());
         let errors = no_leader.into_iter().chain(problems).chain(alarms).collect();
         let is_learner = self.node_status.is_learner();
         Ok(Response::new(self.node_status.look(|status| pb::StatusResponse {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use base::{LeaseId, NodeId, Revision};
 use jobs::JobRecord;
-use mvcc::{Auth, Command, LeaseGrant, LeaseRevoke, Op, RangeRequest, RangeResponse, Txn, TxnResult};
+use mvcc::{
+    Auth, Command, LeaseGrant, LeaseRevoke, Op, RangeRequest, RangeResponse, ReadError, Reject, Txn, TxnResult,
+};
 use node::LeaseTimes;
 
 use super::space::{Space, Usage};
@@ -62,12 +64,16 @@ impl Client {
         self.backend.kv.txn(&self.context, txn).await
     }
 
-    /// Reads the local replicas as they are, without a permission check; `None` if this member lacks one of them.
+    /// Reads the local replicas as they are, without a permission check; `None` if this member lacks one of them, or
+    /// if one is sealed.
     pub(super) fn range_unchecked(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
         let stores = &self.backend.stores;
         match stores.latest(stores.routing().reach(&request.key, &request.range_end, request.revision)) {
-            Err(StoreError::NotHere(_)) => Ok(None),
-            view => Ok(Some(mvcc::range(&*view?, request)?)),
+            Err(StoreError::NotHere(_) | StoreError::Moved) => Ok(None),
+            view => match mvcc::range(&*view?, request) {
+                Err(ReadError::Reject(Reject::Moved)) => Ok(None),
+                response => Ok(Some(response?)),
+            },
         }
     }
 

@@ -12,7 +12,7 @@ use crate::request::{Peers, RequestPath};
 use crate::shared::locator::SharedLocator;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
-use crate::store::Stores;
+use crate::store::{Layout, Stores};
 
 /// The size of one member's state, and its limit.
 #[derive(Debug, Clone, Copy)]
@@ -57,8 +57,9 @@ impl Space {
     /// member stands for all.
     pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
         let local = Usage::new(self.stores.stored_bytes(), self.quota.quota_for_etcd());
-        let Some(table) = self.locator.placement() else { return Ok(local) };
-        let routing = self.stores.routing();
+        let (Layout::Partitioned(routing), Some(table)) = (self.stores.layout(), self.locator.placement()) else {
+            return Ok(local);
+        };
         let mut holders = BTreeSet::new();
         for lane in record.lane_keys() {
             let reach = routing.reach(&lane.all(), &txn::end_of(&lane.all()), Revision(0));

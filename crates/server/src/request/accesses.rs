@@ -56,6 +56,7 @@ pub(crate) fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAcces
         | Command::Topology(_)
         | Command::Rule(_)
         | Command::Import(_)
+        | Command::Split(_)
         | Command::Auth(_) => {}
     }
 }

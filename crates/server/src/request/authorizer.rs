@@ -10,11 +10,12 @@
 use std::sync::{Arc, LazyLock};
 
 use http::{Extensions, HeaderMap};
-use mvcc::{Command, Identity, Need, Reject, Right, Span, View};
+use mvcc::{Auth, Command, Identity, Need, Reject, Right, Span, View};
+use node::procedure::may_access_all_keys;
 use placement::Reach;
 
 use super::context::Sender;
-use super::{Context, NodeClient, OnLearner, Partitioned};
+use super::{Context, NodeClient, OnLearner, Partitioned, retry_moved};
 use crate::access::audit::{self, Entry};
 use crate::access::caller::{Caller, FromMember};
 use crate::access::{Access, rules};
@@ -148,12 +149,22 @@ impl Authorizer {
     }
 
     /// Checks `needs` against the local state; returns that state's generation and the caller's identity. A check of
-    /// the keys of a lease fails if this member lacks a partition.
+    /// the keys of a lease fails if this member lacks a partition, or if one is sealed.
     pub(crate) fn check(&self, context: &Context, needs: &[Need]) -> Result<(u64, Option<Identity>), Error> {
-        self.check_in(context, needs, || match needs.iter().any(is_about_leases) {
-            // The keys of a lease may be in any partition.
-            true => Ok(self.stores.latest(Reach::All)?),
-            false => Ok(self.stores.cluster()),
+        self.check_in(context, needs, |auth, identity| {
+            let depends_on_keys = |need: &Need| match (need, identity) {
+                (Need::Attached(right, _) | Need::AllAttached(right), Some(identity)) => {
+                    !may_access_all_keys(auth, identity, *right)
+                }
+                _ => false,
+            };
+            if !needs.iter().any(depends_on_keys) {
+                return Ok(self.stores.cluster());
+            }
+            // The keys of a lease may be in any partition. A retired one would show none.
+            let view = self.stores.latest(Reach::All)?;
+            mvcc::state(&*view)?.check_readable()?;
+            Ok(view)
         })
     }
 
@@ -162,14 +173,14 @@ impl Authorizer {
         &self,
         context: &Context,
         needs: &[Need],
-        view: impl FnOnce() -> Result<Box<dyn View>, Error>,
+        view: impl FnOnce(&Auth, Option<&Identity>) -> Result<Box<dyn View>, Error>,
     ) -> Result<(u64, Option<Identity>), Error> {
         let access = &self.access;
         let (generation, auth) = access.state.get();
         let Some(caller) = self.caller(context).filter(|_| auth.is_enabled()) else { return Ok((generation, None)) };
         let identity = access.identify(&auth, caller)?;
         if !needs.is_empty() {
-            auth.check(identity.as_ref(), needs, &*view()?)?;
+            auth.check(identity.as_ref(), needs, &*view(&auth, identity.as_ref())?)?;
         }
         Ok((generation, identity))
     }
@@ -191,15 +202,23 @@ impl Authorizer {
         context: &Context,
         needs: &[Need],
     ) -> Result<(u64, Option<Identity>), Error> {
-        if needs.iter().any(is_about_leases) && self.partitioned.may_be_remote() {
-            // Boxed to keep the futures of other requests small.
-            return Box::pin(self.check_at_holders(context, needs)).await;
+        let check_locally = || self.retry_if_refused(context, || self.check(context, needs));
+        if !needs.iter().any(is_about_leases) {
+            return check_locally().await;
         }
-        self.retry_if_refused(context, || self.check(context, needs)).await
+        let attempt = || async move {
+            match self.partitioned.may_be_remote() {
+                true => self.check_at_holders(context, needs).await,
+                false => check_locally().await,
+            }
+        };
+        // Boxed to keep the futures of other requests small.
+        Box::pin(retry_moved(&self.stores, attempt)).await
     }
 
     /// Like [`Self::check_fresh`] in a partitioned cluster, and covers every key that was attached to a lease before
-    /// the call. Fails if no holder of one of the lease's partitions responds.
+    /// the call. Fails if no holder of one of the lease's partitions responds, and with [`Reject::Moved`] if one is
+    /// sealed.
     pub(super) async fn check_at_holders(
         &self,
         context: &Context,
@@ -207,7 +226,7 @@ impl Authorizer {
     ) -> Result<(u64, Option<Identity>), Error> {
         for _ in 0..LEASE_CHECK_ATTEMPTS_MAX {
             // Group 0 has no keys, so this checks everything else.
-            let check = || self.check_in(context, needs, || Ok(self.stores.cluster()));
+            let check = || self.check_in(context, needs, |_, _| Ok(self.stores.cluster()));
             let (generation, identity) = self.retry_if_refused(context, check).await?;
             let Some(identity) = identity else { return Ok((generation, None)) };
             match self.partitioned.authorize_leases(&identity, needs).await {

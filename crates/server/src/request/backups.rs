@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use placement::Reach;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared};
+use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared, retry_moved};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::shared::node_status::NodeStatus;
@@ -89,6 +89,10 @@ impl Backups {
     /// Opens a snapshot. With several partitions and a leader, it has everything that was acknowledged before the call.
     /// Otherwise it has the local state.
     pub(crate) async fn open(self: &Arc<Self>) -> Result<Contents, Error> {
+        retry_moved(&self.stores, || self.open_once()).await
+    }
+
+    async fn open_once(self: &Arc<Self>) -> Result<Contents, Error> {
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
         let saves_own = self.quota.is_corrupt() && self.stores.holds_all();
         let is_remote = || self.has_leader() && self.has_remote_partitions();
@@ -109,7 +113,11 @@ impl Backups {
     async fn open_local(&self) -> Result<Contents, Error> {
         let permit = self.blocking.read_permit().await?;
         let (cluster, partitions) = match self.stores.layout() {
-            Layout::Single => (self.stores.cluster(), None),
+            // A store that is only sealed has all its keys, so a member without a leader can save them too.
+            Layout::Single => match self.stores.cluster() {
+                cluster if mvcc::state(&*cluster)?.is_retired() => return Err(Reject::Moved.into()),
+                cluster => (cluster, None),
+            },
             Layout::Partitioned(_) => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions)))?,
         };
         Ok(Contents::Local { cluster, partitions, permit })
@@ -133,10 +141,12 @@ impl Backups {
             if !self.has_leader() {
                 return Ok(self.stores.salvaged()?);
             }
+            let epoch = self.stores.epoch();
             let revision = self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
             // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
             self.node.read_point(OnLearner::Reject).await?;
             match self.stores.parts_at(revision) {
+                _ if self.stores.epoch() != epoch => return Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => {}
                 parts => return Ok(parts?),
             }
@@ -163,6 +173,7 @@ impl RemoteBackup {
                 "sinew: the snapshot was interrupted on a member that holds some of its partitions, and its revision \
                  has since been compacted; restart the download",
             )),
+            Err(read::Error::Rejected(Reject::Moved)) => Err(errors::split_timed_out()),
             next => Ok(next?.map(|(rows, download)| (rows, Self { host, download, permit }))),
         }
     }

@@ -16,7 +16,7 @@ use node::consistency::Recency;
 use node::remote::inspect::{self, Finding, Host, Query, ReplicaHashes};
 use placement::{Reach, Table};
 
-use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared, Views};
+use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared, Views, retry_moved};
 use crate::errors::Error;
 use crate::shared::locator::SharedLocator;
 use crate::shared::node_status::NodeStatus;
@@ -76,11 +76,14 @@ impl Inspection {
 
     /// Hashes the whole store at a revision; 0 or less means the latest.
     pub(crate) async fn hash(&self, revision: Revision) -> Result<StateHash, Error> {
-        if self.table().is_some() {
-            return Ok(inspect::hash(self, revision).await?);
-        }
-        let view = self.views.complete().await?;
-        Ok(self.blocking.read(view, move |view| mvcc::hash(view, revision)).await??)
+        let attempt = || async move {
+            if self.table().is_some() {
+                return Ok(inspect::hash(self, revision).await?);
+            }
+            let view = self.views.complete().await?;
+            Ok(self.blocking.read(view, move |view| mvcc::hash(view, revision)).await??)
+        };
+        retry_moved(&self.stores, attempt).await
     }
 
     /// See [`inspect::hash_replicas`].
@@ -90,14 +93,23 @@ impl Inspection {
 
     /// The revision of the change before the last `count` ones; `None` if the history is shorter.
     pub(crate) async fn revision_before_last(&self, count: i64) -> Result<Option<Revision>, Error> {
-        match self.views.if_all_held(self.views.latest()).await? {
-            Some(view) => Ok(self.blocking.read(view, move |view| mvcc::revision_before_last(view, count)).await??),
-            None => Ok(inspect::revision_before_last(self, count.unsigned_abs()).await?),
-        }
+        let attempt = || async move {
+            match self.views.if_all_held(self.views.latest()).await? {
+                Some(view) => {
+                    Ok(self.blocking.read(view, move |view| mvcc::revision_before_last(view, count)).await??)
+                }
+                None => Ok(inspect::revision_before_last(self, count.unsigned_abs()).await?),
+            }
+        };
+        retry_moved(&self.stores, attempt).await
     }
 
     /// See [`inspect::sample`].
     pub(super) async fn sample(&self, candidates: Vec<Bytes>) -> Result<Vec<Sampled>, Error> {
+        retry_moved(&self.stores, || self.sample_once(candidates.clone())).await
+    }
+
+    async fn sample_once(&self, candidates: Vec<Bytes>) -> Result<Vec<Sampled>, Error> {
         match self.views.if_all_held(self.views.open_all(Recency::SERIALIZABLE)).await? {
             Some(view) => Ok(self.blocking.read(view, move |view| sample_locally(view, &candidates)).await??),
             None => Ok(inspect::sample(self, candidates).await?),

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use base::limits::ANSWER_BYTES_MAX;
-use base::{Fault, LeaseId, Revision};
+use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
 use node::procedure::AttachedKeys;
 use node::{LeaseAsk, LeaseTimes};
 
 use super::lease_ids::LeaseIds;
-use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Shared, Writer};
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Shared, Writer, retry_moved};
 use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::metrics::Metrics;
@@ -117,10 +117,13 @@ impl Leases {
         id: LeaseId,
     ) -> Result<(Revision, Option<Vec<Bytes>>), Error> {
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Read, id)]).await?;
-        let (revision, keys) = match self.stores.layout() {
-            Layout::Single => self.attached_in_group_zero(id).await?,
-            Layout::Partitioned(_) => self.partitioned.attached_keys(id).await?,
+        let read = || async move {
+            match self.stores.layout() {
+                Layout::Single => self.attached_in_group_zero(id).await,
+                Layout::Partitioned(_) => self.partitioned.attached_keys(id).await,
+            }
         };
+        let (revision, keys) = retry_moved(&self.stores, read).await?;
         self.authorizer.confirm_leases(context, &verdict).await?;
         let keys = match keys {
             AttachedKeys::Found(keys) => keys,
@@ -135,7 +138,7 @@ impl Leases {
 
     async fn attached_in_group_zero(&self, id: LeaseId) -> Result<(Revision, AttachedKeys), Error> {
         self.node.read_point(OnLearner::Reject).await?;
-        let read = move |view: &dyn View| -> Result<_, Fault> {
+        let read = move |view: &dyn View| -> Result<_, Error> {
             let keys = match mvcc::lease(view, id)? {
                 Some(_) => {
                     mvcc::attached(view, id, ANSWER_BYTES_MAX)?.map_or(AttachedKeys::TooLarge, AttachedKeys::Found)
@@ -144,7 +147,7 @@ impl Leases {
             };
             Ok((mvcc::state(view)?.revision, keys))
         };
-        Ok(self.blocking.read(ReadView::Meta, read).await??)
+        self.blocking.read(ReadView::Meta, read).await?
     }
 
     /// Lists all leases. As in etcd, this reads the local state without contacting the leader.

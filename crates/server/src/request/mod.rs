@@ -16,6 +16,7 @@
 //! | [`Acks`] | confirmation of a write by all members |
 //! | [`Authorizer`] | permission checks and the audit log |
 //! | [`Partitioned`] | requests that take several steps in a partitioned cluster |
+//! | [`SplitHost`] | the steps of a split, for this member's copiers and for those of others |
 //! | [`Backups`] | the contents of a snapshot file, as the serving member and as a holder |
 //! | [`Inspection`] | hashes, samples and revision counts of the whole store, likewise |
 //! | [`Views`] | a view of the state that is as recent as a read requires |
@@ -44,6 +45,7 @@ mod lease_ids;
 mod leases;
 mod managed_members;
 mod members;
+mod moved;
 mod node_client;
 mod other_member;
 mod partitioned;
@@ -51,6 +53,7 @@ mod read;
 mod read_limits;
 mod remote;
 mod remote_read;
+mod split;
 mod topology;
 mod views;
 mod write;
@@ -62,7 +65,7 @@ pub(crate) use ack::{Acks, CATCH_UP};
 pub(crate) use authenticator::Authenticator;
 pub(crate) use authorizer::Authorizer;
 pub(crate) use backups::{Backups, Contents, RemoteBackup};
-pub(crate) use context::Context;
+pub(crate) use context::{Context, parse_option};
 pub(crate) use enrolment::Enrolment;
 pub(crate) use feeds::Feeds;
 pub(crate) use fence::Fences;
@@ -73,13 +76,15 @@ pub(crate) use inspection::Inspection;
 pub(crate) use kv::Kv;
 pub(crate) use leases::Leases;
 pub(crate) use members::Members;
+pub(crate) use moved::retry_moved;
 pub(crate) use node_client::{NodeClient, OnLearner};
 pub(crate) use other_member::{FORWARDED, OtherMember, Peers};
 pub(crate) use partitioned::Partitioned;
 pub(crate) use read::{Cursor, Reader};
-pub(crate) use read_limits::{BlockingReads, ResponsePermit};
+pub(crate) use read_limits::{BlockingReads, ReadPermits, ResponsePermit};
 pub(crate) use remote::Remote;
 pub(crate) use remote_read::RemoteReads;
+pub(crate) use split::SplitHost;
 pub(crate) use topology::{Proposal, REPORT, Reports, TopologyEditor, own_report};
 pub(crate) use views::Views;
 pub(crate) use write::Writer;
@@ -105,8 +110,9 @@ use backups::PinnedViews;
 use insight::LastStored;
 use lease_ids::LeaseIds;
 
-/// How long a newly started cluster may take to agree on its version.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a newly started cluster may take to agree on its version. It is below the default command timeout, so that
+/// the user sees the reason for a refusal.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(4);
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parts of the request path that exist once per member, and that all client threads share.
@@ -157,6 +163,7 @@ pub(crate) struct RequestPath {
     pub(crate) backups: Arc<Backups>,
     pub(crate) inspection: Arc<Inspection>,
     pub(crate) feeds: Arc<Feeds>,
+    pub(crate) split: Arc<SplitHost>,
     pub(crate) holder: Arc<Holder>,
 }
 
@@ -185,7 +192,8 @@ impl RequestPath {
         let importer = Arc::new(Importer::new(state, &node, &writer));
         let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
         let inspector = Arc::new(Inspector::new(state, shared, &inspection));
-        let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads, &feeds, &inspection, &backups));
+        let split = Arc::new(SplitHost::new(state, mailbox, &remote));
+        let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads, &feeds, &inspection, &backups, &split));
         Self {
             node,
             authorizer,
@@ -206,6 +214,7 @@ impl RequestPath {
             backups,
             inspection,
             feeds,
+            split,
             holder,
         }
     }

@@ -18,7 +18,7 @@ use txn::CommitProtocol;
 
 use super::write_authorizer::Authorized;
 use super::write_limits::WriteLimits;
-use super::{BlockingReads, Context, NodeClient, OnLearner, Remote, Shared};
+use super::{BlockingReads, Context, NodeClient, OnLearner, Remote, Shared, moved, retry_moved};
 use crate::access::state::AuthState;
 use crate::config::Config;
 use crate::errors::Error;
@@ -63,9 +63,17 @@ impl Partitioned {
         authorized: &Authorized,
         command: &Command,
     ) -> Result<Outcome, Error> {
-        let commit_protocol = context.commit_protocol.unwrap_or(self.commit_protocol);
-        let host = ServerHost { member: self, commit_protocol, ack: context.ack };
-        procedure::write(&host, command, authorized.identity.as_ref(), authorized.at).await
+        procedure::write(&self.host_for(context), command, authorized.identity.as_ref(), authorized.at).await
+    }
+
+    /// See [`procedure::cover_switch`].
+    pub(super) async fn cover_switch(
+        &self,
+        context: &Context,
+        command: &Command,
+        outcome: Outcome,
+    ) -> Result<Outcome, Error> {
+        procedure::cover_switch(&self.host_for(context), command, outcome).await
     }
 
     /// Executes a write that another member has validated, authorized and routed. Returns the encoded outcome.
@@ -100,11 +108,23 @@ impl Partitioned {
 
     /// Adds a rule for a prefix that holds no key.
     pub(crate) async fn add_rule(&self, rule: &Rule) -> Result<(), Error> {
-        procedure::add_rule(&self.host(), rule).await?.map_err(|refusal| match refusal {
+        let host = self.host();
+        retry_moved(&self.stores, || procedure::add_rule(&host, rule)).await?.map_err(|refusal| match refusal {
             RuleRefusal::Invalid(error) => Error::invalid(format!("sinew: {error}")),
             RuleRefusal::PrefixInUse(keys) => prefix_in_use(rule, keys),
             RuleRefusal::Concurrent => Error::conflict("sinew: another rule was added concurrently: retry"),
         })
+    }
+
+    /// Decides a rule whose addition was interrupted, if there is one.
+    pub(crate) async fn decide_proposed_rule(&self) -> Result<(), Error> {
+        let host = self.host();
+        retry_moved(&self.stores, || procedure::decide_proposed_rule(&host)).await
+    }
+
+    fn host_for(&self, context: &Context) -> ServerHost<'_> {
+        let commit_protocol = context.commit_protocol.unwrap_or(self.commit_protocol);
+        ServerHost { member: self, commit_protocol, ack: context.ack }
     }
 
     /// A host with the default options.
@@ -199,6 +219,10 @@ impl Host for ServerHost<'_> {
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {
         tokio::time::sleep(duration)
     }
+
+    fn wait_for_routing(&self, epoch: u32, timeout: Duration) -> impl Future<Output = ()> {
+        moved::wait_for_routing(&self.member.stores, epoch, timeout)
+    }
 }
 
 fn prefix_in_use(rule: &Rule, keys: i64) -> Error {
@@ -206,7 +230,7 @@ fn prefix_in_use(rule: &Rule, keys: i64) -> Error {
     let what = if keys == 1 { "a key begins".to_owned() } else { format!("{keys} keys begin") };
     let what = if rule.prefix().is_empty() { "there are keys".to_owned() } else { format!("{what} with \"{prefix}\"") };
     Error::precondition(format!(
-        "sinew: {what}, and {rule} would move keys: add rules for prefixes that hold no key, or start a \
-         new cluster from a snapshot"
+        "sinew: {what}, and {rule} would move keys: add rules for prefixes that hold no key, spread a \
+         directory with `sinew partition split`, or start a new cluster from a snapshot"
     ))
 }

@@ -1,7 +1,7 @@
 //! The path of a read: validate, open a view, authorize, read, and confirm the authorization.
 //!
 //! A read that reaches a remote partition opens a [`Snapshot`] instead of a view, and takes the same steps. Its futures
-//! are boxed, so that they do not enlarge those of local reads.
+//! are boxed, so that they do not enlarge those of local reads. A read that a split interrupts starts again.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::authorizer::Verdict;
 use super::remote_read::ReadHost;
 use super::{
     AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Shared,
-    Views, accesses,
+    Views, accesses, retry_moved,
 };
 use crate::config::Config;
 use crate::errors::{self, Error};
@@ -44,7 +44,9 @@ pub(crate) struct Ranged {
 pub(crate) struct Cursor {
     context: Context,
     verdict: Verdict,
-    source: ChunkSource,
+    /// `None` once the last chunk has been returned.
+    source: Option<ChunkSource>,
+    progress: Box<Progress>,
 }
 
 enum ChunkSource {
@@ -53,32 +55,33 @@ enum ChunkSource {
         /// The view for the first chunk. Later chunks reopen it, and read history.
         first: Option<ReadView>,
         bookmark: Bookmark,
-        progress: Box<Progress>,
     },
-    /// The progress is present if the range was begun on local replicas.
-    Remote(ReadHost, Stream, Option<Box<Progress>>),
-    /// The last chunk has been returned.
-    Ended,
+    Remote(ReadHost, Stream),
 }
 
-/// How far a range has been read from local replicas, so that holders can continue it if a replica leaves.
+/// How far a range has been read, so that another source can continue it if a replica leaves or a partition is split.
 struct Progress {
     /// The pairs that have not been returned, at the revision of the stream.
     rest: RangeRequest,
     returned: i64,
+    /// The pairs that earlier sources have returned, and that the current one does not count.
+    skipped: i64,
     /// The revision for the header.
     opened_at: Revision,
 }
 
 impl Progress {
-    fn advance(&mut self, chunk: &Chunk) {
-        let Some(last) = chunk.kvs.last() else { return };
-        let pairs = i64::try_from(chunk.kvs.len()).unwrap_or(i64::MAX);
-        self.rest.key = [&last.key[..], &[0]].concat().into();
-        self.returned += pairs;
-        // The chunk that reaches a limit is the last one.
-        if self.rest.limit > 0 {
-            self.rest.limit -= pairs;
+    fn advance(&mut self, chunk: &mut Chunk) {
+        if let Some(end) = &mut chunk.end {
+            (end.revision, end.count) = (self.opened_at, end.count.saturating_add(self.skipped));
+        } else if let Some(last) = chunk.kvs.last() {
+            let pairs = i64::try_from(chunk.kvs.len()).unwrap_or(i64::MAX);
+            self.rest.key = [&last.key[..], &[0]].concat().into();
+            self.returned += pairs;
+            // The chunk that reaches a limit is the last one.
+            if self.rest.limit > 0 {
+                self.rest.limit -= pairs;
+            }
         }
     }
 }
@@ -121,8 +124,13 @@ impl Reader {
     /// Reads a range. The read is linearizable unless the request or its context chooses otherwise.
     pub(crate) async fn range(&self, context: &Context, request: RangeRequest) -> Result<Ranged, Error> {
         request.validate()?;
-        let Some(view) = self.open_range(context, &request).await? else {
-            return boxed(self.remote_range(context, &request)).await;
+        self.count(&request);
+        retry_moved(&self.stores, || self.range_once(context, &request)).await
+    }
+
+    async fn range_once(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
+        let Some(view) = self.open_range(request, recency_of(context, request)).await? else {
+            return boxed(self.remote_range(context, request)).await;
         };
         let verdict = self.authorizer.allow(context, || request.needs()).await?;
         let ranged = self.read_range(view, request).await?;
@@ -133,14 +141,18 @@ impl Reader {
     /// Runs a validated read-only transaction.
     pub(super) async fn txn(&self, context: &Context, txn: Txn) -> Result<(Revision, TxnResult), Error> {
         accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
+        retry_moved(&self.stores, || self.txn_once(context, &txn)).await
+    }
+
+    async fn txn_once(&self, context: &Context, txn: &Txn) -> Result<(Revision, TxnResult), Error> {
         // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
         let recency = Recency {
             level: context.consistency,
             serializable: txn.is_serializable(),
             revision: txn.latest_asked_for(),
         };
-        let Some(view) = self.views.open(|routing| routing::of_txn(routing, &txn), recency).await? else {
-            return boxed(self.remote_txn(context, &txn, recency)).await;
+        let Some(view) = self.views.open(|routing| routing::of_txn(routing, txn), recency).await? else {
+            return boxed(self.remote_txn(context, txn, recency)).await;
         };
         let verdict = self.authorizer.allow(context, || txn.needs()).await?;
         let outcome = self.read_txn(view, txn).await?;
@@ -163,55 +175,88 @@ impl Reader {
         if !RangeStream::supports(&request) {
             return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
         }
-        let Some(view) = self.open_range(&context, &request).await? else {
-            return boxed(self.remote_cursor(context, &request)).await;
-        };
-        let verdict = self.authorizer.allow(&context, || request.needs()).await?;
-        let stream = view.read(&self.stores, |view| RangeStream::open(view, request.clone()))?;
-        let opened_at = view.read(&self.stores, mvcc::state)?.revision;
-        let rest = RangeRequest { revision: stream.pinned(), ..request };
-        let progress = Box::new(Progress { rest, returned: 0, opened_at });
-        let source = ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view), progress };
-        Ok(Cursor { context, verdict, source })
+        self.count(&request);
+        let open = || self.open_source(&context, &request, recency_of(&context, &request));
+        let (verdict, source, opened_at) = retry_moved(&self.stores, open).await?;
+        let revision = if request.revision.0 > 0 { request.revision } else { opened_at };
+        let progress = Progress { rest: RangeRequest { revision, ..request }, returned: 0, skipped: 0, opened_at };
+        Ok(Cursor { context, verdict, source: Some(source), progress: Box::new(progress) })
     }
 
     /// Reads the next chunk of at most `keys_max` pairs; `None` at the end of the range.
     pub(crate) async fn next_chunk(&self, cursor: Cursor, keys_max: usize) -> Result<Option<(Cursor, Chunk)>, Error> {
-        let Cursor { context, verdict, mut source } = cursor;
-        let bytes_max = self.max_request_bytes;
-        let (source, chunk) = loop {
-            match source {
-                ChunkSource::Local { mut stream, first, bookmark, mut progress } => {
-                    let view = match first.map_or_else(|| bookmark.reopen(&self.stores), Ok) {
-                        Err(StoreError::NotHere(_)) => {
-                            source = boxed(self.continue_at_holders(progress)).await?;
-                            continue;
-                        }
-                        view => view?,
-                    };
-                    let read =
-                        move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
-                    let (stream, chunk) = self.blocking.read(view, read).await??;
-                    match &chunk {
-                        Some(unfinished @ Chunk { end: None, .. }) => progress.advance(unfinished),
-                        Some(_) | None => break (ChunkSource::Ended, chunk),
-                    }
-                    break (ChunkSource::Local { stream, first: None, bookmark, progress }, chunk);
-                }
-                ChunkSource::Remote(host, mut stream, progress) => {
-                    let mut chunk = stream.chunk(&host, keys_max, bytes_max).await?;
-                    if let Some((end, local)) =
-                        chunk.as_mut().and_then(|chunk| chunk.end.as_mut()).zip(progress.as_ref())
-                    {
-                        (end.revision, end.count) = (local.opened_at, end.count.saturating_add(local.returned));
-                    }
-                    break (ChunkSource::Remote(host, stream, progress), chunk);
-                }
-                ChunkSource::Ended => return Ok(None),
+        let Cursor { context, verdict, source: Some(source), mut progress } = cursor else { return Ok(None) };
+        let read = match self.read_chunk(source, keys_max).await {
+            Err(Error::Rejected(Reject::Moved)) => {
+                progress.skipped = progress.returned;
+                boxed(retry_moved(&self.stores, || self.resume(&progress.rest, keys_max))).await
             }
+            read => read,
         };
+        let (source, Some(mut chunk)) = read? else { return Ok(None) };
+        progress.advance(&mut chunk);
         self.authorizer.confirm(&context, &verdict)?;
-        Ok(chunk.map(|chunk| (Cursor { context, verdict, source }, chunk)))
+        let source = chunk.end.is_none().then_some(source);
+        Ok(Some((Cursor { context, verdict, source, progress }, chunk)))
+    }
+
+    /// Authorizes a range and opens its chunks. Returns the revision for the header too.
+    async fn open_source(
+        &self,
+        context: &Context,
+        request: &RangeRequest,
+        recency: Recency,
+    ) -> Result<(Verdict, ChunkSource, Revision), Error> {
+        let Some(view) = self.open_range(request, recency).await? else {
+            return boxed(self.remote_source(context, request, recency)).await;
+        };
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let open = |view: &dyn View| -> Result<_, Error> {
+            Ok((RangeStream::open(view, request.clone())?, mvcc::state(view)?.revision))
+        };
+        let (stream, revision) = view.read(&self.stores, open)?;
+        Ok((verdict, ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) }, revision))
+    }
+
+    async fn remote_source(
+        &self,
+        context: &Context,
+        request: &RangeRequest,
+        recency: Recency,
+    ) -> Result<(Verdict, ChunkSource, Revision), Error> {
+        let host = self.remote.host(OnLearner::of(recency.level));
+        let snapshot = Snapshot::open(&host, Subject::Range(request), recency).await?;
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let stream = snapshot.stream(&host, request).await?;
+        let revision = stream.revision();
+        Ok((verdict, ChunkSource::Remote(host, stream), revision))
+    }
+
+    /// Fails with [`Reject::Moved`] if the source no longer has the keys.
+    async fn read_chunk(&self, source: ChunkSource, keys_max: usize) -> Result<(ChunkSource, Option<Chunk>), Error> {
+        let bytes_max = self.max_request_bytes;
+        match source {
+            ChunkSource::Local { mut stream, first, bookmark } => {
+                let view = match first.map_or_else(|| bookmark.reopen(&self.stores), Ok) {
+                    Err(StoreError::NotHere(_)) => return Err(Reject::Moved.into()),
+                    view => view?,
+                };
+                let read = move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
+                let (stream, chunk) = self.blocking.read(view, read).await??;
+                Ok((ChunkSource::Local { stream, first: None, bookmark }, chunk))
+            }
+            ChunkSource::Remote(host, mut stream) => {
+                let chunk = stream.chunk(&host, keys_max, bytes_max).await?;
+                Ok((ChunkSource::Remote(host, stream), chunk))
+            }
+        }
+    }
+
+    /// Reads the first chunk of the `rest` of a range, wherever its keys are now. The cursor keeps its verdict.
+    async fn resume(&self, rest: &RangeRequest, keys_max: usize) -> Result<(ChunkSource, Option<Chunk>), Error> {
+        let recency = Recency { revision: rest.revision, ..Recency::at(Consistency::Snapshot) };
+        let (_, source, _) = self.open_source(&Context::MEMBER, rest, recency).await?;
+        self.read_chunk(source, keys_max).await
     }
 
     /// Reads a page of the history of one key. The history includes every change that has woken a waiting request.
@@ -224,16 +269,17 @@ impl Reader {
     ) -> Result<EventPage, Error> {
         let query = EventQuery { span: Span::Key(key.clone()), from, prev_kv: false };
         let verdict = self.authorizer.allow(context, || vec![Need::Keys(Right::Read, query.span.clone())]).await?;
-        let page = match self.remote.is_enabled(&self.stores.layout()) {
-            true => self.remote_history(&query, budget).await?,
-            false => mvcc::events(&*self.stores.latest(self.stores.routing().reach(key, b"", from))?, &query, budget)?,
-        };
+        let page = retry_moved(&self.stores, || self.history(&query, budget)).await?;
         self.authorizer.confirm(context, &verdict)?;
         Ok(page)
     }
 
     /// Waits until a read of all keys could be served at `level`.
     pub(crate) async fn wait_until_readable(&self, level: Consistency) -> Result<(), Error> {
+        retry_moved(&self.stores, || self.try_readable(level)).await
+    }
+
+    async fn try_readable(&self, level: Consistency) -> Result<(), Error> {
         if self.views.if_all_held(self.views.wait_until_readable(level)).await?.is_some() {
             return Ok(());
         }
@@ -246,14 +292,16 @@ impl Reader {
         Ok(())
     }
 
+    fn count(&self, request: &RangeRequest) {
+        KeyAccess { kind: AccessKind::Read, key: &request.key, range_end: &request.range_end }.count(&self.heat);
+    }
+
     fn open_range<'a>(
         &'a self,
-        context: &Context,
         request: &'a RangeRequest,
+        recency: Recency,
     ) -> impl Future<Output = Result<Option<ReadView>, Error>> + use<'a> {
-        let RangeRequest { key, range_end, revision, .. } = request;
-        KeyAccess { kind: AccessKind::Read, key, range_end }.count(&self.heat);
-        self.views.open(move |routing| routing.reach(key, range_end, *revision), recency_of(context, request))
+        self.views.open(move |routing| routing.reach(&request.key, &request.range_end, request.revision), recency)
     }
 
     async fn remote_range(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
@@ -274,19 +322,12 @@ impl Reader {
         Ok(result)
     }
 
-    async fn remote_cursor(&self, context: Context, request: &RangeRequest) -> Result<Cursor, Error> {
-        let host = self.remote.host(OnLearner::of(context.consistency));
-        let snapshot = Snapshot::open(&host, Subject::Range(request), recency_of(&context, request)).await?;
-        let verdict = self.authorizer.allow(&context, || request.needs()).await?;
-        let stream = snapshot.stream(&host, request).await?;
-        Ok(Cursor { context, verdict, source: ChunkSource::Remote(host, stream, None) })
-    }
-
-    async fn continue_at_holders(&self, progress: Box<Progress>) -> Result<ChunkSource, Error> {
-        let (host, rest) = (self.remote.host(OnLearner::Serve), &progress.rest);
-        let recency = Recency { revision: rest.revision, ..Recency::at(Consistency::Snapshot) };
-        let stream = Snapshot::open(&host, Subject::Range(rest), recency).await?.stream(&host, rest).await?;
-        Ok(ChunkSource::Remote(host, stream, Some(progress)))
+    async fn history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
+        if self.remote.is_enabled(&self.stores.layout()) {
+            return self.remote_history(query, budget).await;
+        }
+        let view = self.stores.latest(self.stores.routing().reach_of(&query.span, query.from))?;
+        Ok(mvcc::events(&*view, query, budget)?)
     }
 
     /// A holder may have reported a change that a local replica lacks, so this reads up to the oracle's revision.
@@ -299,14 +340,14 @@ impl Reader {
         self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
-    async fn read_range(&self, view: ReadView, request: RangeRequest) -> Result<Ranged, Error> {
+    async fn read_range(&self, view: ReadView, request: &RangeRequest) -> Result<Ranged, Error> {
         if request.is_cheap() {
-            let small = view.read(&self.stores, |view| mvcc::range_whole(view, &request, INLINE_READ_BYTES))?;
+            let small = view.read(&self.stores, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
             if let Some(response) = small {
                 return Ok(Ranged { response, permit: None });
             }
         }
-        let metrics = Arc::clone(&self.metrics);
+        let (metrics, request) = (Arc::clone(&self.metrics), request.clone());
         let read = move |view: &dyn View| metrics.time_read(|| mvcc::range_whole(view, &request, ANSWER_BYTES_MAX));
         let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
         self.with_permit(response).await
@@ -318,14 +359,14 @@ impl Reader {
         Ok(Ranged { response, permit })
     }
 
-    async fn read_txn(&self, view: ReadView, txn: Txn) -> Result<mvcc::Outcome, Error> {
+    async fn read_txn(&self, view: ReadView, txn: &Txn) -> Result<mvcc::Outcome, Error> {
         if txn.reads_are_cheap() {
-            let outcome = view.read(&self.stores, |view| mvcc::read_txn(view, &txn, INLINE_READ_BYTES))?;
+            let outcome = view.read(&self.stores, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
             if outcome.result != OutcomeResult::AnswerTooLarge {
                 return Ok(outcome);
             }
         }
-        let metrics = Arc::clone(&self.metrics);
+        let (metrics, txn) = (Arc::clone(&self.metrics), txn.clone());
         let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
         Ok(self.blocking.read(view, read).await??)
     }

@@ -7,7 +7,9 @@
 //! statistics and health checks, and fail unless this member holds every partition.
 //!
 //! Invariant: a linearizable read sees everything that any member acknowledged before it arrived. A read of several
-//! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted.
+//! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted. A view
+//! has the partitions that the read was routed to and has waited for. During a split, opening or reading it may fail
+//! with [`Reject::Moved`]; see [`super::retry_moved`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use node::routing::Routing;
 use placement::Reach;
 use tokio::time::Instant;
 
-use super::{NodeClient, OnLearner, RemoteReads};
+use super::{NodeClient, OnLearner, RemoteReads, retry_moved};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::shared::node_status::NodeStatus;
@@ -72,8 +74,8 @@ impl Views {
                 return self.check(recency).map(|()| None);
             }
             let view = match self.open_in(&layout, reach, recency).await {
-                // A replica has left this member in the meantime.
-                Err(_) if self.remote.has_lost_any(&layout, reach) => continue,
+                // A partition has been split, or a replica has left this member in the meantime.
+                Err(_) if self.stores.epoch() != layout.epoch() || self.remote.has_lost_any(&layout, reach) => continue,
                 view => Some(view?),
             };
             let Layout::Partitioned(routing) = layout else { return Ok(view) };
@@ -93,12 +95,19 @@ impl Views {
 
     /// Waits until reads at any consistency level on this member include everything up to a revision.
     pub(super) async fn catch_up(&self, revision: Revision) -> Result<(), Error> {
-        self.open(|_| Reach::All, Recency::at(Consistency::Session(revision))).await?;
-        // This is needed even if all partitions are local now, since one may be remote for a later read.
-        if self.remote.is_enabled(&self.stores.layout()) {
-            Box::pin(self.remote.host(OnLearner::Serve).make_visible(revision)).await?;
-        }
-        Ok(())
+        let attempt = || async move {
+            match self.open(|_| Reach::All, Recency::at(Consistency::Session(revision))).await {
+                // The replicas have the revision, and whatever serves the keys of a sealed one later has it too.
+                Ok(_) | Err(Error::Rejected(Reject::Moved)) => {}
+                Err(error) => return Err(error),
+            }
+            // This is needed even if all partitions are local now, since one may be remote for a later read.
+            if self.remote.is_enabled(&self.stores.layout()) {
+                Box::pin(self.remote.host(OnLearner::Serve).make_visible(revision)).await?;
+            }
+            Ok(())
+        };
+        retry_moved(&self.stores, attempt).await
     }
 
     /// Runs a request that needs every partition. Returns `None` if this member lacks one, or loses one meanwhile.
@@ -171,10 +180,10 @@ impl Views {
                 // An idle partition does not know the current revision, and clients must not see revisions decrease. So
                 // the local state alone is used only if no leader responds.
                 if self.has_leader()
-                    && let Ok(Ok(view)) =
+                    && let Ok(view @ (Ok(_) | Err(Error::Rejected(Reject::Moved)))) =
                         tokio::time::timeout(FRESH_TIMEOUT, self.latest_in(layout, reach, OnLearner::Reject)).await
                 {
-                    return Ok(view);
+                    return view;
                 }
                 // If the local state is too old as well, this waits for the leader, which may only be busy.
                 Box::pin(self.at_level(layout, reach, Consistency::Eventual, Revision(0), OnLearner::Reject)).await
@@ -252,7 +261,9 @@ impl Views {
     fn local(&self, layout: &Layout, reach: Reach, revision: Revision) -> Result<Option<ReadView>, Error> {
         match layout {
             Layout::Single => Ok(Some(ReadView::Meta)),
-            Layout::Partitioned(_) => match ReadView::at(&self.stores, reach, revision) {
+            Layout::Partitioned(routing) => match ReadView::at(&self.stores, reach, revision) {
+                // The successors of a partition may not be complete up to the revision.
+                _ if self.stores.epoch() != routing.epoch() => Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => Ok(None),
                 view => Ok(Some(view?)),
             },

@@ -1,6 +1,7 @@
 //! The path of a write: validate, authorize, admit, route, propose, wait.
 //!
-//! Invariant: a write is proposed again only after an error that proves it was not applied.
+//! Invariant: a write is proposed again only after an error that proves it was not applied. It is proposed in the
+//! layout for which it was authorized, because with one partition only the state machine checks the keys of leases.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,10 +9,11 @@ use std::time::{Duration, Instant};
 use base::{GroupId, Revision};
 use mvcc::{AuthChange, Command, Limits, Outcome, OutcomeResult, Reject};
 use node::consistency::Ack;
+use node::routing::MoveWait;
 
 use super::write_authorizer::{Authorized, WriteAuthorizer};
 use super::write_limits::WriteLimits;
-use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses};
+use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses, moved};
 use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::metrics::Metrics;
@@ -79,12 +81,23 @@ impl Writer {
         context: &Context,
         command: &Command,
     ) -> Result<(Revision, OutcomeResult), Error> {
-        let mut deadline = None;
+        let (mut deadline, mut wait) = (None, MoveWait::default());
         let result = loop {
-            let result = match self.write_authorizer.authorize(context, command).await {
-                Ok(authorized) => self.propose(context, &authorized, authorized.command(command)).await,
+            let layout = self.stores.layout();
+            let (result, has_waited) = match self.write_authorizer.authorize(context, command, &layout).await {
+                Ok(authorized) => {
+                    let result = self.propose(context, &authorized, authorized.command(command), &layout).await;
+                    (result, matches!(layout, Layout::Partitioned(_)))
+                }
+                Err(error @ Error::Rejected(Reject::Moved)) => (Err(error), false),
                 Err(error) => break Err(error),
             };
+            if !has_waited && matches!(result, Err(Error::Rejected(Reject::Moved))) {
+                match Box::pin(moved::pause(&self.stores, layout.epoch(), &mut wait)).await {
+                    Ok(()) => continue,
+                    Err(error) => break Err(error),
+                }
+            }
             // With a stale auth revision nothing was applied, and the client may still have the permission.
             let is_stale = matches!(result, Err(Error::Rejected(Reject::OldAuthRevision)));
             if !is_stale || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + REAUTHORIZE_TIMEOUT) {
@@ -104,6 +117,7 @@ impl Writer {
         context: &Context,
         authorized: &Authorized,
         command: &Command,
+        layout: &Layout,
     ) -> Result<(Revision, OutcomeResult), Error> {
         if self.quota.is_corrupt() && !is_repair(command) {
             return Err(self.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
@@ -114,16 +128,21 @@ impl Writer {
         if waits_for_all {
             Box::pin(self.acks.require_all_members()).await?;
         }
-        let Outcome { revision, result } = match self.stores.layout() {
+        let Outcome { revision, result } = match layout {
             Layout::Single => {
                 // The state machine checks the permissions of this identity again.
                 let payload = command.encode_by(authorized.identity.as_ref());
                 self.write_limits.check(GroupId::META, command, payload.len())?;
-                self.node.propose(GroupId::META, payload).await?
+                match self.node.propose(GroupId::META, payload).await? {
+                    outcome if self.stores.epoch() == 0 => outcome,
+                    outcome => Box::pin(self.partitioned.cover_switch(context, command, outcome)).await?,
+                }
             }
             Layout::Partitioned(_) => self.partitioned.write(context, authorized, command).await?,
         };
         match result {
+            // It is not counted as a refusal, because the write is proposed again.
+            OutcomeResult::Rejected(Reject::Moved) => return Err(Reject::Moved.into()),
             OutcomeResult::Rejected(reject) => return Err(self.metrics.refusals.rejected(reject)),
             OutcomeResult::AnswerTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}

@@ -56,7 +56,12 @@ impl WriteAuthorizer {
 
     /// Authorizes a write. While authentication is enabled, client commands that the member issues itself, such as the
     /// housekeeping of jobs, run as root.
-    pub(super) async fn authorize(&self, context: &Context, command: &Command) -> Result<Authorized, Error> {
+    pub(super) async fn authorize(
+        &self,
+        context: &Context,
+        command: &Command,
+        layout: &Layout,
+    ) -> Result<Authorized, Error> {
         let state = &self.access.state;
         let at = state.applied();
         let (identity, replacement) = match context.sender {
@@ -64,7 +69,7 @@ impl WriteAuthorizer {
                 (Some(Identity { user: mvcc::ROOT.to_owned(), revision: state.get().1.revision() }), None)
             }
             Sender::Anonymous | Sender::Client(_) if self.access.is_on() => {
-                Box::pin(self.authorize_client(context, command)).await?
+                Box::pin(self.authorize_client(context, command, layout)).await?
             }
             Sender::Member | Sender::Anonymous | Sender::Client(_) => (None, None),
         };
@@ -76,10 +81,11 @@ impl WriteAuthorizer {
         &self,
         context: &Context,
         command: &Command,
+        layout: &Layout,
     ) -> Result<(Option<Identity>, Option<Command>), Error> {
         let needs = command.needs();
         // With one partition the state machine checks the keys when it applies the command.
-        if !needs.iter().any(is_about_leases) || matches!(self.stores.layout(), Layout::Single) {
+        if !needs.iter().any(is_about_leases) || matches!(layout, Layout::Single) {
             return Ok((self.authorizer.check_fresh(context, &needs).await?.1, None));
         }
         // This also catches up with the lease, unless the user may write every key.

@@ -5,6 +5,7 @@
 //! the original in one step. A recovery that fails or is interrupted loses nothing, and can be repeated. No partition
 //! is left out unless the operator allows it.
 
+mod selection;
 mod survivors;
 
 use std::fs::File;
@@ -16,6 +17,7 @@ use base::{ClusterId, Fault, GroupId, NodeId, ReplicaId, Revision};
 use kernel::Membership;
 use mvcc::MemberRecord;
 use node::backup::{BUMP_REVISION, Backup};
+use placement::PartitionCount;
 use storage::disk::{SyncMode, sync_name};
 use storage::{DataDir, FirstMembers, Identity, OsDisk, SnapshotFrames, SnapshotReader, recovery_swap};
 use tracing::warn;
@@ -75,6 +77,8 @@ pub struct Recovered {
     pub outdated: Vec<GroupId>,
     /// Whether the planner chose the members of the old cluster.
     pub was_managed: bool,
+    /// The number of partitions of the new cluster, if splits have changed the partitions or the rules.
+    pub repartitioned: Option<PartitionCount>,
     /// The number of keys.
     pub keys: u64,
     /// The last revision in the data.
@@ -228,11 +232,13 @@ fn write(options: &RecoverOptions<'_>, survivors: &[Survivor], new_dir: &Path) -
         name: survivor.identity.name.clone(),
         groups: replayed.groups_from(survivor),
     };
+    let founded = backup.origin.layout.partitioning(state.revision).map;
     let recovered = Recovered {
         sources: survivors.iter().map(source).collect(),
         missing,
         outdated: replayed.outdated()?,
         was_managed: replayed.is_managed()?,
+        repartitioned: (founded != *replayed.founded()).then(|| founded.founding_count()),
         keys: state.keys,
         revision: state.revision,
         continues_at: backup.origin.start(options.bump),

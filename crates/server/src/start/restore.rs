@@ -231,7 +231,9 @@ fn initial_member(config: &Config, member_list: &MemberList, layout: Layout) -> 
         node: me.id,
         name: me.name.clone(),
         protocol: config.consensus.unwrap_or(Protocol::Raft),
-        topology: config.replication_factor.map(|factor| Topology::founding(founders, layout.map().count(), factor)),
+        topology: config
+            .replication_factor
+            .map(|factor| Topology::founding(founders, layout.map().founding_count(), factor)),
         layout,
         membership: initial_membership(member_list),
         first: FirstMembers { token, members: member_list.records() },

@@ -135,7 +135,7 @@ impl NewStores {
     pub(super) fn begin_import(&self, floor: Revision) -> Result<OfflineImport<'_, impl Fn(&[u8]) -> GroupId>, Fault> {
         let map = self.layout.map();
         let held = |group| (group, self.groups.get(&group).map(|(engine, _)| engine as &dyn Engine));
-        let partitions = map.count().partitions().filter(|_| map.has_several()).map(PartitionId::group).map(held);
+        let partitions = map.partitions().filter(|_| map.has_several()).map(PartitionId::group).map(held);
         let (cluster, _) = &self.groups[&GroupId::META];
         let place = |key: &[u8]| map.partition_of(key).group();
         OfflineImport::begin(cluster, partitions.collect(), place, floor, |group| self.mark_row(group))

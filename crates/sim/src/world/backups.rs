@@ -3,9 +3,8 @@
 //! Invariant: saving draws no random numbers and changes no machine, so it does not affect the run.
 
 use base::{Fault, GroupId, Revision};
-use mvcc::{AddedRules, Joined, State, View};
+use mvcc::{Joined, State, View};
 use node::backup::Backup;
-use node::routing::Routing;
 use placement::{Partitioning, Table};
 
 use super::{START_US, World};
@@ -51,7 +50,7 @@ impl Backups {
 impl World<'_> {
     /// A read barrier has passed for `groups`: if these are all partitions, a snapshot can be saved as the server does.
     pub(super) fn maybe_back_up_at(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
-        if groups.len() < self.routes.partitions().count() {
+        if groups.len() < self.machines[machine].routes().partitions().count() {
             return;
         }
         let Some(process) = &self.machines[machine].process else { return };
@@ -79,7 +78,7 @@ impl World<'_> {
         if now < START_US + INTERVAL_US || !self.is_serving(machine) {
             return;
         }
-        if self.config.remote_calls && self.config.is_partitioned() {
+        if self.machines[machine].has_remote_calls(self.config) && self.machines[machine].is_partitioned() {
             self.maybe_back_up_remotely(machine);
         }
         self.maybe_back_up_local_state(machine);
@@ -87,24 +86,28 @@ impl World<'_> {
 
     /// Saves as a member does with one partition or without a leader. A member that lacks a partition refuses.
     fn maybe_back_up_local_state(&mut self, machine: usize) {
-        let (partitions, now): (Vec<_>, _) = (self.routes.partitions().collect(), self.now());
+        let (partitions, now): (Vec<_>, _) = (self.machines[machine].routes().partitions().collect(), self.now());
         let has_all = partitions.iter().all(|partition| self.machines[machine].is_readable(*partition));
-        if !has_all || !self.backups.take_turn(Reason::Alone, now) {
+        // Without its successors, the keys of a retired partition cannot be saved.
+        let is_retired =
+            |group: &GroupId| mvcc::state(&*self.machines[machine].view(*group)).is_ok_and(|state| state.is_retired());
+        if !has_all || partitions.iter().any(is_retired) || !self.backups.take_turn(Reason::Alone, now) {
             return;
         }
-        let result = if self.config.is_partitioned() {
+        let result = if self.machines[machine].is_partitioned() {
             let stores = self.machines[machine].stores();
             let salvage = || stores.salvaged(&partitions).map_err(|fault| fault.to_string());
             salvage().and_then(|saved| self.back_up(machine, Some(saved), &salvage()?))
         } else {
-            self.back_up(machine, None, &*self.machines[machine].view(GroupId::META))
+            let expected = mvcc::without_split(self.machines[machine].view(GroupId::META));
+            expected.map_err(|error| error.to_string()).and_then(|expected| self.back_up(machine, None, &*expected))
         };
         self.check(FailureKind::Backup, result);
     }
 
     /// Saves through holders, at the newest revision up to which some replica of each partition is complete.
     fn maybe_back_up_remotely(&mut self, machine: usize) {
-        let (partitions, now): (Vec<_>, _) = (self.routes.partitions().collect(), self.now());
+        let (partitions, now): (Vec<_>, _) = (self.machines[machine].routes().partitions().collect(), self.now());
         let newest = |group: &GroupId| self.holders(*group).map(|holder| complete_to(holder, *group)).max();
         let revision = partitions.iter().map(newest).min().flatten();
         let Some(revision) = revision.filter(|revision| *revision > State::FRESH.revision) else { return };
@@ -113,7 +116,7 @@ impl World<'_> {
             let mut holders = Vec::new();
             for holder in self.holders(group).filter(|holder| complete_to(holder, group) >= revision) {
                 let state = holder.process.as_ref().expect("holders are running").groups[group].state.state();
-                if state.compacted <= revision {
+                if state.compacted <= revision && !state.is_sealed() {
                     is_in_transaction |= state.ahead > 0;
                     holders.push(holder.id);
                 }
@@ -158,8 +161,7 @@ impl World<'_> {
     ) -> Result<(), String> {
         self.counters.count(Counter::Backups);
         let machine = &self.machines[machine];
-        let added = AddedRules::load(&*machine.view(GroupId::META));
-        let routing = added.and_then(|added| Routing::new(&self.config.map(), &added));
+        let routing = machine.stores().routing();
         let checked = rows.and_then(|rows| check(rows, routing?.map(), expected));
         checked.map_err(|fault: Fault| format!("a snapshot of {}: {fault}", machine.id))
     }

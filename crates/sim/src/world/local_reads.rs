@@ -45,7 +45,7 @@ impl World<'_> {
         reply
     }
 
-    /// The reply, and whether a refresh is due. `None` if the state is too old or was compacted.
+    /// The reply, and whether a refresh is due. `None` if the state is too old or was compacted, or is sealed.
     fn read_here(
         &mut self,
         machine: usize,
@@ -54,18 +54,22 @@ impl World<'_> {
         request: &RangeRequest,
     ) -> Option<(ClientReply, bool)> {
         let read = Reading::Range(request.clone());
-        let groups = self.groups_of(&read);
+        let (groups, routes) = (self.groups_of(machine, &read), self.machines[machine].routes());
+        if self.is_any_sealed(machine, &groups) {
+            return None;
+        }
+        let has_remote_calls = self.machines[machine].has_remote_calls(self.config);
         let process = self.machines[machine].process.as_mut()?;
-        for group in self.routes.partitions() {
+        for group in routes.partitions() {
             let Some(running) = process.groups.get(group) else { continue };
             // The state may come from a snapshot, or from before the start.
             process.freshness.applied(group, &[], &running.state.state());
         }
         // These partitions may have been remote, and their holders ahead of the local replicas.
-        let returned = self.config.remote_calls.then(|| process.freshness.acknowledged(&groups));
+        let returned = has_remote_calls.then(|| process.freshness.acknowledged(&groups));
         let plan = process.freshness.plan(now, &groups, level, request.revision.max(returned.unwrap_or_default()));
         let Plan::Local { revision, refresh } = plan else { return None };
-        let reply = if self.config.is_partitioned() {
+        let reply = if routes.is_partitioned() {
             self.check_complete(machine, &groups, revision);
             let joined = self.stores_at(machine, &groups, revision)?;
             self.read(&joined, &read)
@@ -82,7 +86,7 @@ impl World<'_> {
 
     /// Records that the read barrier of a request has passed.
     pub(super) fn confirmed(&mut self, machine: usize, ticket: u64, read: &Reading) {
-        let groups = self.groups_of(read);
+        let groups = self.groups_of(machine, read);
         if let (Some(asked_at), Some(process)) = (self.confirming.remove(&ticket), &mut self.machines[machine].process)
         {
             process.freshness.confirmed(&groups, asked_at);

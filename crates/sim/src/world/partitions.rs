@@ -20,18 +20,25 @@ use crate::settled::unstamped;
 
 impl World<'_> {
     /// The read barrier request for a linearizable read.
-    pub(super) fn read_barrier(&self, read: &Reading) -> Request {
-        Request::ReadPartitions { groups: self.groups_of(read) }
+    pub(super) fn read_barrier(&self, machine: usize, read: &Reading) -> Request {
+        Request::ReadPartitions { groups: self.groups_of(machine, read) }
     }
 
-    pub(super) fn groups_of(&self, read: &Reading) -> Vec<GroupId> {
-        self.routes.groups_of(&match read {
+    pub(super) fn groups_of(&self, machine: usize, read: &Reading) -> Vec<GroupId> {
+        self.machines[machine].routes().groups_of(&match read {
             Reading::Range(request) => ClientRequest::Read(request.clone()),
             Reading::Txn(txn) => ClientRequest::ReadTxn(txn.clone()),
         })
     }
 
-    /// The stores of these partitions at a revision; none if it was compacted.
+    /// Whether the machine's replica of one of these groups rejects reads, by the check that every read makes.
+    pub(super) fn is_any_sealed(&self, machine: usize, groups: &[GroupId]) -> bool {
+        let Some(process) = &self.machines[machine].process else { return false };
+        let mut replicas = groups.iter().filter_map(|group| process.groups.get(*group));
+        replicas.any(|running| running.state.state().check_readable().is_err())
+    }
+
+    /// The stores of these partitions at a revision; none if it was compacted. None of them may be sealed.
     pub(super) fn stores_at(&mut self, machine: usize, groups: &[GroupId], revision: Revision) -> Option<Joined> {
         match self.machines[machine].stores().joined(groups, revision) {
             Ok(joined) => Some(joined),
@@ -72,11 +79,12 @@ impl World<'_> {
         read: &Reading,
         revision: Revision,
     ) -> Option<ClientReply> {
-        let groups = self.groups_of(read);
+        let groups = self.groups_of(machine, read);
         let result = self.revisions.read(ticket.0, revision);
         self.check(FailureKind::Agreement, result);
         self.check_read(machine, &groups, revision);
         let Some(joined) = self.stores_at(machine, &groups, revision) else {
+            self.procedures.read_epochs.insert(ticket.0, self.machines[machine].routes().routing().epoch());
             self.notify(machine, Event::Request(ticket, Request::ReadPartitions { groups }));
             return None;
         };

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
 use bytes::Bytes;
-use mvcc::{AddedRules, Auth, Command, Outcome, View};
+use mvcc::{Auth, Command, Outcome, Reject, View};
 use node::procedure::{Decision, Failure, Host, HostError};
 use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
-use node::routing::Routing;
+use node::routing::{MoveWait, Routing};
 use node::{LeaseAsk, Request, Response, TxnPart};
-use placement::PartitionMap;
 
 use super::remote_reads::ReadState;
 use crate::machine::Machine;
@@ -110,12 +109,15 @@ impl HostError for Error {
     fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown | Self::Procedure(Failure::Incomplete))
     }
+
+    fn is_moved(&self) -> bool {
+        matches!(self, Self::Procedure(Failure::Rejected(Reject::Moved)))
+    }
 }
 
 /// The host of one procedure.
 pub(super) struct SimHost {
     pub(super) stores: Stores,
-    founded: PartitionMap,
     locator: Rc<RefCell<Locator>>,
     /// Updated before each poll, like `now`.
     pub(super) known_revision: Cell<Revision>,
@@ -128,10 +130,9 @@ pub(super) struct SimHost {
 }
 
 impl SimHost {
-    pub(super) fn new(machine: &Machine, founded: PartitionMap, locator: Rc<RefCell<Locator>>) -> Self {
+    pub(super) fn new(machine: &Machine, locator: Rc<RefCell<Locator>>) -> Self {
         Self {
             stores: machine.stores(),
-            founded,
             locator,
             known_revision: Cell::default(),
             now: Cell::default(),
@@ -146,6 +147,23 @@ impl SimHost {
         match self.step(Step::Request(Request::SkipRevisions)).await {
             Completion::Response(Response::ReadReadyAt(revision)) => Ok(revision),
             other => Err(other.into()),
+        }
+    }
+
+    /// Repeats a request while it fails with [`Reject::Moved`], as the server does with reads, and with writes while
+    /// it has one partition.
+    pub(super) async fn retry_moved<T>(&self, attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+        let mut wait = MoveWait::default();
+        loop {
+            let epoch = self.stores.routes().routing().epoch();
+            match attempt().await {
+                Err(error) if error.is_moved() => {}
+                result => return result,
+            }
+            let pause = wait.next_pause().ok_or(Failure::Sealed)?;
+            if self.stores.routes().routing().epoch() == epoch {
+                self.sleep(pause).await;
+            }
         }
     }
 
@@ -186,9 +204,7 @@ impl Host for SimHost {
     type Caller = Self;
 
     fn routing(&self) -> Arc<Routing> {
-        let added = AddedRules::load(&*self.stores.view(GroupId::META));
-        let routing = added.and_then(|added| Routing::new(&self.founded, &added));
-        Arc::new(routing.expect("the engine in memory holds only valid rules"))
+        Arc::new(self.stores.routing().expect("the engine in memory holds only valid rules"))
     }
 
     /// Simulated runs have no users.

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 use base::{GroupId, Index, ReplicaId, Revision};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
-use node::procedure::{self, Failure, HostError};
+use node::procedure::{self, Failure, Host as _, HostError};
 use node::remote::Reply;
 use node::revision_oracle::split_authorized;
 use node::{Event, LeaseAsk, Request, Response, Ticket, Transact};
@@ -35,6 +35,8 @@ pub(super) enum Finished {
     Read(ClientReply),
     Feed(Box<FeedResult>),
     RecoveryRevision(Revision),
+    /// A procedure that nothing waits for.
+    Background,
     /// The read barrier of a new replica, with its revision if it has passed.
     Completion(GroupId, ReplicaId, Option<Revision>),
 }
@@ -59,6 +61,8 @@ struct Pending {
 pub(super) struct Procedures {
     running: BTreeMap<u64, Running>,
     pending: BTreeMap<u64, Pending>,
+    /// The epoch in which each local read that waits for its barrier was routed.
+    pub(super) read_epochs: BTreeMap<u64, u32>,
 }
 
 impl Procedures {
@@ -69,17 +73,39 @@ impl Procedures {
     }
 }
 
+/// Proposes a write in group 0 while the machine has one partition, and otherwise routes it.
+async fn write(host: &SimHost, command: &Command) -> Result<Outcome, Error> {
+    let in_group_zero = async || {
+        if host.stores.routes().is_partitioned() {
+            return Ok(None);
+        }
+        match host.propose(GroupId::META, command.encode()).await? {
+            Outcome { result: OutcomeResult::Rejected(Reject::Moved), .. } => {
+                Err(Failure::Rejected(Reject::Moved).into())
+            }
+            outcome => procedure::cover_switch(host, command, outcome).await.map(Some),
+        }
+    };
+    match host.retry_moved(in_group_zero).await? {
+        Some(outcome) => Ok(outcome),
+        None => procedure::write(host, command, None, ALWAYS_AUTHORIZED).await,
+    }
+}
+
 impl World<'_> {
-    /// Executes a write: directly with one partition, as a procedure with several.
+    /// Executes a write: directly with one partition that is never split, and otherwise as a procedure.
     pub(super) fn write(&mut self, machine: usize, ticket: u64, call: Call, command: Command) {
-        if self.config.is_partitioned() {
-            return self.start_procedure(ticket, call, async move |host| {
-                procedure::write(&*host, &command, None, ALWAYS_AUTHORIZED).await.map(Finished::Write)
-            });
+        if self.writes_by_procedures() {
+            return self
+                .start_procedure(ticket, call, async move |host| write(&host, &command).await.map(Finished::Write));
         }
         self.clients.calls.insert(ticket, call);
         let request = Request::Propose { group: GroupId::META, payload: command.encode() };
         self.notify(machine, Event::Request(Ticket(ticket), request));
+    }
+
+    pub(super) fn writes_by_procedures(&self) -> bool {
+        self.config.is_partitioned() || self.config.grows
     }
 
     pub(super) fn start_procedure(
@@ -90,7 +116,7 @@ impl World<'_> {
     ) {
         let machine = call.machine;
         let locator = self.locator(machine);
-        let host = Rc::new(SimHost::new(&self.machines[machine], self.config.map(), locator));
+        let host = Rc::new(SimHost::new(&self.machines[machine], locator));
         let handle = Rc::clone(&host);
         let future = Box::pin(async move { procedure(handle).await });
         self.clients.calls.insert(ticket, call);
@@ -120,6 +146,7 @@ impl World<'_> {
             self.record_reported(machine, &[partition], revision);
         }
         self.after_read_poll(machine, &host.reads);
+        self.after_copier_poll(machine);
         let Poll::Ready(result) = poll else {
             for (step, promise) in steps {
                 self.start_step(machine, ticket, step, promise);
@@ -127,7 +154,10 @@ impl World<'_> {
             return;
         };
         self.procedures.running.remove(&ticket);
-        if let Err(error @ (Error::NotApplied | Error::Unknown | Error::Procedure(Failure::Incomplete))) = &result {
+        if let Err(
+            error @ (Error::NotApplied | Error::Unknown | Error::Procedure(Failure::Incomplete | Failure::Sealed)),
+        ) = &result
+        {
             self.check_failure(machine, ticket, error);
         }
         let reply = match result {
@@ -139,6 +169,7 @@ impl World<'_> {
                 self.clients.calls.remove(&ticket);
                 return self.administrator.on_revision(ticket, revision);
             }
+            Ok(Finished::Background) => return drop(self.clients.calls.remove(&ticket)),
             Ok(Finished::Write(outcome)) => ClientReply::Outcome(outcome),
             Ok(Finished::AddRule(result)) => {
                 self.counters.count(if result.is_ok() { Counter::RulesAdded } else { Counter::RulesRefused });
@@ -205,12 +236,18 @@ impl World<'_> {
         self.trace
             .note(now, 43, || format!("n{} completes step #{ticket} of #{procedure}: {completion:?}", machine + 1));
         match (request, &completion) {
-            (Some(Request::Propose { group, .. }), Completion::Applied(outcome)) => {
-                self.record_reported(machine, &[group], outcome.revision);
-                self.monitor.wrote(group, now);
-                let has_moved = outcome.result == OutcomeResult::Rejected(Reject::Moved);
-                self.counters.add(Counter::WritesRerouted, u64::from(has_moved));
-            }
+            (Some(Request::Propose { group, .. }), Completion::Applied(outcome)) => match outcome.result {
+                // The steps of a copier are not reported to clients.
+                OutcomeResult::Split(_) | OutcomeResult::Topology(_) => {}
+                OutcomeResult::Rejected(Reject::Moved) => {
+                    self.record_reported(machine, &[group], outcome.revision);
+                    self.counters.count(Counter::WritesRerouted);
+                }
+                _ => {
+                    self.record_reported(machine, &[group], outcome.revision);
+                    self.monitor.wrote(group, now);
+                }
+            },
             (Some(Request::Transact(txn)), Completion::Response(Response::Committed { revision, .. })) => {
                 self.counters.count(Counter::CrossPartitionWrites);
                 let partitions: Vec<_> = txn.parts.keys().copied().collect();

@@ -1,4 +1,5 @@
-//! Runs reads of remote partitions as procedures, with the server's code (`node::remote::read`).
+//! Runs reads of remote partitions as procedures, with the server's code (`node::remote::read`). A local read that a
+//! split interrupts continues here too.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::sync::Arc;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
-use mvcc::{AddedRules, Joined, Outcome, OutcomeResult, ReadError, View};
+use mvcc::{AddedRules, Joined, Outcome, OutcomeResult, ReadError, Reject, View};
 use node::consistency::{Consistency, Freshness, Recency};
 use node::procedure::{Failure, Host as _};
 use node::remote::read::{self, Confirmations, Snapshot, Subject};
@@ -159,6 +160,41 @@ pub(super) async fn serve(host: &SimHost, partitions: &[GroupId], body: Bytes) -
 }
 
 async fn execute(host: &ReadHost<'_>, reading: &Reading, level: Consistency) -> Result<ClientReply, Error> {
+    let attempt = async || {
+        let reply = match host.host.stores.routes().is_partitioned() {
+            true => read_partitions(host, reading, level).await?,
+            false => read_group_zero(host.host, reading).await?,
+        };
+        if is_moved(&reply) { Err(Failure::Rejected(Reject::Moved).into()) } else { Ok(reply) }
+    };
+    host.host.retry_moved(attempt).await
+}
+
+/// Whether a read has found a sealed store.
+const fn is_moved(reply: &ClientReply) -> bool {
+    matches!(
+        reply,
+        ClientReply::Rejected(Reject::Moved)
+            | ClientReply::Outcome(Outcome { result: OutcomeResult::Rejected(Reject::Moved), .. })
+    )
+}
+
+async fn read_group_zero(host: &SimHost, reading: &Reading) -> Result<ClientReply, Error> {
+    host.catch_up().await?;
+    let view = host.stores.view(GroupId::META);
+    let reply = match reading {
+        Reading::Range(request) => mvcc::range(&*view, request).map(ClientReply::Range),
+        Reading::Txn(txn) => {
+            mvcc::read_txn(&*view, txn, READ_BYTES_MAX).map(ClientReply::Outcome).map_err(ReadError::Fault)
+        }
+    };
+    match reply {
+        Err(ReadError::Reject(reject)) => Ok(ClientReply::Rejected(reject)),
+        reply => Ok(reply.map_err(Failure::from)?),
+    }
+}
+
+async fn read_partitions(host: &ReadHost<'_>, reading: &Reading, level: Consistency) -> Result<ClientReply, Error> {
     match reading {
         Reading::Range(request) => {
             let recency = Recency { revision: request.revision, ..Recency::at(level) };
@@ -185,23 +221,39 @@ async fn execute(host: &ReadHost<'_>, reading: &Reading, level: Consistency) -> 
 impl World<'_> {
     /// Whether a read reaches a partition that is remote for its machine.
     pub(super) fn is_remote_read(&mut self, call: &Call, reading: &Reading) -> bool {
-        if !self.config.remote_calls {
+        let machine = &self.machines[call.machine];
+        if !machine.is_partitioned() || !machine.has_remote_calls(self.config) {
             return false;
         }
         let locator = self.locator(call.machine);
-        self.groups_of(reading).into_iter().any(|group| locator.borrow().is_remote(group))
+        self.groups_of(call.machine, reading).into_iter().any(|group| locator.borrow().is_remote(group))
     }
 
     /// Repeats a local read at the holders, if one of its replicas has left the machine. Returns whether it did.
     pub(super) fn maybe_read_remotely(&mut self, ticket: u64) -> bool {
+        let Some(Call { machine, read: Some(reading), .. }) = self.clients.calls.get(&ticket).cloned() else {
+            return false;
+        };
+        let has_moved = self.locator(machine).borrow().has_lost_any(&self.groups_of(machine, &reading));
+        has_moved && self.restart_read(ticket)
+    }
+
+    /// Repeats a local read if a partition was split since it was routed, or is sealed. Returns whether it did.
+    pub(super) fn maybe_reroute_read(&mut self, ticket: u64) -> bool {
+        let Some(epoch) = self.procedures.read_epochs.remove(&ticket) else { return false };
+        let Some(Call { machine, read: Some(reading), .. }) = self.clients.calls.get(&ticket) else { return false };
+        let has_moved = self.machines[*machine].routes().routing().epoch() != epoch
+            || self.is_any_sealed(*machine, &self.groups_of(*machine, reading));
+        has_moved && self.restart_read(ticket)
+    }
+
+    fn restart_read(&mut self, ticket: u64) -> bool {
         let Some(call @ Call { read: Some(reading), .. }) = &self.clients.calls.get(&ticket).cloned() else {
             return false;
         };
-        let has_moved = self.locator(call.machine).borrow().has_lost_any(&self.groups_of(reading));
-        if has_moved {
-            self.start_remote_read(ticket, call.clone(), reading.clone(), Consistency::Strong);
-        }
-        has_moved
+        self.confirming.remove(&ticket);
+        self.start_remote_read(ticket, call.clone(), reading.clone(), Consistency::Strong);
+        true
     }
 
     pub(super) fn start_remote_read(&mut self, ticket: u64, call: Call, reading: Reading, level: Consistency) {

@@ -12,9 +12,8 @@ use super::procedure_host::Completion;
 use super::{START_US, SimEvent, World};
 use crate::config::Profile;
 use crate::counters::Counter;
-use crate::fault::Fault;
 use crate::history::{ClientReply, ClientRequest};
-use crate::plan::{PlannedFault, WARM_UP_US};
+use crate::plan::WARM_UP_US;
 use crate::random::between;
 use crate::report::FailureKind;
 
@@ -56,13 +55,15 @@ impl World<'_> {
         }
         self.clients.arrived(client, ticket, (node, state.life));
         let life = state.life;
-        let holds_none = !self.routes.partitions().any(|partition| state.holds(partition));
+        let routes = state.routes();
+        let holds_none = !routes.partitions().any(|partition| state.holds(partition));
         self.counters.add(Counter::RequestsWithoutReplicas, u64::from(holds_none));
-        let route = self.routes.group_of(&request);
+        let route = routes.group_of(&request);
         let group = route.unwrap_or(GroupId::META);
         // With several partitions, a compaction writes to each of them and not to group 0.
-        let skips_group = self.config.is_partitioned() && matches!(request, ClientRequest::Write(Command::Compact(_)));
-        if matches!(request, ClientRequest::Write(_)) && route.is_some() && !skips_group {
+        let skips_group = routes.is_partitioned() && matches!(request, ClientRequest::Write(Command::Compact(_)));
+        let is_current = route == self.routes.group_of(&request);
+        if matches!(request, ClientRequest::Write(_)) && route.is_some() && is_current && !skips_group {
             self.monitor.attempted((node, group), self.schedule.now());
         }
         let call = Call { caller: Caller::Client(client), machine, life, group, read: None };
@@ -108,12 +109,15 @@ impl World<'_> {
             Some(read) if self.is_remote_read(&call, read) => {
                 return self.start_remote_read(ticket, call, read.clone(), Consistency::Strong);
             }
-            Some(read) if self.config.is_partitioned() => {
+            Some(read) if self.machines[machine].is_partitioned() => {
                 self.revisions.on_read(ticket);
-                self.read_barrier(read)
+                self.read_barrier(machine, read)
             }
             _ => request,
         };
+        if read.is_some() {
+            self.procedures.read_epochs.insert(ticket, self.machines[machine].routes().routing().epoch());
+        }
         self.clients.calls.insert(ticket, Call { read, ..call });
         self.notify(machine, Event::Request(Ticket(ticket), request));
     }
@@ -169,7 +173,9 @@ impl World<'_> {
             }
             _ => {}
         }
-        if matches!(response, Response::Refused(_)) && self.maybe_read_remotely(ticket.0) {
+        if self.maybe_reroute_read(ticket.0)
+            || matches!(response, Response::Refused(_)) && self.maybe_read_remotely(ticket.0)
+        {
             return;
         }
         let reply = match response {
@@ -228,8 +234,8 @@ impl World<'_> {
             if call.caller == Caller::Procedure {
                 return self.complete_step(machine, ticket.0, Completion::Applied(outcome.clone()));
             }
-            // With several partitions, the steps of the procedure have recorded this for their groups.
-            if !self.config.is_partitioned() {
+            // The steps of a procedure have recorded this for their groups.
+            if !self.writes_by_procedures() {
                 self.monitor.wrote(call.group, now);
                 self.record_reported(machine, &[call.group], outcome.revision);
             }
@@ -256,6 +262,7 @@ impl World<'_> {
     fn on_operator_reply(&mut self, ticket: u64) {
         self.operator.on_reply(ticket);
         self.administrator.on_reply(ticket);
+        self.grower.on_reply(ticket);
     }
 
     /// Checks a request that has failed or has an unknown outcome. Planned changes alone must cause neither, except on
@@ -263,8 +270,8 @@ impl World<'_> {
     pub(super) fn check_failure(&mut self, machine: usize, ticket: u64, cause: &dyn Debug) {
         let caller = self.clients.calls.get(&ticket).map(|call| call.caller);
         let is_for_client = matches!(caller, Some(Caller::Client(_) | Caller::LockService(..) | Caller::Job));
-        let is_planned = |planned: &PlannedFault| matches!(planned.fault, Fault::Administer(task) if task.is_planned());
-        let is_calm = self.config.is_elastic && self.plan.faults.iter().all(is_planned);
+        let is_changing = self.config.is_elastic || self.config.grows;
+        let is_calm = is_changing && self.plan.faults.iter().all(|planned| planned.fault.is_planned());
         let state = &self.machines[machine];
         let has_started = self.now() >= START_US + WARM_UP_US;
         if is_for_client && is_calm && self.config.profile == Profile::Calm && has_started && !state.injected.removed {

@@ -4,9 +4,8 @@
 //! of simulated reads and watches need not follow the added rules.
 
 use base::GroupId;
-use mvcc::{AddedRules, Command, RangeRequest};
+use mvcc::{Command, RangeRequest};
 use node::procedure::add_rule;
-use node::routing::Routing;
 use placement::{Reach, Rule, Split};
 
 use super::World;
@@ -27,12 +26,12 @@ impl World<'_> {
     /// microseconds to delay the write, so that it arrives during any step of the procedure.
     pub(super) fn race_with_rule(&mut self, request: &ClientRequest) -> u64 {
         let ClientRequest::Write(Command::Put(put)) = request else { return 0 };
-        let is_wanted = self.config.is_partitioned() && self.rules_started < RULES_MAX && !self.healed;
+        let is_wanted = self.routes.is_partitioned() && self.rules_started < RULES_MAX && !self.healed;
         if !is_wanted || !put.key.starts_with(FORKS.as_bytes()) {
             return 0;
         }
         let machine = self.random.network.below(self.machines.len() as u64) as usize;
-        if !self.is_serving(machine) {
+        if !self.is_serving(machine) || !self.machines[machine].is_partitioned() {
             return 0;
         }
         self.rules_started += 1;
@@ -50,8 +49,7 @@ impl World<'_> {
     /// Checks that every member stores each key in the partition that its rules name. All must have caught up.
     pub(super) fn check_placement(&mut self) {
         let misplaced = self.running().filter(|machine| machine.process.is_some()).try_for_each(|machine| {
-            let added = AddedRules::load(&*machine.view(GroupId::META)).map_err(|fault| fault.to_string())?;
-            let routing = Routing::new(&self.config.map(), &added).map_err(|fault| fault.to_string())?;
+            let routing = machine.stores().routing().map_err(|fault| fault.to_string())?;
             let request =
                 RangeRequest { key: FORKS.into(), range_end: prefix_end(FORKS).into(), ..RangeRequest::default() };
             for group in routing.groups(Reach::All).into_iter().filter(|group| machine.holds(*group)) {

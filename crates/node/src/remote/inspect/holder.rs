@@ -34,6 +34,7 @@ pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Re
 
 /// Samples one of `parts` partitions, and adds those of the `candidates` that exist in it.
 pub fn sample_partition(view: &dyn View, parts: usize, candidates: &[Bytes]) -> Result<Vec<Sampled>, ReadError> {
+    mvcc::state(view)?.check_readable()?;
     let mut sample = mvcc::sample(view, (SAMPLED_KEYS_MAX / parts).max(1), SAMPLED_BYTES_MAX / parts as u64)?;
     for key in candidates {
         let found = mvcc::range(view, &RangeRequest { key: key.clone(), ..RangeRequest::default() })?;
@@ -46,8 +47,11 @@ pub fn sample_partition(view: &dyn View, parts: usize, candidates: &[Bytes]) -> 
 impl Query {
     /// Runs the query on the store of one partition.
     pub fn run(&self, view: &dyn View) -> Result<Finding, ReadError> {
+        let state = mvcc::state(view)?;
+        // The replicas of a retired partition lose their rows at different times, which would look like corruption.
+        state.check_readable()?;
         Ok(match self {
-            Self::Hash { floor, revision } => match mvcc::state(view)?.compacted {
+            Self::Hash { floor, revision } => match state.compacted {
                 own if own > *floor => Finding::Floor(own),
                 _ => Finding::Hash(hash_versions(view, *floor, *revision)?),
             },
@@ -91,4 +95,30 @@ async fn settle<H: Host>(host: &H, partitions: &[GroupId], revision: Revision) -
         return Err(Error::NoLeader);
     }
     if current(host, partitions).await? < revision { Err(Error::Rejected(Reject::FutureRevision)) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mvcc::{Command, Engine as _, GroupEngine, Machine, MemEngine, Space, SplitStep};
+
+    use super::*;
+
+    #[test]
+    fn a_retired_replica_is_not_inspected_as_an_empty_one() {
+        let store = GroupEngine::new(Arc::new(MemEngine::new()), Space::of(GroupId(1)).unwrap());
+        let mut machine = Machine::open(&store).unwrap();
+        let mut apply = machine.begin(store.view()).unwrap();
+        apply.execute(&Command::Split(Box::new(SplitStep::Retire)), false).unwrap();
+        store.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
+        let moved = ReadError::Reject(Reject::Moved);
+        for query in [
+            Query::Hash { floor: Revision(1), revision: Revision(1) },
+            Query::Revisions { through: Revision(1), limit: 1 },
+        ] {
+            assert_eq!(query.run(&*store.view()).as_ref(), Err(&moved), "{query:?}");
+        }
+        assert_eq!(sample_partition(&*store.view(), 1, &[]), Err(moved));
+    }
 }

@@ -69,7 +69,7 @@ pub trait Host {
     /// The connections to other members.
     fn caller(&self) -> &Self::Caller;
 
-    /// The partition rules as the local replica of group 0 has them.
+    /// The partitions and their rules as the local replica of group 0 has them.
     fn routing(&self) -> Arc<Routing>;
 
     /// The number of the newest partition rule that any local replica has applied.

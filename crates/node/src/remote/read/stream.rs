@@ -3,6 +3,7 @@
 //! Invariant: the chunks together equal the range at one revision. If that revision is compacted before a later page is
 //! read, the stream fails, because it cannot take back the chunks that it has returned.
 
+use base::Revision;
 use mvcc::{Chunk, ChunkEnd, KeyValue, RangeRequest, Reject, stored_bytes};
 
 use super::host::{Error, Host};
@@ -27,6 +28,12 @@ impl Stream {
         let count = i64::try_from(merge.count).unwrap_or(i64::MAX);
         let end = ChunkEnd { revision: merge.header.revision, more: pairs > limit, count };
         Self { merge, remaining: pairs.min(limit), deferred: None, end: Some(end) }
+    }
+
+    /// The revision for the header. The pairs are read at it, unless the request names another.
+    #[must_use]
+    pub const fn revision(&self) -> Revision {
+        self.merge.header.revision
     }
 
     /// The next chunk: at most `keys_max` pairs of `bytes_max` stored bytes, but at least one pair; none after the end.

@@ -55,7 +55,7 @@ impl Cluster {
     pub(super) fn new(seed: u64) -> Self {
         let mut random = Prng::new(seed);
         let map = PartitionMap::new(PartitionCount::new(8).unwrap(), Vec::new()).unwrap();
-        let routing = Routing::new(&map, &AddedRules::default()).unwrap();
+        let routing = Routing::new(&map, &[], &AddedRules::default()).unwrap();
         let (shared, mut stores, mut table) = (Arc::new(MemEngine::new()), BTreeMap::new(), BTreeMap::new());
         for group in routing.groups(Reach::All) {
             let engine = GroupEngine::new(Arc::clone(&shared), Space::of(group).unwrap());

@@ -308,7 +308,7 @@ fn a_compaction_restarts_a_read_of_the_latest_state_but_ends_a_stream() {
 fn a_read_is_routed_again_if_a_holder_knows_a_newer_rule() {
     let cluster = &Cluster::new(1);
     let rule = AddedRule { prefix: "a/".into(), text: "a/=keys".into(), fate: RuleFate::InForce(Revision(1)) };
-    let newer = Arc::new(Routing::new(cluster.routing.borrow().map(), &[rule].into_iter().collect()).unwrap());
+    let newer = Arc::new(Routing::new(cluster.routing.borrow().map(), &[], &[rule].into_iter().collect()).unwrap());
     let older = cluster.routing.replace(newer);
     for number in 0..20 {
         put(cluster, format!("a/{number}"), "v");

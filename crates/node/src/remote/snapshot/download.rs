@@ -2,7 +2,8 @@
 //!
 //! Invariant: each partition belongs to exactly one cursor until its last page has arrived, and a row is yielded only
 //! when every cursor has reached it. A cursor requests more rows only after all its earlier ones were yielded, so the
-//! merge holds one page per cursor.
+//! merge holds one page per cursor. A pin outlasts a split. Without one, the successors of a partition continue its
+//! cursor, because together they have the same rows.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,7 +12,7 @@ use base::{Fault, GroupId, Instant, Revision};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mvcc::{CURRENT_ROWS, KeySummary, LEASE_ROWS, Reject, SavedKeys, State, View};
-use placement::{PartitionId, Partitioning};
+use placement::{Partitioning, Reach};
 
 use super::holder;
 use super::host::Host;
@@ -20,6 +21,7 @@ use super::pins::RENEWAL_INTERVAL;
 use crate::backup;
 use crate::remote::read::Error;
 use crate::remote::{self, Call, Caller as _, Retry, Service, Target};
+use crate::routing::MoveWait;
 
 /// The maximum number of attempts to pin a revision that is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
@@ -123,9 +125,9 @@ impl Merge {
         // Only alarms precede the keys.
         let alarms = cluster.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(&[CURRENT_ROWS])));
         let received = alarms.collect::<Result<_, _>>().map_err(Error::Fault)?;
+        let partitions = backup::routing(&*cluster, founded).map_err(Error::Fault)?.groups(Reach::All);
         let (cursors, summary) = Default::default();
         let mut merge = Self { id, revision, founded: founded.clone(), window, cluster, cursors, received, summary };
-        let partitions = founded.map.count().partitions().map(PartitionId::group).collect();
         merge.fetch(host, None, partitions, Bytes::new(), host.page_bytes()).await?;
         Ok(merge)
     }
@@ -173,15 +175,36 @@ impl Merge {
         page_bytes: usize,
     ) -> Result<(), Error<H::Error>> {
         let request = Request { download: self.id, revision: self.revision, after, page_bytes };
+        let mut wait = MoveWait::default();
+        loop {
+            match self.fetch_from_holders(host, pinned.take(), &mut missing, &request).await {
+                Err(Error::Rejected(Reject::Moved)) => {}
+                result => return result,
+            }
+            host.caller().pause(wait.next_pause().ok_or(Error::Rejected(Reject::Moved))?).await;
+            let cluster = host.view(GroupId::META).map_err(Error::Host)?;
+            let routing = backup::routing(&*cluster, &self.founded).map_err(Error::Fault)?;
+            missing = routing.successors(&missing);
+        }
+    }
+
+    /// Removes each partition from `missing` once its page has arrived.
+    async fn fetch_from_holders<H: Host>(
+        &mut self,
+        host: &H,
+        mut pinned: Option<Target>,
+        missing: &mut Vec<GroupId>,
+        request: &Request,
+    ) -> Result<(), Error<H::Error>> {
         let mut retry = Retry::new(host.caller(), Service::Snapshot);
         while !missing.is_empty() {
             let targets = match pinned.take() {
                 Some(holder) => BTreeMap::from([(holder, missing.clone())]),
-                None => retry.assign(host.caller(), &missing).await?,
+                None => retry.assign(host.caller(), missing).await?,
             };
             let mut attempts = Vec::new();
             for (holder, partitions) in &targets {
-                attempts.push(attempt(host, *holder, partitions, &request));
+                attempts.push(attempt(host, *holder, partitions, request));
             }
             let (renew_at, results) = (host.caller().now() + RENEWAL_INTERVAL, join_all(attempts).await);
             for ((holder, partitions), result) in targets.into_iter().zip(results) {
@@ -189,7 +212,7 @@ impl Merge {
                     Ok(page) => {
                         missing.retain(|partition| !partitions.contains(partition));
                         let cursor = Cursor { holder, partitions, after: request.after.clone(), renew_at };
-                        self.receive(cursor, page, page_bytes)?;
+                        self.receive(cursor, page, request.page_bytes)?;
                     }
                     Err(Error::Call(error)) => retry.failed(holder.member(host.caller()), error)?,
                     Err(error) => return Err(error),

@@ -11,10 +11,11 @@ use base::{ClusterVersion, GroupId, Instant, LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::{choose_branches, split};
 use mvcc::{
-    Alarm, AlarmChange, AlarmKind, Command, Compact, DeleteRange, Engine as _, GroupEngine, Joined, LeaseGrant,
-    LeaseInstance, LeaseRevoke, LeaseStep, Machine, MemEngine, Op, Put, Space, Txn, View,
+    Alarm, AlarmChange, AlarmKind, Command, Compact, DeleteRange, Engine as _, EventBudget, GroupEngine, Joined,
+    LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, Machine, MemEngine, Op, Put, SourcePage, SourceReader, Space,
+    SplitState, SplitStep, SplitSwitch, TopologyChange, Txn, View,
 };
-use placement::{PartitionId, Partitioning, Table};
+use placement::{Division, PartitionId, PartitionSplit, Partitioning, Table, Topology};
 use txn::{CommitProtocol, Entry, Prepare, TxnId};
 
 use super::{Host, Pins, Rows, serve};
@@ -53,8 +54,7 @@ impl Cluster {
     /// Eight partitions with two replicas each. Member 1 holds none.
     pub(super) fn new(seed: u64) -> Self {
         let founded: Partitioning = "8 1 =keys".parse().unwrap();
-        let table =
-            Table::fixed((2..=MEMBERS).map(NodeId), founded.map.count().partitions().map(PartitionId::group), 2);
+        let table = Table::fixed((2..=MEMBERS).map(NodeId), founded.map.partitions().map(PartitionId::group), 2);
         let (engine, machines, stale_revision, open, pins, down, now, failure_percent, reply_bytes) =
             Default::default();
         let cluster = Self {
@@ -160,6 +160,37 @@ impl Cluster {
             let store = self.store(group);
             store.write(mvcc::sweep(&*store.view(), usize::MAX).unwrap().batch).unwrap();
         }
+    }
+
+    /// Replaces a partition by two new ones, for which the table must have holders.
+    pub(super) fn split(&self, source: PartitionId, targets: [PartitionId; 2]) {
+        let step = |group, step| self.apply(group, &Command::Split(Box::new(step)).encode());
+        let state = |group| self.machines.borrow()[&group].state().split;
+        step(source.group(), SplitStep::Begin { attempt: 1, rules: 0 });
+        step(source.group(), SplitStep::Seal { attempt: 1 });
+        let (floor, mut cursors) = (state(source.group()).source().unwrap().floor, BTreeMap::new());
+        for target in targets.map(PartitionId::group) {
+            self.machines.borrow_mut().insert(target, Machine::open(&self.store(target)).unwrap());
+            step(target, SplitStep::Receive { floor });
+            let SplitState::Receiving(cursor) = state(target) else { panic!("{target} does not receive") };
+            cursors.insert(target, cursor);
+        }
+        let split = PartitionSplit { source, targets: targets.into(), division: Division::Hash(Vec::new()) };
+        let (divider, view) = (self.founded.map.divider(&split).unwrap(), self.store(source.group()).view());
+        let budget = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };
+        let page = SourceReader::new(1).read(&*view, &cursors, &|key| divider.target_of(key).group(), budget);
+        let SourcePage { changes, opening, .. } = page.unwrap().unwrap();
+        for (target, changes) in changes {
+            step(target, SplitStep::Copy(changes));
+            step(target, SplitStep::Open(opening.clone().unwrap()));
+        }
+        let mut topology = Topology::default();
+        (topology.version, topology.attempts, topology.splits) = (1, 1, vec![split]);
+        let topology = topology.encode();
+        let change = TopologyChange { version: 1, topology, founders: Vec::new(), step: None };
+        let (source, targets) = (source.group(), cursors.into_keys().collect());
+        step(GroupId::META, SplitStep::Switch(SplitSwitch { change, attempt: 1, source, targets, rules: 0 }));
+        step(source, SplitStep::Retire);
     }
 
     fn grant(&self, id: LeaseId) {

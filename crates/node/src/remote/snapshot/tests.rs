@@ -5,6 +5,7 @@ use base::{GroupId, LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use mvcc::{Command, DeleteRange, Put, Reject};
+use placement::{PartitionId, Table};
 
 use super::message::{Page, Request};
 use super::pins::{PIN_TIMEOUT, PINS_MAX, RENEWAL_INTERVAL};
@@ -97,6 +98,23 @@ fn compactions_do_not_overtake_a_slow_download() {
     });
     assert_eq!(saved, Ok(expected));
     assert!(!has_pins(&cluster));
+}
+
+#[test]
+fn a_download_outlasts_a_split_with_or_without_its_pins() {
+    for (rows_before, loses_pins) in [(0, true), (50, false), (50, true), (250, true)] {
+        let (mut cluster, expected) = filled();
+        cluster.table = Table::fixed((2..=MEMBERS).map(NodeId), (1..=10).map(GroupId), 2);
+        let mut is_split = false;
+        let saved = save(&cluster, &cluster.member(1), |saved| {
+            if saved.len() >= rows_before && !std::mem::replace(&mut is_split, true) {
+                cluster.split(PartitionId(3), [9, 10].map(PartitionId));
+                cluster.pins.borrow_mut().retain(|_, _| !loses_pins);
+            }
+        });
+        assert!(is_split);
+        assert_eq!(saved, Ok(expected), "after {rows_before} rows");
+    }
 }
 
 #[test]

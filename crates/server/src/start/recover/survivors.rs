@@ -1,7 +1,8 @@
 //! Reads the data directories of stopped members, and combines their replicas into the state of one cluster.
 //!
 //! Invariant: the directories are not changed. Each group comes from one replica, the most advanced, whose log is
-//! replayed to its end on a copy of its engine. A replica that was still being filled counts as absent.
+//! replayed to its end on a copy of its engine. A replica that was still being filled counts as absent, and so
+//! does one that a split has not completed or has retired.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,13 +13,14 @@ use kernel::{Protocol, Remains};
 use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, Space, View};
 use node::backup::Backup;
 use node::revision_oracle::WINDOW;
-use placement::Partitioning;
+use placement::{PartitionId, PartitionMap, Partitioning};
 use storage::disk::{SyncMode, UnchangedDisk};
 use storage::wal::WalOptions;
 use storage::{DataDir, EngineOptions, FirstMembers, Identity, LsmEngine, OsDisk, Wal, engine, wal_dir};
 
+use super::selection::{Selection, Survey};
 use crate::start::identity::parse_partitioning;
-use crate::store::{groups, stored_topology, topology_in};
+use crate::store::{stored_topology, topology_in};
 
 /// The data of one surviving member.
 pub(super) struct Survivor {
@@ -64,6 +66,10 @@ impl Survivor {
         self.replicas.get(&GroupId::META).is_some_and(|(_, remains)| remains.mark.membership.nodes.len() == 1)
     }
 
+    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
+        Ok(Space::of(group)?.view(self.engine.view()))
+    }
+
     /// Applies everything in a replica's log that the copy of the engine lacks. Returns whether the replica has any
     /// state.
     fn replay(&self, group: GroupId) -> Result<bool, Fault> {
@@ -93,7 +99,11 @@ impl Survivor {
 pub(super) struct Replayed<'a> {
     partitioning: Partitioning,
     cluster: &'a Survivor,
+    /// The groups other than group 0 that provide keys.
     partitions: BTreeMap<GroupId, &'a Survivor>,
+    /// The other sources and targets of splits. They may know how a transaction has ended.
+    others: BTreeMap<GroupId, &'a Survivor>,
+    selection: Selection,
 }
 
 impl<'a> Replayed<'a> {
@@ -107,34 +117,51 @@ impl<'a> Replayed<'a> {
         };
         let cluster = most_advanced(GroupId::META).ok_or_else(no_data)?;
         let partitioning = parse_partitioning(cluster.identity.partitioning.as_deref()).map_err(Fault::Refused)?;
-        let (mut has_data, mut partitions) = (cluster.replay(GroupId::META)?, BTreeMap::new());
-        for partition in partitions_of(&partitioning) {
-            if let Some(holder) = most_advanced(partition) {
-                has_data |= holder.replay(partition)?;
-                partitions.insert(partition, holder);
+        let mut has_data = cluster.replay(GroupId::META)?;
+        // A member may have stored a topology that no surviving log of group 0 has.
+        let stored = survivors.iter().map(|survivor| stored_topology(&survivor.identity));
+        let known: Vec<_> = stored.chain([topology_in(&*cluster.view(GroupId::META)?)]).collect::<Result<_, _>>()?;
+        let topology = known.into_iter().flatten().max_by_key(|topology| topology.version).unwrap_or_default();
+        let (finished, attempt) = (&topology.splits[..], topology.attempt().map(|attempt| &attempt.split));
+        let targets = finished.iter().chain(attempt).flat_map(|split| split.targets.iter().copied());
+        let (mut holders, mut states) = (BTreeMap::new(), BTreeMap::new());
+        for group in partitioning.map.partitions().chain(targets).map(PartitionId::group) {
+            let Some(holder) = most_advanced(group) else { continue };
+            if group != GroupId::META {
+                has_data |= holder.replay(group)?;
+                holders.insert(group, holder);
             }
+            states.insert(group, mvcc::state(&*holder.view(group)?)?);
         }
-        if has_data { Ok(Self { partitioning, cluster, partitions }) } else { Err(no_data()) }
+        let selection = Survey { finished, attempt, states: &states }.select(partitioning.map.partitions());
+        let (partitions, others) = holders.into_iter().partition(|(group, _)| selection.taken.contains(group));
+        if has_data { Ok(Self { partitioning, cluster, partitions, others, selection }) } else { Err(no_data()) }
+    }
+
+    /// The partitions and rules that the cluster was created with.
+    pub(super) const fn founded(&self) -> &PartitionMap {
+        &self.partitioning.map
     }
 
     /// The number of partitions, including the missing ones.
-    pub(super) fn count(&self) -> placement::PartitionCount {
-        self.partitioning.map.count()
+    pub(super) const fn count(&self) -> usize {
+        self.selection.taken.len() + self.selection.missing.len()
     }
 
-    /// The partitions of which no member has a replica.
+    /// The partitions of which no member has a complete replica.
     pub(super) fn missing(&self) -> Vec<GroupId> {
-        partitions_of(&self.partitioning).filter(|partition| !self.partitions.contains_key(partition)).collect()
+        self.selection.missing.clone()
     }
 
-    /// The partitions whose best replica the cluster had already replaced, so that it may be far behind.
+    /// The partitions whose best replica the cluster had already replaced or split, so that it may be far behind.
     pub(super) fn outdated(&self) -> Result<Vec<GroupId>, Fault> {
-        let Some(topology) = topology_in(&*self.cluster_view())? else { return Ok(Vec::new()) };
+        let topology = topology_in(&*self.cluster_view())?.unwrap_or_default();
         let is_replaced = |(partition, holder): &(&GroupId, &&Survivor)| {
             let (replica, remains) = &holder.replicas[partition];
-            topology.rows.get(partition).is_some_and(|row| {
-                row.index() > remains.mark.position.index && row.listed().all(|listed| listed.id != *replica)
-            })
+            self.selection.replaced.contains(partition)
+                || topology.rows.get(partition).is_some_and(|row| {
+                    row.index() > remains.mark.position.index && row.listed().all(|listed| listed.id != *replica)
+                })
         };
         Ok(self.partitions.iter().filter(is_replaced).map(|(partition, _)| *partition).collect())
     }
@@ -158,11 +185,13 @@ impl<'a> Replayed<'a> {
 
     /// The rows of all groups, as a single store.
     pub(super) fn backup(&self) -> Result<Backup, Fault> {
-        if !self.partitioning.map.has_several() {
+        if self.selection.taken == [GroupId::META] {
             return Backup::new(self.cluster.engine.stream_view(Space::FIRST), None, &self.partitioning, WINDOW);
         }
-        let views = self.partitions.iter().map(|(partition, holder)| (*partition, holder.engine.view().into()));
-        let partitions = mvcc::cross_partition::salvage_from(&views.collect())?;
+        let engines = |groups: &BTreeMap<GroupId, &Survivor>| {
+            groups.iter().map(|(group, holder)| (*group, holder.engine.view().into())).collect()
+        };
+        let partitions = mvcc::cross_partition::salvage_from(&engines(&self.partitions), &engines(&self.others))?;
         Backup::new(self.cluster_view(), Some(partitions), &self.partitioning, WINDOW)
     }
 
@@ -185,10 +214,6 @@ pub(super) fn identity(data_dir: &Path) -> Result<Identity, Fault> {
 /// The ID and the name of a member, for messages.
 pub(super) fn describe(identity: &Identity) -> String {
     format!("{:x} ({})", identity.node.0, identity.name)
-}
-
-fn partitions_of(partitioning: &Partitioning) -> impl Iterator<Item = GroupId> + use<> {
-    groups(&partitioning.map).into_iter().filter(|group| *group != GroupId::META)
 }
 
 fn no_data() -> Fault {
