@@ -3,8 +3,9 @@
 //! Usage: `cargo run -p sim --profile planted --features planted --example soak -- --seeds 400 --planted all`. To
 //! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
 //! For six nodes with three replicas of each partition: `--placed`. For those of which one is lost and recovered:
-//! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For imports: `--import`. For one defect:
-//! `--seeds 0 --planted W3`. Exits with 1 if a run fails or a defect is not found.
+//! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For imports: `--import`. For clusters that get
+//! more partitions: `--grow`. For one defect: `--seeds 0 --planted W3`. Exits with 1 if a run fails or a defect is not
+//! found. The first failing run is shrunk, unless `--no-shrink` is given.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use base::{Defect, Threshold};
 use kernel::Protocol;
 use placement::PartitionCount;
-use sim::{Config, Counter, FailureKind, Hunt, MoveStep, Profile, Tally, Verdict};
+use sim::{Config, Counter, FailureKind, Hunt, MoveStep, Profile, SplitStep, Tally, Verdict};
 
 /// Runs are about 10 % faster than with the system allocator.
 #[global_allocator]
@@ -49,10 +50,14 @@ struct Options {
     is_elastic: bool,
     /// Whether every run is an import, unless it is over the limit.
     imports: bool,
+    /// Whether every run gets more partitions, unless it is over the limit.
+    grows: bool,
     planted: Vec<Hunt>,
     /// Whether to stop as soon as a defect has been found once.
     once: bool,
     trace: bool,
+    /// Whether to shrink the first run that fails.
+    shrinks: bool,
 }
 
 fn main() -> ExitCode {
@@ -97,6 +102,7 @@ impl Options {
             loses_partition: args.iter().any(|arg| arg == "--lost-partition"),
             is_elastic: args.iter().any(|arg| arg == "--elastic"),
             imports: args.iter().any(|arg| arg == "--import"),
+            grows: args.iter().any(|arg| arg == "--grow"),
             planted: match value("--planted").map(String::as_str) {
                 None => Vec::new(),
                 Some("all") => sim::HUNTS.to_vec(),
@@ -105,14 +111,21 @@ impl Options {
             },
             once: value("--planted").is_some_and(|arg| arg != "all" && Defect::from_id(arg).is_none()),
             trace: args.iter().any(|arg| arg == "--trace"),
+            shrinks: !args.iter().any(|arg| arg == "--no-shrink"),
         })
     }
 
     fn config(&self, seed: u64) -> Config {
         let config = self.cluster(seed);
         let may_import = config.profile != Profile::OverTheLimit && !self.loses_partition;
-        let imports = self.imports || Config::in_turn(seed, self.duration).imports;
-        if imports && may_import { config.with_import() } else { config }
+        let turn = Config::in_turn(seed, self.duration);
+        if may_import && (self.imports || (turn.imports && !self.grows)) {
+            config.with_import()
+        } else if config.profile != Profile::OverTheLimit && (self.grows || turn.grows) {
+            config.growing_in_turn(self.duration)
+        } else {
+            config
+        }
     }
 
     fn cluster(&self, seed: u64) -> Config {
@@ -201,14 +214,14 @@ fn run_seeds(options: &Options) -> bool {
     }
     if options.trace {
         trace(&options.config(options.first), usize::MAX);
-    } else if let Some((config, _)) = tally.failed.first() {
+    } else if let Some((config, _)) = tally.failed.first().filter(|_| options.shrinks) {
         show(config);
     }
     reaches_rare_cases(&tally, options) && tally.failed.is_empty()
 }
 
 /// Whether both sides of each threshold were reached, and a node crashed inside the installation of a snapshot and at
-/// each step of a move, if the runs were many and varied enough to expect that.
+/// each step of a move and of a split, if the runs were many and varied enough to expect that.
 fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
     let mut missed = tally.coverage.missed();
     // Simulated clients stay within the limits that refuse a request.
@@ -218,13 +231,17 @@ fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
         || options.partitions.is_some()
         || options.is_placed
         || options.is_elastic
-        || options.imports;
+        || options.imports
+        || options.grows;
     let is_varied = !is_forced && options.duration.as_secs() >= 60;
     let crashes = tally.counters.get(Counter::CrashesInInstalls);
     println!("crashes inside installations: {crashes}");
     let steps: Vec<_> = MoveStep::ALL.iter().filter(|step| tally.counters.get(step.counter()) == 0).collect();
     println!("steps of a move without a crash: {steps:?}");
-    missed.is_empty() && crashes > 0 && steps.is_empty() || !is_varied || tally.runs < COVERING_RUNS
+    let split_steps: Vec<_> = SplitStep::ALL.iter().filter(|step| tally.counters.get(step.counter()) == 0).collect();
+    println!("steps of a split without a crash: {split_steps:?}");
+    let is_complete = missed.is_empty() && crashes > 0 && steps.is_empty() && split_steps.is_empty();
+    is_complete || !is_varied || tally.runs < COVERING_RUNS
 }
 
 fn summary(tally: &Tally, progress: &Progress, options: &Options) {

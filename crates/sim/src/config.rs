@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::{Defect, GroupId, NodeId};
 use kernel::Protocol;
 use node::LeaderPolicy;
-use placement::{Factor, PartitionCount, PartitionMap, Topology};
+use placement::{Factor, PartitionCount, PartitionMap, Rule, Split, Topology};
 use txn::CommitProtocol;
 
 use crate::elastic::{GROWN_NODES, ZONES, zone_of};
@@ -184,6 +184,8 @@ pub struct Config {
     pub loses_partition: bool,
     /// Whether the cluster is a standby, with importers instead of the other clients. Set by [`Self::with_import`].
     pub imports: bool,
+    /// Whether the cluster gets more partitions during the run. Set by [`Self::with_growth`].
+    pub grows: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
@@ -225,6 +227,7 @@ impl Config {
             is_elastic: false,
             loses_partition: false,
             imports: false,
+            grows: false,
             commit: None,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,
@@ -252,7 +255,8 @@ impl Config {
     #[must_use]
     pub fn with_partitions(self, count: u16) -> Self {
         let partitions = PartitionCount::new(count).expect("the number of partitions is valid");
-        Self { partitions, remote_calls: (self.remote_calls || self.is_managed()) && count > 1, ..self }
+        let lacks_replicas = self.factor.is_some() || self.is_elastic;
+        Self { partitions, remote_calls: (self.remote_calls || lacks_replicas) && count > 1, ..self }
     }
 
     /// Switches to six nodes that are founded with three replicas of each partition. A node uses remote calls for the
@@ -294,7 +298,15 @@ impl Config {
     /// Switches to a standby that imports a store and is then finished. A standby cannot recover a lost partition.
     #[must_use]
     pub fn with_import(self) -> Self {
-        Self { imports: true, distributes_keys: true, loses_partition: false, clients: 0, job: None, ..self }
+        let standby = Self { imports: true, loses_partition: false, grows: false, ..self };
+        Self { distributes_keys: true, clients: 0, job: None, ..standby }
+    }
+
+    /// Switches to a cluster that grows to more partitions, or splits a directory, under load. That makes it managed.
+    #[must_use]
+    pub fn with_growth(self) -> Self {
+        let leaders = if self.leaders == LeaderPolicy::Manual { LeaderPolicy::Spread } else { self.leaders };
+        Self { grows: true, leaders, ..self }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation
@@ -309,20 +321,25 @@ impl Config {
         }
     }
 
-    /// Whether there are several partitions, and therefore a revision oracle.
+    /// Whether the cluster is founded with several partitions, and therefore with a revision oracle.
     pub(crate) fn is_partitioned(&self) -> bool {
         self.partitions != PartitionCount::ONE
     }
 
-    /// All groups in the order of their numbers, which have no gaps.
+    /// Whether the cluster has several partitions at some time.
+    pub(crate) fn is_ever_partitioned(&self) -> bool {
+        self.is_partitioned() || self.grows
+    }
+
+    /// The groups that the cluster is founded with, in the order of their numbers, which have no gaps.
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         let last = self.partitions.partitions().last().map_or(GroupId(0), |partition| partition.group());
         (0..=last.0).map(GroupId)
     }
 
-    /// Whether the planner chooses the members of the groups, from the start or from the first join on.
+    /// Whether the planner chooses the members of the groups, from the start or from the first join or growth on.
     pub(crate) const fn is_managed(&self) -> bool {
-        self.factor.is_some() || self.is_elastic
+        self.factor.is_some() || self.is_elastic || self.grows
     }
 
     /// Whether a node makes remote calls even for a partition that it holds, unless it leads it.
@@ -356,9 +373,13 @@ impl Config {
 
     /// The partition map that the cluster is created with.
     pub(crate) fn map(&self) -> PartitionMap {
-        let prefix = if self.distributes_keys { "" } else { FORKS };
-        let spread = format!("{prefix}=keys").parse().expect("a rule");
-        let rules = if self.is_partitioned() { vec![spread] } else { Vec::new() };
+        let rules = if self.is_partitioned() { vec![self.rule()] } else { Vec::new() };
         PartitionMap::new(self.partitions, rules).expect("one rule")
+    }
+
+    /// The rule of a cluster that is founded with several partitions, or grows to them.
+    pub(crate) fn rule(&self) -> Rule {
+        let prefix = if self.distributes_keys { "" } else { FORKS };
+        Rule::new(prefix.as_bytes(), Split::Keys).expect("the prefix is a directory")
     }
 }

@@ -255,6 +255,40 @@ counters! {
     CrashesAfterUnlisting = "crashes after unlisting a replica",
     /// Crashes at [`MoveStep::AfterLogDeletion`](crate::MoveStep::AfterLogDeletion).
     CrashesAfterLogDeletion = "crashes after deleting a log",
+    /// Splits of group 0, which turn one partition into several.
+    SplitsOfOne = "splits of the only partition",
+    /// Splits of one of several partitions.
+    SplitsOfSeveral = "splits of one of several partitions",
+    /// Splits that spread one directory.
+    SplitsByRule = "splits by rule",
+    /// Attempts at a split that were aborted or cancelled.
+    SplitsAborted = "splits aborted",
+    /// Sealed sources that served clients again after an abort.
+    SourcesReopened = "sealed sources reopened",
+    /// Transactions that committed in a source after its seal.
+    DrainedCommits = "commits after a seal",
+    /// Events in the targets of splits that were compared with their source.
+    SplitEventsCompared = "events of splits compared",
+    /// Growths that the operator cancelled.
+    GrowthsCancelled = "growths cancelled",
+    /// Growths that had stopped after too many failures, and were resumed.
+    GrowthsResumed = "growths resumed",
+    /// Crashes at [`SplitStep::Planned`](crate::SplitStep::Planned).
+    CopierCrashesPlanned = "crashes of the copier after the planning of a split",
+    /// Crashes at [`SplitStep::Begun`](crate::SplitStep::Begun).
+    CopierCrashesBegun = "crashes of the copier after beginning a split",
+    /// Crashes at [`SplitStep::Receiving`](crate::SplitStep::Receiving).
+    CopierCrashesReceiving = "crashes of the copier after preparing the targets",
+    /// Crashes at [`SplitStep::Copied`](crate::SplitStep::Copied).
+    CopierCrashesCopied = "crashes of the copier after copying a page",
+    /// Crashes at [`SplitStep::Sealed`](crate::SplitStep::Sealed).
+    CopierCrashesSealed = "crashes of the copier after the seal",
+    /// Crashes at [`SplitStep::Opened`](crate::SplitStep::Opened).
+    CopierCrashesOpened = "crashes of the copier after opening the targets",
+    /// Crashes at [`SplitStep::Switched`](crate::SplitStep::Switched).
+    CopierCrashesSwitched = "crashes of the copier after the switch",
+    /// Crashes at [`SplitStep::Aborted`](crate::SplitStep::Aborted).
+    CopierCrashesAborted = "crashes of the copier after the abort",
     /// Revisions that standbys had imported when they were finished.
     ImportedRevisions = "revisions imported",
     /// Steps of imports whose importer crashed while their procedure ran.

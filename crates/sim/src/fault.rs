@@ -5,6 +5,7 @@ use std::fmt;
 use base::{GroupId, NodeId};
 
 use crate::elastic::{MoveStep, Task};
+use crate::growth::{Disruption, Goal, SplitStep};
 
 /// A directed link: sender and receiver.
 pub type Link = (NodeId, NodeId);
@@ -226,6 +227,17 @@ pub enum Fault {
     },
     /// The administrator of a managed cluster gets a task. Only the losses of machines are faults.
     Administer(Task),
+    /// Not a fault: the operator requests more partitions, once the earlier goals are reached.
+    Grow(Goal),
+    /// The next split that takes this step is disrupted.
+    DisruptSplit {
+        /// The step.
+        step: SplitStep,
+        /// What happens.
+        disruption: Disruption,
+        /// The duration.
+        for_us: u64,
+    },
     /// Not a fault: a new member is added.
     Join {
         /// The affected node.
@@ -341,6 +353,10 @@ kinds! {
     CrashInMove = "crash in a move",
     /// [`Fault::Administer`].
     Administer = "administrative task",
+    /// [`Fault::Grow`].
+    Grow = "growth",
+    /// [`Fault::DisruptSplit`].
+    DisruptSplit = "disrupted split",
 }
 
 impl Fault {
@@ -376,10 +392,18 @@ impl Fault {
             | Self::CrashInCommit { .. }
             | Self::CrashInMove { .. }
             | Self::Administer(_)
+            | Self::Grow(_)
+            | Self::DisruptSplit { .. }
             | Self::Join { .. }
             | Self::Leave { .. }
             | Self::Transfer { .. } => None,
         }
+    }
+
+    /// Whether it is a change by the operator that clients must not notice.
+    pub(crate) const fn is_planned(&self) -> bool {
+        matches!(self, Self::Administer(task) if task.is_planned())
+            || matches!(self, Self::Grow(_) | Self::DisruptSplit { disruption: Disruption::Cancel, .. })
     }
 
     /// Its kind.
@@ -413,6 +437,8 @@ impl Fault {
             Self::CrashInCommit { .. } => FaultKind::CrashInCommit,
             Self::CrashInMove { .. } => FaultKind::CrashInMove,
             Self::Administer(_) => FaultKind::Administer,
+            Self::Grow(_) => FaultKind::Grow,
+            Self::DisruptSplit { .. } => FaultKind::DisruptSplit,
             Self::Transfer { .. } => FaultKind::Transfer,
             Self::Join { .. } => FaultKind::Join,
             Self::Leave { .. } => FaultKind::Leave,
@@ -493,6 +519,10 @@ impl fmt::Display for Fault {
             }
             Self::CrashInMove { step, down_us } => write!(f, "{name} at {step:?} down {}", Ms(*down_us)),
             Self::Administer(task) => write!(f, "{name} {task:?}"),
+            Self::Grow(goal) => write!(f, "{name} {goal:?}"),
+            Self::DisruptSplit { step, disruption, for_us } => {
+                write!(f, "{name} {disruption:?} at {step:?} for {}", Ms(*for_us))
+            }
             Self::Transfer { to } => match to {
                 Some(to) => write!(f, "{name} to {to}"),
                 None => write!(f, "{name}"),

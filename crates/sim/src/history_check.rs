@@ -20,12 +20,12 @@ use crate::transactions::Transactions;
 use crate::watches::WatchRecord;
 use crate::workload::{ACCOUNTS, BANK, FENCES, FORKS, LISTS_PREFIX, PAIRS, TOTAL};
 
-/// Returns the converted history and the result of checking it.
+/// Returns the converted history and the result of checking it. `routes` is the routing at the end of the run.
 ///
 /// Unknown outcomes are resolved from the log first. Otherwise the search would have to try every time for each such
 /// write.
 pub(crate) fn check_history(
-    config: &Config,
+    (config, routes): (&Config, &Routes),
     history: &[Operation],
     watches: &[WatchRecord],
     settled: &ByGroup<Settled>,
@@ -35,7 +35,7 @@ pub(crate) fn check_history(
     match resolve(settled, transactions, history) {
         Ok(mut resolved) => {
             leases.date_revocations(&mut resolved);
-            let mut recorded = recorded(config, &resolved, watches);
+            let mut recorded = recorded(routes, &resolved, watches);
             let mut ends = settled[GroupId::META].lease_ends();
             leases.date_ends(&mut ends);
             recorded.operations.extend(ends.iter().zip(recorded.operations.len() as u64..).map(expired));
@@ -47,7 +47,7 @@ pub(crate) fn check_history(
         }
         Err(reason) => {
             let reply: Vec<_> = history.iter().map(|operation| (operation.clone(), None)).collect();
-            (recorded(config, &reply, watches), Err(reason))
+            (recorded(routes, &reply, watches), Err(reason))
         }
     }
 }
@@ -69,7 +69,7 @@ fn check_all(history: &History, clocks_fast_percent: u64) -> Result<(), String> 
 }
 
 /// Converts the history. Operations without a response get their times from the log.
-fn recorded(config: &Config, history: &[(Operation, Option<Moment>)], watches: &[WatchRecord]) -> History {
+fn recorded(routes: &Routes, history: &[(Operation, Option<Moment>)], watches: &[WatchRecord]) -> History {
     let nodes = history.iter().map(|(operation, _)| operation.node.0).max().unwrap_or(0);
     let workloads = vec![
         Workload::ListAppend { prefix: LISTS_PREFIX.into() },
@@ -81,11 +81,10 @@ fn recorded(config: &Config, history: &[(Operation, Option<Moment>)], watches: &
     let header = Header {
         nodes: (1..=nodes).map(|node| NodeId(node).to_string()).collect(),
         start_revision: 1,
-        numbering: if config.is_partitioned() { Numbering::Sparse } else { Numbering::Dense },
+        numbering: if routes.is_partitioned() { Numbering::Sparse } else { Numbering::Dense },
         workloads,
     };
-    let routes = Routes::new(config);
-    let requests = history.iter().zip(0..).map(|((operation, moment), id)| one(&routes, operation, *moment, id));
+    let requests = history.iter().zip(0..).map(|((operation, moment), id)| one(routes, operation, *moment, id));
     let watches = watches.iter().zip(history.len() as u64..).map(|(record, id)| watch(record, id));
     let operations = requests.chain(watches).collect();
     History { header, operations }

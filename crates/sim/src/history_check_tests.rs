@@ -11,7 +11,14 @@ fn check_history(
     watches: &[WatchRecord],
     settled: &ByGroup<Settled>,
 ) -> (History, Result<(), String>) {
-    super::check_history(config, history, watches, settled, &Transactions::default(), &Leases::default())
+    super::check_history(
+        (config, &Routes::new(config)),
+        history,
+        watches,
+        settled,
+        &Transactions::default(),
+        &Leases::default(),
+    )
 }
 
 fn operation(called_at: u64, request: ClientRequest, reply: ClientReply) -> Operation {

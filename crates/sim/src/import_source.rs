@@ -16,7 +16,7 @@ use crate::random::{between, percent};
 const KEYS: u64 = 24;
 /// Keys are attached to the leases that were granted last, of which there are this many.
 const RECENT_LEASES: u64 = 4;
-/// The revisions at which hashes are compared are this far apart. Each hash covers the history before it.
+/// The revisions at which hashes are compared are this many changes apart. Each hash covers the history before it.
 const HASH_INTERVAL: usize = 16;
 
 /// A single store outside the simulated cluster.
@@ -102,31 +102,40 @@ impl Source {
 
     /// Checks the events and hashes of a copy from its compaction floor up to revision `end`.
     pub(crate) fn check_history(&self, copy: &dyn View, end: Revision) -> Result<(), String> {
-        self.compare(copy, end).unwrap_or_else(|error| Err(format!("the imported history cannot be read: {error}")))
-    }
-
-    fn compare(&self, copy: &dyn View, end: Revision) -> Result<Result<(), String>, ReadError> {
-        let (source, floor) = (self.engine.view(), mvcc::state(copy)?.compacted);
-        let comparable = |view: &dyn View| {
-            let mut changes = history(view, floor)?;
-            changes.retain(|change| change.revision <= end);
-            // Partitions do not keep the order of keys within a revision.
-            changes.iter_mut().for_each(|change| change.events.sort_by_key(|event| event.kv.key.clone()));
-            Ok::<_, ReadError>(changes.into_iter().map(Some).chain([None]))
-        };
-        if let Some((found, expected)) = comparable(copy)?.zip(comparable(&*source)?).find(|(a, b)| a != b) {
-            return Ok(Err(format!("the import has {found:?} where the source has {expected:?}")));
-        }
-        for revision in (floor.0.max(1)..=end.0).rev().step_by(HASH_INTERVAL).map(Revision) {
-            if hash_versions(copy, floor, revision)? != hash_versions(&*source, floor, revision)? {
-                return Ok(Err(format!("the import and the source have different hashes at revision {revision}")));
-            }
-        }
-        Ok(Ok(()))
+        let compared = compare_histories(copy, &*self.engine.view(), end);
+        compared.unwrap_or_else(|error| Err(format!("the imported history cannot be read: {error}")))
     }
 }
 
-fn history(view: &dyn View, from: Revision) -> Result<Vec<Change>, ReadError> {
+/// Compares the events and hashes of a copy with those of its source, from the copy's floor up to revision `end`.
+pub(crate) fn compare_histories(
+    copy: &dyn View,
+    source: &dyn View,
+    end: Revision,
+) -> Result<Result<(), String>, ReadError> {
+    let floor = mvcc::state(copy)?.compacted;
+    let comparable = |view: &dyn View| {
+        let mut changes = history(view, floor)?;
+        changes.retain(|change| change.revision <= end);
+        // Partitions do not keep the order of keys within a revision.
+        changes.iter_mut().for_each(|change| change.events.sort_by_key(|event| event.kv.key.clone()));
+        Ok::<_, ReadError>(changes.into_iter().map(Some).chain([None]))
+    };
+    if let Some((found, expected)) = comparable(copy)?.zip(comparable(source)?).find(|(a, b)| a != b) {
+        return Ok(Err(format!("the copy has {found:?} where the source has {expected:?}")));
+    }
+    // Revisions from the oracle have gaps, so those of the events are taken.
+    let changed = history(source, floor)?.into_iter().map(|change| change.revision).filter(|revision| *revision <= end);
+    for revision in changed.chain([end]).rev().step_by(HASH_INTERVAL) {
+        if hash_versions(copy, floor, revision)? != hash_versions(source, floor, revision)? {
+            return Ok(Err(format!("the copy and the source have different hashes at revision {revision}")));
+        }
+    }
+    Ok(Ok(()))
+}
+
+/// All changes from a revision on.
+pub(crate) fn history(view: &dyn View, from: Revision) -> Result<Vec<Change>, ReadError> {
     let budget = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };
     Ok(mvcc::events(view, &EventQuery { span: Span::all(), from, prev_kv: false }, budget)?.changes)
 }

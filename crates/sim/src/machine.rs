@@ -30,7 +30,8 @@ use crate::ledger::{EntryKey, Ledger};
 use crate::locks::LockService;
 use crate::members::Directory;
 use crate::plan::Shape;
-use crate::stores::{OpenReplicas, Stores};
+use crate::routes::Routes;
+use crate::stores::{CurrentRoutes, OpenReplicas, Stores};
 use crate::watches::LocalHub;
 pub(crate) use replicas::{PendingChange, Stage, loaded, stored_topology};
 
@@ -217,6 +218,9 @@ pub(crate) struct Machine {
     /// What it holds at its first start.
     initial: Holdings,
     replicas: OpenReplicas,
+    /// The groups of which its disk may have something.
+    used: BTreeSet<GroupId>,
+    routes: CurrentRoutes,
     /// The rows of its replicas. It is private, because it shows any other group as empty.
     engine: Arc<MemEngine>,
     /// The engine's last checkpoint.
@@ -258,6 +262,8 @@ impl Machine {
             clock,
             disk: MemDisk::new(seed),
             replicas: Rc::new(replicas.clone().into()),
+            used: config.groups().collect(),
+            routes: Rc::new(Rc::new(Routes::new(config)).into()),
             initial: Holdings { replicas, topology },
             engine: Arc::default(),
             checkpoints: Checkpoints::new(),
@@ -301,7 +307,22 @@ impl Machine {
     }
 
     pub(crate) fn stores(&self) -> Stores {
-        Stores::new(self.id, Arc::clone(&self.engine), Rc::clone(&self.replicas))
+        Stores::new(self.id, Arc::clone(&self.engine), Rc::clone(&self.replicas), Rc::clone(&self.routes))
+    }
+
+    /// Its routing by the newest topology that it follows, without the added rules.
+    pub(crate) fn routes(&self) -> Rc<Routes> {
+        Rc::clone(&self.routes.borrow())
+    }
+
+    /// Whether it routes keys to several partitions, and not to group 0.
+    pub(crate) fn is_partitioned(&self) -> bool {
+        self.routes.borrow().is_partitioned()
+    }
+
+    /// Whether it makes remote calls and has a feed. Every machine does once it has followed a split.
+    pub(crate) fn has_remote_calls(&self, config: &Config) -> bool {
+        config.remote_calls || !self.routes.borrow().splits().is_empty()
     }
 
     /// A group's store. Panics if the replica is absent.
@@ -402,10 +423,11 @@ impl Machine {
         let applied = stored_topology(&*self.view(GroupId::META))?;
         let topology = applied.filter(|applied| moves::is_newer(applied, &holdings.topology));
         let topology = topology.unwrap_or_else(|| Arc::clone(&holdings.topology));
+        self.routes.replace(Rc::new(Routes::after(config, &topology.splits)));
         self.directory.load(&*self.view(GroupId::META))?;
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: !finished };
         let (mut wal, log) = Wal::open(Arc::clone(&disk), identity(self.id, incarnation), options)?;
-        self.wipe_unlisted(config, &mut wal, &log)?;
+        self.wipe_unlisted(&mut wal, &log)?;
         self.groups().try_for_each(|group| self.maybe_begin_import(config, group))?;
         let recover = |group| Ok((group, log.group(&mut wal, group, self.mark(&self.engine, group, config)?)?));
         let recovered = self.groups().map(recover).collect::<Result<BTreeMap<_, _>, Fault>>()?;
@@ -420,7 +442,7 @@ impl Machine {
             Ok((*group, Running::new(mvcc::Machine::open(&self.store(*group))?, recovered.mark.position.index)))
         };
         let groups = ByGroup::sparse(recovered.iter().map(run).collect::<Result<Vec<_>, Fault>>()?);
-        let (reader, freshness) = (wal.reader(), self.freshness(config, &recovered));
+        let (reader, freshness) = (wal.reader(), self.freshness(&groups, &recovered));
         let node = self.node_config(config, shape, Arc::clone(&topology), random);
         let start = |(group, recovered)| GroupStart {
             config: self.replica(config, shape, group, random.rotate_left(17)),
@@ -453,7 +475,7 @@ impl Machine {
             io_busy: false,
             outgoing: BTreeMap::new(),
             incoming: BTreeMap::new(),
-            watches: LocalHub::new(config),
+            watches: LocalHub::new(config, &self.routes(), self.has_remote_calls(config)),
             locks: LockService::default(),
             started_at: now,
             turns: 0,
@@ -462,11 +484,15 @@ impl Machine {
         Ok(Started { process: Box::new(process), torn: log.torn().cloned(), fresh: !finished })
     }
 
-    /// A replica that a move has created is readable at once only if its stored state includes its promotion.
-    fn freshness(&self, config: &Config, recovered: &BTreeMap<GroupId, Recovered>) -> Freshness {
-        let all = || config.partitions.partitions().map(|partition| partition.group());
+    /// A replica that a move or a split has created is readable at once only if its stored state includes its promotion
+    /// and its opening.
+    fn freshness(&self, groups: &ByGroup<Running>, recovered: &BTreeMap<GroupId, Recovered>) -> Freshness {
+        let routes = self.routes();
+        let all = || routes.partitions();
+        let is_target = |group| routes.splits().iter().flat_map(|split| &split.targets).any(|it| it.group() == group);
         let is_readable = |group: &GroupId| {
             self.replica_id(*group).is_some_and(|id| id.0 == self.id.0 || recovered[group].mark.membership.is_voter(id))
+                && !(is_target(*group) && groups[*group].state.state().is_unopened())
         };
         Freshness::holding(all().count(), all().filter(is_readable))
     }

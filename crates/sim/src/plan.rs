@@ -14,6 +14,7 @@ use node::revision_oracle::WINDOW;
 use crate::config::{Config, Profile};
 use crate::elastic::{self, MoveStep, Task};
 use crate::fault::{Fault, FaultKind, Link, Weather};
+use crate::growth;
 use crate::random::{between, log_uniform, percent, pick, shuffle, stream};
 use crate::workload::{self, PlannedOperation};
 
@@ -166,6 +167,11 @@ impl Plan {
 }
 
 impl Shape {
+    /// About the longest time that a commit takes without faults.
+    pub(crate) const fn commit_us(&self) -> u64 {
+        2 * (self.sync_us.1 + self.fair.delay_us + self.fair.jitter_us)
+    }
+
     /// Log that this node keeps behind the applied index.
     pub(crate) fn retained_bytes(&self, node: NodeId) -> u64 {
         let more = if self.uneven_retention && node.0.is_multiple_of(2) { 64 * 1024 } else { 0 };
@@ -199,6 +205,10 @@ impl<'a> Draw<'a> {
             let prng = &mut stream(self.config.seed, 73);
             let script = elastic::script(prng, self.config.factor, victim, (WARM_UP_US, self.end));
             faults.extend(script.into_iter().map(|(at, task)| PlannedFault { at, fault: Fault::Administer(task) }));
+        }
+        if self.config.grows {
+            let script = growth::script(&mut stream(self.config.seed, 91), self.config, (WARM_UP_US, self.end));
+            faults.extend(script.into_iter().map(|(at, fault)| PlannedFault { at, fault }));
         }
         if self.config.loses_partition {
             let task = Task::LoseMajority(GroupId(1 + self.prng.below(self.config.partitions.get().into())));
@@ -244,9 +254,9 @@ impl<'a> Draw<'a> {
         // Old copies appear only in explicit plans, because all peers must reconnect to the victim in between. A single
         // partition has no cross-partition commits, and the members of a managed cluster change only by its script.
         let is_possible = |kind: &FaultKind| match kind {
-            FaultKind::OldCopy | FaultKind::Administer => false,
+            FaultKind::OldCopy | FaultKind::Administer | FaultKind::Grow | FaultKind::DisruptSplit => false,
             FaultKind::CrashInMove => self.config.is_elastic,
-            FaultKind::CrashInCommit => self.config.is_partitioned(),
+            FaultKind::CrashInCommit => self.config.is_ever_partitioned(),
             FaultKind::Join | FaultKind::Leave | FaultKind::Replace => !self.config.is_managed(),
             _ => true,
         };
@@ -355,7 +365,9 @@ impl<'a> Draw<'a> {
                 push(Fault::CrashInCommit { node, is_pause, is_decided, down_us });
             }
             FaultKind::CrashInMove => push(Fault::CrashInMove { step: *pick(prng, MoveStep::ALL), down_us }),
-            FaultKind::Administer => unreachable!("tasks come from the script"),
+            FaultKind::Administer | FaultKind::Grow | FaultKind::DisruptSplit => {
+                unreachable!("{kind:?} comes from a script")
+            }
             FaultKind::Transfer => push(Fault::Transfer { to: percent(prng, 70).then_some(node) }),
             FaultKind::Join => {
                 if let Some(node) = self.newcomer() {
@@ -492,7 +504,9 @@ mod tests {
             assert!(kinds.len() < FaultKind::ALL.len(), "seed {seed} has every kind of fault instead of a subset");
             seen.extend(kinds);
         }
-        seen.extend(plan(&Config::new(0).with_elasticity()).faults.iter().map(|planned| planned.fault.kind()));
+        for scripted in (0..4).map(|seed| Config::new(seed).with_elasticity().with_growth()) {
+            seen.extend(plan(&scripted).faults.iter().map(|planned| planned.fault.kind()));
+        }
         // A storm is made of crashes, and old copies are not drawn.
         assert_eq!(seen.len(), FaultKind::ALL.len() - 2);
     }

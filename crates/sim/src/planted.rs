@@ -81,6 +81,7 @@ impl Hunt {
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
+            b'G' => (2, true),
             b'X' | b'N' | b'F' | b'E' | b'I' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
@@ -94,6 +95,7 @@ impl Hunt {
         let config = if is_placed { config.with_placement() } else { config };
         let config = if defect.id().starts_with('E') { config.elastic_in_turn(3 * duration) } else { config };
         let config = if defect.id().starts_with('I') { config.with_import() } else { config };
+        let config = if defect.id().starts_with('G') { config.splitting_under_load() } else { config };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
@@ -103,6 +105,14 @@ impl Hunt {
                 Config { plan: Some(plan), ..config }
             }
         }
+    }
+}
+
+impl Config {
+    /// A short run in which many transactions are open while partitions are split.
+    fn splitting_under_load(self) -> Self {
+        let config = self.with_mostly_transactions().with_growth();
+        Self { duration: Duration::from_secs(6), operations_per_second: 100, ..config }
     }
 }
 
@@ -277,6 +287,13 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::CursorBeforePartitions, By::Raft, On::Network, 20),
         hunt(D::ImportWithoutNotes, By::Raft, On::Network, 20),
         hunt(D::TimersWhileImporting, By::Raft, On::Network, 20),
+        hunt(D::OpenedBeforeDrained, By::Raft, On::Calm, 12),
+        hunt(D::SealedReads, By::Raft, On::Network, 12),
+        hunt(D::SealedPrepares, By::Raft, On::Calm, 12),
+        hunt(D::ImportAtAnyCursor, By::Raft, On::Network, 12),
+        hunt(D::NotesNotInherited, By::Raft, On::Calm, 12),
+        hunt(D::CopiedPastPrepared, By::Raft, On::Calm, 12),
+        hunt(D::SealedEndsLeases, By::Raft, On::Calm, 12),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

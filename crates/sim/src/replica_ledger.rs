@@ -16,6 +16,8 @@ pub(crate) struct ReplicaLedger {
     deleted: BTreeSet<(GroupId, ReplicaId)>,
     /// The newest committed membership of each group.
     committed: BTreeMap<GroupId, Arc<Membership>>,
+    /// The targets of aborted splits, which rely on no replica.
+    abandoned: BTreeSet<GroupId>,
 }
 
 impl ReplicaLedger {
@@ -31,6 +33,12 @@ impl ReplicaLedger {
 
     pub(crate) fn committed(&self, group: GroupId) -> Option<&Membership> {
         self.committed.get(&group).map(|membership| &**membership)
+    }
+
+    /// Records that a group is given up, so that all its replicas may be deleted.
+    pub(crate) fn abandon(&mut self, group: GroupId) {
+        self.abandoned.insert(group);
+        self.committed.remove(&group);
     }
 
     /// Records that a disk lists exactly these replicas.
@@ -55,7 +63,7 @@ impl ReplicaLedger {
     pub(crate) fn on_commit(&mut self, group: GroupId, membership: &Arc<Membership>) -> Result<(), String> {
         let is_old = self.committed.get(&group).is_some_and(|known| known.index >= membership.index);
         // A new replica has no membership until the log or a snapshot brings one.
-        if is_old || membership.voters.is_empty() {
+        if is_old || membership.voters.is_empty() || self.abandoned.contains(&group) {
             return Ok(());
         }
         self.committed.insert(group, Arc::clone(membership));

@@ -44,6 +44,8 @@ pub enum FailureKind {
     Jobs,
     /// An import differs from its source, or breaks the rules of leases.
     Import,
+    /// The targets of a split differ from its source, or a source is used after its seal.
+    Split,
     /// An assertion failed in the code under test.
     Panic,
     /// Too few operations succeeded for the run to test anything.

@@ -2,25 +2,55 @@
 //!
 //! Invariant: requests without keys go to group 0, as do all requests in a cluster with one partition.
 
-use base::{GroupId, Revision};
+use base::{Fault, GroupId, Revision};
 use mvcc::{AddedRules, Command, Span};
 use node::routing::{self, Route, Routing};
-use placement::Reach;
+use placement::{PartitionMap, PartitionSplit, Reach};
 
 use crate::config::Config;
 use crate::history::ClientRequest;
 use crate::workload::FORKS;
 
-/// The routing of a run, without the rules that are added during it.
+/// The routing after some number of splits, without the rules that are added during the run.
 pub(crate) struct Routes {
+    founded: PartitionMap,
+    splits: Vec<PartitionSplit>,
     routing: Routing,
+    /// One more than the highest group.
     groups: u64,
 }
 
 impl Routes {
+    /// The routing that the cluster is founded with.
     pub(crate) fn new(config: &Config) -> Self {
-        let routing = Routing::new(&config.map(), &AddedRules::default()).expect("no rule was added");
-        Self { routing, groups: config.groups().count() as u64 }
+        Self::after(config, &[])
+    }
+
+    /// The routing after these finished splits.
+    pub(crate) fn after(config: &Config, splits: &[PartitionSplit]) -> Self {
+        let founded = config.map();
+        let routing = Routing::new(&founded, splits, &AddedRules::default()).expect("the splits are valid");
+        let groups = routing.groups(Reach::All).last().map_or(1, |group| group.0 + 1);
+        Self { founded, splits: splits.to_vec(), routing, groups }
+    }
+
+    /// The finished splits.
+    pub(crate) fn splits(&self) -> &[PartitionSplit] {
+        &self.splits
+    }
+
+    pub(crate) const fn routing(&self) -> &Routing {
+        &self.routing
+    }
+
+    /// The routing with these added rules.
+    pub(crate) fn with_rules(&self, added: &AddedRules) -> Result<Routing, Fault> {
+        Routing::new(&self.founded, &self.splits, added)
+    }
+
+    /// Whether the keys are in several partitions, and not in group 0.
+    pub(crate) const fn is_partitioned(&self) -> bool {
+        self.groups > 1
     }
 
     /// The groups that hold the clients' keys.

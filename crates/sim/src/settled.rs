@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Index, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, Outcome, OutcomeResult, Reject};
+use mvcc::{Command, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject};
 use txn::{Entry, TxnId};
 
 use crate::groups::ByGroup;
@@ -102,6 +102,16 @@ impl Settled {
         }
     }
 
+    /// The greatest revision at which it was read.
+    pub(crate) const fn read_at(&self) -> Revision {
+        self.read_at
+    }
+
+    /// The group replaces a source that was read at this revision.
+    pub(crate) fn inherit(&mut self, read_at: Revision) {
+        self.read_at = self.read_at.max(read_at);
+    }
+
     /// Records that a lease has expired or was revoked, and still has keys in other groups.
     pub(crate) fn closes(&mut self, id: LeaseId, is_expiry: bool) {
         self.closing.insert(id, is_expiry);
@@ -161,14 +171,12 @@ impl Settled {
                     | Command::ClusterVersion(_)
                     | Command::ReserveRevisions(_)
                     | Command::Topology(_)
+                    | Command::Split(_)
                     | Command::Rule(_),
                 ) => continue,
                 // It had no effect, and its procedure may have proposed it again.
-                _ if stamp.is_some()
-                    && matches!(outcome.result, OutcomeResult::Rejected(Reject::Moved | Reject::LeaseNotFound)) =>
-                {
-                    continue;
-                }
+                _ if outcome.result == OutcomeResult::Rejected(Reject::Moved) => continue,
+                _ if stamp.is_some() && outcome.result == OutcomeResult::Rejected(Reject::LeaseNotFound) => continue,
                 // Transactions have their own ledger.
                 _ if outcome.result == OutcomeResult::Transaction => continue,
                 // Every partition applies the compaction, so only the client's reply has the combined outcome.
@@ -257,6 +265,10 @@ pub(crate) fn unstamped(payload: Bytes) -> (Bytes, Option<Revision>) {
             },
             command => (command.encode(), Some(stamped.revision)),
         },
+        // A cluster that has grown from one partition revokes leases with this step.
+        Ok(Command::LeaseStep(LeaseStep::Revoke(lease))) => {
+            (Command::LeaseRevoke(LeaseRevoke { id: lease.id }).encode(), None)
+        }
         // Encoding it again drops the number of rules that it was routed by.
         Ok(command) => (command.encode(), None),
         Err(_) => (payload, None),

@@ -38,6 +38,8 @@ const TURNS: &[Profile] = &[
 
 /// One run in this many is an import.
 const IMPORT_EVERY: u64 = 16;
+/// One of this many other runs gets more partitions.
+const GROWTH_EVERY: u64 = 6;
 
 impl Config {
     /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
@@ -48,10 +50,22 @@ impl Config {
         let config = Self::cluster_in_turn(seed, duration);
         // The rare kinds of runs are needed as they are.
         let is_common = config.profile != Profile::OverTheLimit && !config.is_elastic && !config.loses_partition;
-        if is_common && stream(seed, 80).below(IMPORT_EVERY) == 0 { config.with_import() } else { config }
+        if is_common && stream(seed, 80).below(IMPORT_EVERY) == 0 {
+            return config.with_import();
+        }
+        let may_grow = config.profile != Profile::OverTheLimit && config.partitions.get() <= 4;
+        if may_grow && stream(seed, 90).below(GROWTH_EVERY) == 0 { config.growing_in_turn(duration) } else { config }
     }
 
-    /// Like [`Self::in_turn`], but never an import.
+    /// A growing run in a soak of runs with up to this duration. It is as short as a run with four partitions.
+    #[must_use]
+    pub fn growing_in_turn(self, duration: Duration) -> Self {
+        let duration = if self.is_elastic { self.duration } else { self.duration.min(duration / 3) };
+        let is_busy = !self.is_partitioned() && stream(self.seed, 92).below(4) == 0;
+        Self { duration, ..if is_busy { self.with_mostly_transactions() } else { self } }.with_growth()
+    }
+
+    /// Like [`Self::in_turn`], but never an import or a growth.
     #[must_use]
     pub fn cluster_in_turn(seed: u64, duration: Duration) -> Self {
         let protocols = Protocol::ALL.len() as u64;

@@ -8,10 +8,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, NodeId, ReplicaId, Revision};
-use mvcc::{Engine, GroupEngine, Joined, MemEngine, ReadError, Space, View};
+use mvcc::{AddedRules, Engine, GroupEngine, Joined, MemEngine, ReadError, Space, View};
+use node::routing::Routing;
+
+use crate::routes::Routes;
 
 /// The open replicas of a machine. Its handles share them, and so see every change.
 pub(crate) type OpenReplicas = Rc<RefCell<BTreeMap<GroupId, ReplicaId>>>;
+
+/// The routing by the newest topology that a machine follows. Its handles share it too.
+pub(crate) type CurrentRoutes = Rc<RefCell<Rc<Routes>>>;
 
 /// A handle to the stores of a machine. It is valid until the machine's disk is replaced.
 #[derive(Clone)]
@@ -19,11 +25,22 @@ pub(crate) struct Stores {
     node: NodeId,
     engine: Arc<MemEngine>,
     held: OpenReplicas,
+    routes: CurrentRoutes,
 }
 
 impl Stores {
-    pub(crate) const fn new(node: NodeId, engine: Arc<MemEngine>, held: OpenReplicas) -> Self {
-        Self { node, engine, held }
+    pub(crate) const fn new(node: NodeId, engine: Arc<MemEngine>, held: OpenReplicas, routes: CurrentRoutes) -> Self {
+        Self { node, engine, held, routes }
+    }
+
+    /// The machine's current routing, without the added rules.
+    pub(crate) fn routes(&self) -> Rc<Routes> {
+        Rc::clone(&self.routes.borrow())
+    }
+
+    /// The machine's current routing, with the added rules in its state of group 0.
+    pub(crate) fn routing(&self) -> Result<Routing, Fault> {
+        self.routes().with_rules(&AddedRules::load(&*self.view(GroupId::META))?)
     }
 
     /// The groups that have a replica here, starting with group 0.
@@ -52,7 +69,10 @@ impl Stores {
     /// These partitions as a member without a leader saves them.
     pub(crate) fn salvaged(&self, groups: &[GroupId]) -> Result<Joined, Fault> {
         assert!(groups.iter().all(|group| self.holds(*group)), "{} lacks one of {groups:?}", self.node);
-        mvcc::cross_partition::salvage(&self.engine.view().into(), groups)
+        let sources = self.routes().splits().iter().map(|split| split.source.group()).collect::<Vec<_>>();
+        let retired: Vec<_> =
+            sources.into_iter().filter(|group| *group != GroupId::META && self.holds(*group)).collect();
+        mvcc::cross_partition::salvage(&self.engine.view().into(), groups, &retired)
     }
 
     fn space(&self, group: GroupId) -> Space {
@@ -69,7 +89,8 @@ mod tests {
     #[should_panic(expected = "has no replica of")]
     fn an_absent_replica_is_not_read_as_empty() {
         let held = [GroupId::META, GroupId(2)].map(|group| (group, ReplicaId(1)));
-        let stores = Stores::new(NodeId(1), Arc::default(), Rc::new(RefCell::new(held.into())));
+        let routes = Rc::new(RefCell::new(Rc::new(Routes::new(&crate::Config::new(1)))));
+        let stores = Stores::new(NodeId(1), Arc::default(), Rc::new(RefCell::new(held.into())), routes);
         drop(stores.joined(&[GroupId(1), GroupId(2)], Revision(1)));
     }
 }

@@ -215,7 +215,7 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
             if percent(&mut prng, 10) {
                 home = NodeId(between(&mut prng, 1, config.nodes));
             }
-            let intent = if config.mostly_transactions && config.is_partitioned() && percent(&mut prng, 75) {
+            let intent = if config.mostly_transactions && config.is_ever_partitioned() && percent(&mut prng, 75) {
                 draw_transaction(&mut prng, keys)
             } else {
                 draw(&mut prng, keys, padding, reads, compactions)

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::NodeId;
-use sim::{Config, Counter, Counters, Fault, JobWork, MoveStep, Plan, PlannedFault, Profile, Report, Verdict};
+use sim::{
+    Config, Counter, Counters, Disruption, Fault, Goal, JobWork, MoveStep, Plan, PlannedFault, Profile, Report,
+    SplitStep, Verdict,
+};
 
 fn config(seed: u64, profile: Profile, seconds: u64) -> Config {
     Config { duration: Duration::from_secs(seconds), ..Config::new(seed).with_profile(profile) }
@@ -259,6 +262,34 @@ fn an_import_equals_its_source_under_faults_in_every_kind_of_cluster() {
         }
     }
     met(&counters, &[Counter::ImportsInterrupted, Counter::StandbyReads, Counter::LeasesExpired, Counter::CallsServed]);
+}
+
+/// The runs also check that no client gets an error or an unknown outcome.
+#[test]
+fn clients_do_not_notice_that_partitions_are_split() {
+    let mut counters = Counters::default();
+    for (seed, partitions) in [(0, 1), (1, 1), (2, 2), (3, 2)] {
+        let config = Config { distributes_keys: seed % 2 == 0, ..config(seed, Profile::Calm, 6) };
+        counters.merge(&passes(&config.with_partitions(partitions).with_growth()).counters);
+    }
+    met(&counters, &[Counter::SplitsOfOne, Counter::SplitsOfSeveral, Counter::SplitsByRule]);
+    met(&counters, &[Counter::SplitEventsCompared, Counter::GrowthsCancelled]);
+}
+
+/// The first attempt is aborted, so that the copier reaches every step.
+#[test]
+fn a_split_finishes_although_its_copier_crashes_at_every_step() {
+    for (seed, partitions) in [(0, 1), (1, 2)] {
+        let config = config(seed, Profile::Crash, 20).with_partitions(partitions).with_growth();
+        let disrupt = |step, disruption| Fault::DisruptSplit { step, disruption, for_us: 300_000 };
+        let crashes = SplitStep::ALL.iter().map(|step| disrupt(*step, Disruption::Crash));
+        let faults = [disrupt(SplitStep::Sealed, Disruption::Cancel)].into_iter().chain(crashes);
+        let faults = faults.chain([Fault::Grow(Goal::Grow(2))]).map(|fault| PlannedFault { at: 3_000_000, fault });
+        let plan = Plan { faults: faults.collect(), ..sim::plan(&config) };
+        let counters = passes(&Config { plan: Some(plan), ..config }).counters;
+        met(&counters, &SplitStep::ALL.iter().map(|step| step.counter()).collect::<Vec<_>>());
+        assert_eq!(counters.get(Counter::SplitsOfOne) + counters.get(Counter::SplitsOfSeveral), u64::from(partitions));
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Invariant: the log and the rows of a deleted replica are durably gone before another replica of its group is listed.
 
 use std::ops::Bound;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use base::{Ballot, Fault, GroupId, ReplicaId};
@@ -19,6 +20,7 @@ use super::{Machine, Process, Running, encode_mark, identity, store};
 use crate::config::Config;
 use crate::identity::{Holdings, Identity};
 use crate::plan::Shape;
+use crate::routes::Routes;
 
 /// A change of a replica that the host is making.
 #[derive(Clone)]
@@ -72,6 +74,26 @@ impl Machine {
         process.freshness.remove(group);
     }
 
+    /// Installs the routing by the topology that it follows. Returns the partitions that have been replaced.
+    pub(crate) fn follow_splits(&mut self, config: &Config) -> Vec<GroupId> {
+        let (known, topology) = (self.routes().splits().len(), Arc::clone(&self.running().topology));
+        let retired: Vec<GroupId> = topology.splits.iter().skip(known).map(|split| split.source.group()).collect();
+        if !retired.is_empty() {
+            let routes = Routes::after(config, &topology.splits);
+            self.running().freshness.follow(&routes.partitions().collect::<Vec<_>>());
+            self.routes.replace(Rc::new(routes));
+        }
+        retired
+    }
+
+    /// Durably writes the first state of a replica of a new group, which is not listed yet.
+    pub(crate) fn found(&mut self, group: GroupId, mark: &Mark) -> Result<(), Fault> {
+        self.used.insert(group);
+        let store = store(&self.engine, group);
+        store.write(mvcc::Machine::open(&store)?.begin(store.view())?.finish(encode_mark(mark)).0)?;
+        self.flush()
+    }
+
     /// Durably lists a replica of a group, or none, together with the topology that requires it.
     pub(crate) fn list(
         &mut self,
@@ -79,6 +101,7 @@ impl Machine {
         replica: Option<ReplicaId>,
         topology: &Arc<Topology>,
     ) -> Result<(), Fault> {
+        self.used.insert(group);
         let Process { holdings, incarnation, .. } = self.running();
         holdings.replicas.remove(&group);
         holdings.replicas.extend(replica.map(|replica| (group, replica)));
@@ -116,8 +139,8 @@ impl Machine {
     }
 
     /// At a start, deletes what is left of the groups that are not listed.
-    pub(super) fn wipe_unlisted(&mut self, config: &Config, wal: &mut Wal, log: &RecoveredLog) -> Result<(), Fault> {
-        for group in config.groups() {
+    pub(super) fn wipe_unlisted(&mut self, wal: &mut Wal, log: &RecoveredLog) -> Result<(), Fault> {
+        for group in self.used.clone() {
             if self.holds(group) {
                 continue;
             }

@@ -25,7 +25,7 @@ use crate::members::{is_quorum, record};
 /// A task that is refused for this long is skipped.
 const REFUSAL_TIMEOUT_US: u64 = 4_000_000;
 /// A proposal without a response is made again after this time.
-const PROPOSAL_TIMEOUT_US: u64 = 1_000_000;
+pub(super) const PROPOSAL_TIMEOUT_US: u64 = 1_000_000;
 
 /// The tasks that are not done yet.
 #[derive(Default)]
@@ -144,14 +144,25 @@ impl World<'_> {
             let index = self.index_of(node);
             self.machines[index].injected.removed = true;
         }
+        self.administrator.proposal = Some((self.propose_topology(machine, &next, step, &format!("{task:?}")), now));
+    }
+
+    /// Proposes the result of a command on a machine. Returns the ticket.
+    pub(super) fn propose_topology(
+        &mut self,
+        machine: usize,
+        next: &Topology,
+        step: Option<MemberStep>,
+        command: &str,
+    ) -> u64 {
         let founders = self.machines[machine].directory.records();
         let change = TopologyChange { version: next.version, topology: next.encode(), founders, step };
         let (group, payload) = (GroupId::META, Command::Topology(Box::new(change)).encode());
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.clients.calls.insert(ticket, Call { caller: Caller::Members, machine, life, group, read: None });
-        self.administrator.proposal = Some((ticket, now));
-        self.trace.note(now, 42, || format!("{task:?}: sends #{ticket} to n{}", machine + 1));
+        self.trace.note(self.schedule.now(), 42, || format!("{command}: sends #{ticket} to n{}", machine + 1));
         self.notify(machine, Event::Request(Ticket(ticket), Request::Propose { group, payload }));
+        ticket
     }
 
     /// Whether a topology removes a node at once that is only down. That may cost a partition its majority, so the
@@ -195,7 +206,7 @@ impl World<'_> {
     }
 
     /// A member that would pass a read barrier, another one each time, and the cluster as it sees it.
-    fn gather(&self) -> Option<(usize, Cluster)> {
+    pub(super) fn gather(&self) -> Option<(usize, Cluster)> {
         let now = self.now();
         let leader = self.machines[self.leader(GroupId::META)?].id;
         let is_usable = |machine: &&Machine| {
@@ -223,7 +234,7 @@ impl World<'_> {
     fn maybe_lose_zone(&mut self, zone: u64, down_us: Option<u64>) -> bool {
         let survives = |node: &NodeId| zone_of(*node) != zone;
         let is_majority = |nodes: Vec<NodeId>| 2 * nodes.iter().filter(|node| survives(node)).count() > nodes.len();
-        let current = || self.checkers.iter().flat_map(|(_, checker)| checker.memberships.current());
+        let current = || self.groups().flat_map(|group| self.checkers[group].memberships.current());
         let is_safe = current().all(|members| is_quorum(members, |replica| survives(&members.nodes[&replica])))
             && self.topology.rows.values().all(|row| {
                 let ordered = row.order().unwrap_or(row.members()).iter().filter(|replica| replica.is_voter);
@@ -260,7 +271,9 @@ fn is_done(task: Task, topology: &Topology) -> bool {
         Task::SetGracePeriod(period) => topology.grace_period.as_millis() == period.as_millis(),
         Task::SetPaused(is_paused) => topology.is_paused == is_paused,
         Task::Recover(partition) => {
-            topology.rows[&partition].voters().all(|voter| intent(voter) == Some(Intent::Serve))
+            // The row of a target is removed when its split is aborted.
+            let row = topology.rows.get(&partition);
+            row.is_none_or(|row| row.voters().all(|voter| intent(voter) == Some(Intent::Serve)))
         }
         Task::LoseZone { .. } | Task::LoseMajority(_) => false,
     }

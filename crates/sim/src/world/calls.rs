@@ -82,8 +82,8 @@ async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
         Service::Write => procedure::serve_write(host, &call.partitions, call.body.clone()).await,
         Service::Read => remote_reads::serve(host, &call.partitions, call.body.clone()).await,
         Service::Procedure => procedure::serve_query(host, &call.partitions, call.body.clone()).await,
-        // The world serves feeds, nodes are not inspected, and `backups` reads the holders' stores without calls.
-        Service::Feed | Service::Inspect | Service::Snapshot => {
+        // The world serves feeds and copiers, nodes are not inspected, and `backups` reads the holders' stores itself.
+        Service::Feed | Service::Split | Service::Inspect | Service::Snapshot => {
             Err(Error::Unexpected(format!("no procedure serves the {} service", call.service.name())))
         }
     }
@@ -93,7 +93,7 @@ async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
 async fn reply_to(host: &SimHost, call: &Call) -> Result<Reply, Error> {
     let result = match serve(host, call).await {
         Ok(body) => Ok(body),
-        Err(Error::NotApplied) => Err(HolderError::Unavailable(String::new())),
+        Err(Error::NotApplied | Error::Procedure(Failure::Sealed)) => Err(HolderError::Unavailable(String::new())),
         Err(Error::Unknown | Error::Procedure(Failure::Incomplete)) => Err(HolderError::Unknown(String::new())),
         Err(Error::Procedure(Failure::Contention)) => Err(HolderError::Overloaded),
         Err(Error::Procedure(Failure::Rejected(reject))) => Err(HolderError::Rejected(reject)),
@@ -114,7 +114,7 @@ impl World<'_> {
         let state = &self.machines[machine];
         let new = || Rc::new(RefCell::new(Locator::new(state.id, self.config.prefers_leaders())));
         let shared = Rc::clone(self.calls.locators.entry(machine).or_insert_with(new));
-        if let Some(process) = state.process.as_ref().filter(|_| self.config.remote_calls) {
+        if let Some(process) = state.process.as_ref().filter(|_| self.config.remote_calls || self.config.grows) {
             let mut locator = shared.borrow_mut();
             let all = || Holders::All(state.directory.members.iter().copied().collect());
             let holders = process.topology.table().map_or_else(all, Holders::Table);
@@ -221,6 +221,9 @@ impl World<'_> {
     fn serve_call(&mut self, machine: usize, origin: Origin, call: Call) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.calls.serving.insert(ticket, Serving { holder: machine, origin, partitions: call.partitions.clone() });
+        if call.service == Service::Split {
+            return self.serve_split(machine, ticket, call);
+        }
         // The caller's topology may be older or newer than the holder's.
         if self.locator(machine).borrow().has_lost_any(&call.partitions) {
             return self.finish_call(ticket, Err(HolderError::NotHere));

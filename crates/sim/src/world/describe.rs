@@ -60,7 +60,8 @@ pub(super) fn describe_topology(topology: &Topology) -> String {
         let order = row.order().map_or_else(String::new, |order| format!(" to {}", list(order)));
         format!("{group} {}{order}, prefers {}", list(row.members()), row.leader)
     });
-    format!("topology {}: {}", topology.version, nodes.chain(rows).collect::<Vec<_>>().join("; "))
+    let growth = topology.growth.iter().map(|growth| format!("{growth:?}"));
+    format!("topology {}: {}", topology.version, nodes.chain(rows).chain(growth).collect::<Vec<_>>().join("; "))
 }
 
 /// One line about an entry of a transaction.

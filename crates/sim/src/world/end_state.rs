@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId};
 use node::moves;
-use placement::{Factor, Intent, Replica, Row};
+use placement::{Factor, Intent, Replica, Role, Row};
 
 use super::World;
 
@@ -48,7 +48,8 @@ impl World<'_> {
                 if listed.is_none() && machine.has_rows(*group) {
                     return Some(format!("{id} still has rows of {group}"));
                 }
-                let is_idle = row.voters().any(|voter| voter == id) && !machine.is_readable(*group);
+                let must_serve = topology.role(*group) == Role::Live && row.voters().any(|voter| voter == id);
+                let is_idle = must_serve && !machine.is_readable(*group);
                 is_idle.then(|| format!("{id} votes in {group} but does not serve it"))
             })
         })
@@ -79,7 +80,7 @@ impl World<'_> {
         if !members.iter().map(|member| member.node).eq(topology.nodes.keys().copied()) {
             return Some(format!("group 0 does not have one member per node: {members:?}"));
         }
-        if self.config.is_partitioned() && topology.rows.is_empty() {
+        if self.routes.is_partitioned() && topology.rows.is_empty() {
             return Some("the topology has no rows".to_owned());
         }
         self.wrong_voters(&voters, expected).map(|wrong| format!("group 0 {wrong}: {members:?}"))
@@ -117,10 +118,12 @@ impl World<'_> {
         }
     }
 
-    /// Within a zone any replica can move to any node, so their numbers must differ by at most one.
+    /// Within a zone any replica can move to any node, so the numbers of live ones must differ by at most one.
     fn imbalance(&self) -> Option<String> {
         self.serving_zones().into_values().find_map(|nodes| {
-            let counts: BTreeSet<usize> = nodes.iter().map(|node| self.topology.replicas_on(*node).count()).collect();
+            let held =
+                |node: &NodeId| self.topology.live_rows().filter(|(_, row)| row.replica_on(*node).is_some()).count();
+            let counts: BTreeSet<usize> = nodes.iter().map(held).collect();
             (counts.last()? - counts.first()? > 1).then(|| format!("{nodes:?} have {counts:?} replicas"))
         })
     }

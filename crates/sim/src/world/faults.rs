@@ -47,6 +47,8 @@ impl World<'_> {
             }
             Fault::CrashInMove { step, down_us } => drop(self.move_crashes.insert(*step, *down_us)),
             Fault::Administer(task) => self.administrator.add(*task),
+            Fault::Grow(goal) => self.grower.add(*goal),
+            Fault::DisruptSplit { step, .. } => self.split_faults.add(*step, number),
             Fault::Silence { group, for_us } => {
                 self.silent.insert(number, *group);
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
@@ -143,6 +145,7 @@ impl World<'_> {
                 self.machines[index].disk.set_capacity(None);
             }
             Fault::OldCopy { node, .. } => self.put_back(number, *node),
+            Fault::DisruptSplit { .. } => self.end_disruption(number),
             Fault::Silence { .. } => drop(self.silent.remove(&number)),
             Fault::Pause { node, .. } | Fault::Stall { node, .. } | Fault::CrashInCommit { node, .. } => {
                 let index = self.index_of(*node);
@@ -258,6 +261,7 @@ impl World<'_> {
         self.timeline.stops_leading(node, now);
         self.hang_up(machine, power);
         self.break_calls(machine);
+        self.copiers.abort(machine);
         if let Some(down_us) = down_us {
             let life = self.machines[machine].life;
             self.schedule.after(down_us, SimEvent::Restart { machine, life });

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{ClusterVersion, Fault, GroupId, Index, ReplicaId};
-use mvcc::{Engine, EventKind, LeaseChange, OutcomeResult};
-use node::{Effect, Event, PeerMessage, Ticket};
+use mvcc::{Engine, EventKind, LeaseChange, OutcomeResult, SplitState, StateHash};
+use node::{Effect, Event, KeyStatus, PeerMessage, Ticket};
 use storage::disk::is_full;
 use storage::wal::Space;
 use txn::{Entry, Message};
@@ -35,6 +35,8 @@ const CHECK_EVERY: u64 = 8;
 const AUDIT_EVERY: u64 = 48;
 /// States are compared at multiples of this index. That suffices, because diverged states stay different.
 const HASHED_EVERY: u64 = 4;
+/// The smallest batch of the sweep in a retired store, which must be empty at the end of the run.
+const RETIRED_ROWS_MIN: usize = 100;
 
 impl World<'_> {
     /// Queues an event for the node, and schedules a turn.
@@ -224,9 +226,14 @@ impl World<'_> {
 
     /// Checks that the entries up to `until`, which the node is about to apply, are decided.
     fn decide(&mut self, machine: usize, group: GroupId, until: Index) {
+        let is_abandoned = self.is_abandoned(group);
         let Some(process) = &mut self.machines[machine].process else { return };
         let handed = &mut process.groups[group].handed;
         let from = std::mem::replace(handed, until).next();
+        if is_abandoned {
+            // The replicas that made up the quorum may be deleted already.
+            return;
+        }
         let status = process.node.status(group);
         let (machines, replicas, checker) = (&self.machines, &self.replicas, &mut self.checkers[group]);
         let (node, log) = (machines[machine].id, machines[machine].ledger.appended(group));
@@ -296,7 +303,7 @@ impl World<'_> {
                 self.timeline.stops_leading(node, now);
             }
             self.trace.note(now, 2, || format!("{node} stops leading {group}"));
-            return;
+            return self.start_copiers(machine);
         }
         *led = ballot;
         let result = self.checkers[group].leads(node, ballot, state.ledger.appended(group));
@@ -306,6 +313,7 @@ impl World<'_> {
         self.trace.note(now, 3, || format!("{node} leads {group} in {ballot}"));
         self.counters.count(Counter::Elections);
         self.check(FailureKind::Agreement, result);
+        self.start_copiers(machine);
     }
 
     /// Stops the process because of a fault.
@@ -501,7 +509,7 @@ impl World<'_> {
         let before = mvcc::mark(&*store.view())?.map(decode_mark).transpose()?.unwrap_or_default();
         let mut number = settled.number_after(before.position.index);
         let running = &mut process.groups[group];
-        let (revision, level_before) = (running.state.state().revision, running.state.level());
+        let (state_before, level_before) = (running.state.state(), running.state.level());
         let is_standby = group == GroupId::META && running.state.import().is_some();
         let mut apply = running.state.begin(store.view())?;
         // Sometimes drops the changes, as when a watch starts while the batch is being applied.
@@ -541,7 +549,7 @@ impl World<'_> {
         }
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
         let topology_changed = apply.topology_changed();
-        let (after, level) = (apply.state().revision, apply.level());
+        let (state_after, level) = (apply.state(), apply.level());
         let revisions = apply.take_revisions();
         let (batch, changes) = apply.finish(encode_mark(mark));
         store.write(batch)?;
@@ -573,6 +581,10 @@ impl World<'_> {
         if let Some(number) = number {
             self.settled[group].reached(index, number);
         }
+        self.observe_split(machine, (group, index), state_before.split, &changes);
+        if topology_changed {
+            self.observe_topology(machine)?;
+        }
         if is_standby {
             self.follow_import(machine)?;
         } else if group == GroupId::META {
@@ -590,7 +602,7 @@ impl World<'_> {
         if topology_changed {
             self.follow_topology(machine)?;
         }
-        self.publish(machine, group, (revision, after), is_kept.then_some(changes));
+        self.publish(machine, group, (state_before.revision, state_after.revision), is_kept.then_some(changes));
         let (at, node) = (self.now(), self.machines[machine].id);
         self.trace.note(at, 6 + 16 * machine as u64, || format!("{node} has applied {group} {index}"));
         if index.0.is_multiple_of(HASHED_EVERY) {
@@ -615,6 +627,9 @@ impl World<'_> {
         if !steps.is_empty() {
             self.notify_lazily(machine, Event::TransactionsChanged { group, steps });
         }
+        if group == GroupId::META && KeyStatus::of(&state_before) != KeyStatus::of(&state_after) {
+            self.notify(machine, Event::reservation_of(group, &*store.view())?);
+        }
         if level > level_before {
             self.reach_level(machine, group, level, understood);
         }
@@ -638,7 +653,17 @@ impl World<'_> {
     /// Checks that all nodes have the same state at this index.
     pub(super) fn compare_state(&mut self, machine: usize, group: GroupId, index: Index) -> Result<(), Fault> {
         let state = &self.machines[machine];
-        let hash = match mvcc::hash(&*state.view(group), base::Revision(0)) {
+        let stored = mvcc::state(&*state.view(group))?;
+        let hash = match stored.split {
+            // These stores have no readable keys, but a target is compared with its source later.
+            SplitState::Receiving(_) | SplitState::Retired => {
+                let (revision, compacted) = (stored.revision, stored.compacted);
+                Ok(StateHash { hash: stored.keys as u32, revision, current: stored.newest(), compacted })
+            }
+            SplitState::Sealed(..) => mvcc::hash(&*mvcc::without_split(state.view(group))?, base::Revision(0)),
+            _ => mvcc::hash(&*state.view(group), base::Revision(0)),
+        };
+        let hash = match hash {
             Ok(hash) => hash,
             Err(mvcc::ReadError::Fault(fault)) => return Err(fault),
             Err(mvcc::ReadError::Reject(reject)) => {
@@ -687,8 +712,9 @@ impl World<'_> {
     /// Sweeps a few batches at a time, so that commands are applied in between.
     fn sweep(&mut self, machine: usize, group: GroupId) -> Result<(), Fault> {
         let store = self.machines[machine].store(group);
+        let rows_min = if mvcc::state(&*store.view())?.is_retired() { RETIRED_ROWS_MIN } else { 0 };
         for _ in 0..8 {
-            let piece = mvcc::sweep(&*store.view(), self.plan.shape.sweep_events)?;
+            let piece = mvcc::sweep(&*store.view(), self.plan.shape.sweep_events.max(rows_min))?;
             let done = piece.done;
             if !piece.batch.rows.is_empty() {
                 store.write(piece.batch)?;

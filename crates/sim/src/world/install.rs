@@ -105,6 +105,7 @@ impl World<'_> {
         self.compare_state(machine, group, index)?;
         self.follow_members(machine);
         if group == GroupId::META {
+            self.observe_topology(machine)?;
             self.follow_topology(machine)?;
             if self.config.imports {
                 self.follow_import(machine)?;

@@ -371,7 +371,7 @@ impl World<'_> {
                 }
             }
             Fault::Clog { links, .. } => self.unclog(links),
-            Fault::Deafen { .. } => {
+            Fault::Deafen { .. } | Fault::DisruptSplit { .. } => {
                 let links = self.deaf.remove(&number).unwrap_or_default();
                 self.unclog(&links);
             }

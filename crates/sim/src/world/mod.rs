@@ -7,11 +7,13 @@ mod administrator;
 mod backups;
 mod calls;
 pub(crate) mod clients;
+mod copiers;
 mod describe;
 mod end_state;
 mod expiry;
 mod faults;
 mod feeds;
+mod growing;
 mod host;
 mod importer;
 mod install;
@@ -30,6 +32,7 @@ mod remote_reads;
 mod replicas;
 mod requests;
 mod rules;
+mod split_faults;
 mod watch_partitions;
 pub(crate) mod watches;
 mod workers;
@@ -60,6 +63,7 @@ use crate::revisions::Revisions;
 use crate::routes::Routes;
 use crate::schedule::Schedule;
 use crate::settled::Settled;
+use crate::split_ledger::SplitLedger;
 use crate::timeline::Timeline;
 use crate::trace::Trace;
 use crate::transactions::Transactions;
@@ -67,12 +71,15 @@ use crate::watches::WatchClients;
 use administrator::Administrator;
 use calls::{CallEvent, Calls};
 use clients::Clients;
+use copiers::Copiers;
+use growing::Grower;
 use importer::{ImportStep, Importers};
 use locks::LockStep;
 use monitor::Monitor;
 use operator::Operator;
 use procedure_host::Completion;
 use procedures::Procedures;
+use split_faults::SplitFaults;
 use watch_partitions::HubRequest;
 use watches::WatchStep;
 use workers::{JobStep, Work};
@@ -99,6 +106,7 @@ pub(crate) enum SimEvent {
     Checkpoint { machine: usize, life: u64 },
     ChangeStep { machine: usize, life: u64, group: GroupId },
     CrashInMove { machine: usize, life: u64, step: MoveStep },
+    DisruptSplit { fault: usize, machine: usize },
     Restart { machine: usize, life: u64 },
     StopRemoved { machine: usize, life: u64 },
     Timer { machine: usize, life: u64, ticket: u64 },
@@ -150,11 +158,16 @@ pub(crate) struct World<'a> {
     replicas: ReplicaLedger,
     /// The steps of moves at which a crash is pending, each with its downtime.
     move_crashes: BTreeMap<MoveStep, u64>,
+    grower: Grower,
+    copiers: Copiers,
+    split_faults: SplitFaults,
+    splits: SplitLedger,
     pub(crate) checkers: ByGroup<AgreementChecker>,
     pub(crate) settled: ByGroup<Settled>,
     pub(crate) revisions: Revisions,
     pub(crate) transactions: Transactions,
     pub(crate) leases: Leases,
+    /// The routing by the newest topology. A machine may have an older one.
     pub(crate) routes: Routes,
     pub(crate) random: RandomStreams,
     pub(crate) counters: Counters,
@@ -214,6 +227,10 @@ impl<'a> World<'a> {
             topology: Arc::new(config.founding()),
             replicas: ReplicaLedger::default(),
             move_crashes: BTreeMap::new(),
+            grower: Grower::default(),
+            copiers: Copiers::default(),
+            split_faults: SplitFaults::new(config),
+            splits: SplitLedger::default(),
             checkers: config.groups().map(|_| AgreementChecker::default()).collect(),
             settled: config.groups().map(|_| Settled::default()).collect(),
             revisions: Revisions::default(),
@@ -334,6 +351,7 @@ impl<'a> World<'a> {
                     self.maybe_crash_in_move(machine, step);
                 }
             }
+            SimEvent::DisruptSplit { fault, machine } => self.disrupt_split(fault, machine),
             SimEvent::Restart { machine, life } => {
                 if self.machines[machine].life == life {
                     self.start(machine);
@@ -398,7 +416,8 @@ impl<'a> World<'a> {
 
     /// Any group, another one each time.
     pub(crate) fn some_group(&self) -> GroupId {
-        GroupId(self.next_ticket % self.checkers.iter().count() as u64)
+        let groups: Vec<GroupId> = self.groups().collect();
+        groups[self.next_ticket as usize % groups.len()]
     }
 
     pub(crate) fn ticket(&mut self) -> u64 {
@@ -446,7 +465,7 @@ impl<'a> World<'a> {
         self.counters.add(Counter::KeysEnded, with_leases);
         self.counters.add(Counter::Decided, self.checkers.iter().map(|(_, checker)| checker.decided_count()).sum());
         let (recorded, result) = crate::history_check::check_history(
-            self.config,
+            (self.config, &self.routes),
             &self.clients.history,
             &self.watches.records,
             &self.settled,

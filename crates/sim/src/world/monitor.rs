@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId};
+use placement::Role;
 
 use super::{MONITOR_INTERVAL_US, START_US, World};
 use crate::counters::Counter;
@@ -54,6 +55,11 @@ impl Monitor {
         }
     }
 
+    /// Forgets the writes that were sent to a partition, because its successors serve them.
+    pub(crate) fn retire(&mut self, source: GroupId) {
+        self.attempts.retain(|(_, group), _| *group != source);
+    }
+
     pub(crate) fn wrote(&mut self, group: GroupId, now: u64) {
         self.wrote_at.insert(group, now);
     }
@@ -65,6 +71,7 @@ impl World<'_> {
         self.operate();
         if self.config.is_managed() {
             self.administer();
+            self.grow();
             self.run_host_timers();
         }
         self.check_stalled_leaders();
@@ -81,6 +88,7 @@ impl World<'_> {
         for machine in 0..self.machines.len() {
             if self.machines[machine].is_working(now) {
                 self.complete_replicas(machine);
+                self.start_copiers(machine);
                 if now / MONITOR_INTERVAL_US % 10 == machine as u64 {
                     self.measure_usage(machine);
                 }
@@ -140,14 +148,14 @@ impl World<'_> {
         if self.monitor.healthy_checks.is_multiple_of(10) {
             self.counters.count(Counter::WatchedSeconds);
         }
-        let oldest: Vec<_> = self.config.groups().map(|group| (group, self.oldest_quorum(group))).collect();
+        let oldest: Vec<_> = self.groups().map(|group| (group, self.oldest_quorum(group))).collect();
         let is_degraded = oldest.iter().any(|(_, quorum)| quorum.is_none());
         for (group, quorum) in oldest {
             let Some((name, since)) = quorum else { continue };
             if is_degraded && self.transactions.holds_locks_in(group) {
                 // The locks may stay until another participant has a quorum again.
                 self.monitor.quorums.retain(|(scope, _), _| *scope != Scope::Group(group));
-            } else {
+            } else if group == GroupId::META || self.topology.role(group) == Role::Live {
                 self.check_progress_of(group, name, since);
             }
         }
@@ -160,7 +168,7 @@ impl World<'_> {
     /// The minimal quorums that are working and connected, and since when.
     fn healthy_quorums(&self) -> BTreeMap<(Scope, u64), u64> {
         let healthy: Vec<NodeId> = self.monitor.healthy_since.keys().copied().collect();
-        let scopes: BTreeSet<Scope> = self.config.groups().map(|group| self.scope_of(group)).collect();
+        let scopes: BTreeSet<Scope> = self.groups().map(|group| self.scope_of(group)).collect();
         let mut quorums = BTreeMap::new();
         for set in 1u64..1 << healthy.len() {
             let chosen: Vec<NodeId> =
@@ -246,7 +254,7 @@ impl World<'_> {
     fn open_transaction(&self) -> Option<String> {
         let is_open = |record: &txn::Record| matches!(record.progress, txn::Progress::Open { .. });
         self.running().filter(|machine| !self.is_orphaned(machine)).find_map(|machine| {
-            machine.groups().filter(|_| self.config.is_partitioned()).find_map(|group| {
+            machine.groups().filter(|_| self.routes.is_partitioned()).find_map(|group| {
                 let kept = mvcc::txn_records(&*machine.view(group)).ok()?;
                 let open = kept.records.iter().find(|record| is_open(record))?;
                 Some(format!("{} is open in {group} at {}", open.txn.id, machine.id))
@@ -270,6 +278,9 @@ impl World<'_> {
         }
         if let Some((ticket, call)) = self.clients.calls.iter().next() {
             return Some(format!("n{} has not responded to request {ticket}", call.machine + 1));
+        }
+        if let Some(unfinished) = self.unfinished_growth() {
+            return Some(unfinished);
         }
         if let Some(wrong) = if self.config.is_managed() { self.unsettled_placement() } else { self.wrong_members() } {
             return Some(wrong);

@@ -60,8 +60,7 @@ impl World<'_> {
 
     fn crash_soon(&mut self, machine: usize, step: MoveStep) {
         if self.move_crashes.contains_key(&step) {
-            let shape = &self.plan.shape;
-            let commit_us = 2 * (shape.sync_us.1 + shape.fair.delay_us + shape.fair.jitter_us);
+            let commit_us = self.plan.shape.commit_us();
             let delay = log_uniform(&mut self.random.crash, commit_us / 30, 2 * commit_us);
             self.schedule.after(delay, SimEvent::CrashInMove { machine, life: self.machines[machine].life, step });
         }

@@ -1,4 +1,5 @@
-//! Follows the topology on a node's host: creates, deletes and recovers replicas, and makes new ones readable.
+//! Follows the topology on a node's host: creates, deletes and recovers replicas, makes new ones readable, and installs
+//! the routing after a split.
 //!
 //! As in the server, a change consists of several durable steps, and a crash can separate any two. The identity file
 //! decides: a start wipes every group that it does not list.
@@ -11,40 +12,66 @@ use node::moves::{self, ReplicaChange};
 use node::procedure::Host as _;
 use node::refound::Refounding;
 use node::{Event, Usage};
-use placement::Topology;
+use placement::{Role, Topology};
 
 use super::clients::{Call, Caller};
 use super::io::rows;
 use super::procedures::Finished;
 use super::{SimEvent, World};
+use crate::agreement::AgreementChecker;
 use crate::counters::Counter;
 use crate::elastic::MoveStep;
 use crate::machine::{ApplyJob, IoJob, PendingChange, Process, Stage, stored_topology};
 use crate::random::log_uniform;
 use crate::report::FailureKind;
+use crate::settled::Settled;
 
 /// The shortest and the longest time that a step takes.
 const STEP_US: (u64, u64) = (100, 50_000);
 
 impl World<'_> {
-    /// Passes on the topology in a machine's state of group 0, if it is newer than the last one.
-    pub(super) fn follow_topology(&mut self, machine: usize) -> Result<(), Fault> {
+    /// Records the topology in a machine's state of group 0 as committed.
+    pub(super) fn observe_topology(&mut self, machine: usize) -> Result<(), Fault> {
         let Some(topology) = stored_topology(&*self.machines[machine].view(GroupId::META))? else { return Ok(()) };
+        // A node that applies smaller batches may see an attempt that the first one skipped.
+        for group in topology.rows.keys().copied() {
+            if self.checkers.get(group).is_none() {
+                self.checkers.set(group, Some(AgreementChecker::default()));
+                self.settled.set(group, Some(Settled::default()));
+            }
+        }
         if topology.version > self.topology.version {
             let is_dead = |topology: &Topology, node| topology.nodes.get(node).is_some_and(|record| record.is_dead);
             let died = topology.nodes.keys().filter(|node| is_dead(&topology, node) && !is_dead(&self.topology, node));
             self.counters.add(Counter::NodesDeclaredDead, died.count() as u64);
             self.counters.count(Counter::Topologies);
             self.trace.note(self.schedule.now(), 46, || super::describe::describe_topology(&topology));
-            self.topology = Arc::clone(&topology);
+            let before = std::mem::replace(&mut self.topology, topology);
             self.record_recoveries();
+            self.observe_growth(&before);
         }
+        let groups = self.checkers.iter().map(|(group, _)| group);
+        for group in groups.filter(|group| self.is_abandoned(*group)).collect::<Vec<_>>() {
+            self.replicas.abandon(group);
+        }
+        Ok(())
+    }
+
+    /// Passes on the topology in a machine's state of group 0, if it is newer than the last one.
+    pub(super) fn follow_topology(&mut self, machine: usize) -> Result<(), Fault> {
+        let Some(topology) = stored_topology(&*self.machines[machine].view(GroupId::META))? else { return Ok(()) };
         let Some(process) = &mut self.machines[machine].process else { return Ok(()) };
         if moves::is_newer(&topology, &process.topology) {
             process.topology = Arc::clone(&topology);
             self.notify(machine, Event::TopologyChanged(topology));
+            let retired = self.machines[machine].follow_splits(self.config);
+            if !retired.is_empty() {
+                retired.into_iter().for_each(|source| self.feed_forgets(machine, source));
+                self.reroute_watches(machine);
+            }
             self.complete_replicas(machine);
             self.plan_soon(machine);
+            self.start_copiers(machine);
         }
         Ok(())
     }
@@ -57,11 +84,11 @@ impl World<'_> {
             (group, rows.iter().map(|(key, row)| (key.len() + row.len()) as u64).sum())
         };
         let replica_bytes: std::collections::BTreeMap<_, _> = state.groups().map(size).collect();
-        let usage = Usage { quota_bytes: 0, used_bytes: replica_bytes.values().sum(), replica_bytes };
+        let usage = Usage { quota_bytes: 0, free_bytes: None, used_bytes: replica_bytes.values().sum(), replica_bytes };
         self.notify(machine, Event::UsageMeasured(usage));
     }
 
-    /// Requests a read barrier for each replica that votes but is not readable yet.
+    /// Requests a read barrier for each replica of a live partition that votes but is not readable yet.
     pub(super) fn complete_replicas(&mut self, machine: usize) {
         let (node, life) = (self.machines[machine].id, self.machines[machine].life);
         for group in self.machines[machine].groups().skip(1) {
@@ -71,7 +98,7 @@ impl World<'_> {
             let votes = process.topology.rows.get(&group).is_some_and(|row| {
                 row.members().iter().any(|member| member.node == node && member.id == replica && member.is_voter)
             });
-            if votes && process.completing.insert(group) {
+            if votes && process.topology.role(group) == Role::Live && process.completing.insert(group) {
                 let (ticket, call) =
                     (self.ticket(), Call { caller: Caller::Refresh, machine, life, group, read: None });
                 self.start_procedure(ticket, call, async move |host| {
@@ -92,7 +119,7 @@ impl World<'_> {
         let is_same = self.machines[machine].replica_id(group) == Some(replica);
         let Some(process) = &mut self.machines[machine].process else { return };
         process.completing.remove(&group);
-        if let Some(revision) = revision.filter(|_| is_same) {
+        if let Some(revision) = revision.filter(|_| is_same && process.topology.role(group) == Role::Live) {
             process.freshness.add(group, revision);
             self.plan_soon(machine);
         }
@@ -158,7 +185,9 @@ impl World<'_> {
     ) -> Result<Option<Stage>, Fault> {
         let state = &mut self.machines[machine];
         let replica = match change {
-            ReplicaChange::Create(replica) | ReplicaChange::Recover { replica, .. } => Some(replica),
+            ReplicaChange::Create(replica) | ReplicaChange::Found(replica) | ReplicaChange::Recover { replica, .. } => {
+                Some(replica)
+            }
             ReplicaChange::Delete => None,
         };
         Ok(Some(match (stage, change) {
@@ -169,6 +198,10 @@ impl World<'_> {
                 self.close_replica(machine, group);
                 self.restart_ledgers(group, &mark);
                 Stage::RestartLog(mark)
+            }
+            (Stage::Drain, ReplicaChange::Found(_)) => {
+                state.found(group, &moves::founding_mark(topology, group))?;
+                Stage::List
             }
             (Stage::Drain, _) => {
                 self.close_replica(machine, group);

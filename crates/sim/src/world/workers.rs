@@ -249,7 +249,7 @@ impl World<'_> {
         if state.process.is_none() {
             return self.reply_to_job(ticket, ClientReply::NotApplied);
         }
-        let group = self.routes.group_of(&request).unwrap_or(GroupId(0));
+        let group = state.routes().group_of(&request).unwrap_or(GroupId::META);
         let call = Call { caller: Caller::Job, machine, life: state.life, group, read: None };
         self.submit(machine, ticket, call, request);
     }
