@@ -63,22 +63,22 @@ impl Contended {
 }
 
 /// A client of the election `election`.
-struct Candidate(Client, i64);
+pub(crate) struct Candidate(pub(crate) Client, pub(crate) i64);
 
 impl Candidate {
-    async fn campaign(&self, value: &'static str) -> LeaderKey {
+    pub(crate) async fn campaign(&self, value: &'static str) -> LeaderKey {
         let request = CampaignRequest { name: "election".into(), lease: self.1, value: value.into() };
         let call = || async { ElectionClient::new(self.0.channel()).campaign(request.clone()).await };
         available("a campaign", call).await.into_inner().leader.expect("a key")
     }
 
-    async fn proclaim(&self, leader: &LeaderKey, value: &str) {
+    pub(crate) async fn proclaim(&self, leader: &LeaderKey, value: &str) {
         let request = ProclaimRequest { leader: Some(leader.clone()), value: value.to_owned().into() };
         available("a proclamation", || async { ElectionClient::new(self.0.channel()).proclaim(request.clone()).await })
             .await;
     }
 
-    async fn resign(&self, leader: &LeaderKey) {
+    pub(crate) async fn resign(&self, leader: &LeaderKey) {
         let request = ResignRequest { leader: Some(leader.clone()) };
         available("a resignation", || async { ElectionClient::new(self.0.channel()).resign(request.clone()).await })
             .await;
@@ -86,7 +86,7 @@ impl Candidate {
 }
 
 /// The values that an observer sees up to `last`. A proclamation that was sent twice counts once.
-async fn observed(stream: &mut Streaming<LeaderResponse>, last: &str) -> Vec<String> {
+pub(crate) async fn observed(stream: &mut Streaming<LeaderResponse>, last: &str) -> Vec<String> {
     let mut values: Vec<String> = Vec::new();
     while values.last().is_none_or(|value| value != last) {
         let response = tokio::time::timeout(TIMEOUT, stream.message()).await.expect("a wake-up");

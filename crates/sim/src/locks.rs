@@ -36,7 +36,7 @@ pub(crate) enum ContenderState {
 pub(crate) struct Wait {
     pub(crate) key: Bytes,
     pub(crate) created: Revision,
-    /// Present in runs with remote calls.
+    /// Present if the node has a feed.
     pub(crate) subscription: Option<SubscriptionId>,
     pub(crate) check: Check,
 }

@@ -129,6 +129,15 @@ impl Feeds {
         feed
     }
 
+    /// Creates the feed of [`Source::All`], unless it exists, for watches that have every change up to `current`. The
+    /// next step of each partition starts at its cursor.
+    pub(crate) fn resume_all(&mut self, current: Revision, cursors: &BTreeMap<GroupId, Revision>) {
+        if self.merge.is_none() {
+            self.feeds.insert(Source::All, Feed::new(current));
+            self.merge = Some(Merge::resumed(self.recent_bytes_max, current, cursors.clone()));
+        }
+    }
+
     /// Another watch of the source is matched with its changes: some of them may be in flight already.
     pub(crate) fn matched(&mut self, source: Source) {
         if let Some(merge) = self.merge.as_mut().filter(|_| source == Source::All) {

@@ -19,7 +19,7 @@ impl Hub {
         hub
     }
 
-    /// Makes a hub over several partitions report interests from now on, and returns its watches. The steps so far
+    /// Makes a hub report interests from now on, and returns its watches. The steps so far
     /// have contained all their keys.
     pub fn start_interests(&mut self) -> Vec<(WatcherId, Source, Span)> {
         self.interests.get_or_insert_default();

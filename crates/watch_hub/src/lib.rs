@@ -18,7 +18,8 @@
 //! receive, and [`Hub::page`] with history that `next` asked for. [`Hub::take_woken`] names the streams for which
 //! `next` has something new. Several hubs may share the changes of one group, each with streams of its own. Where there
 //! are several partitions the hub also queries the cluster; see `partitions`. A host that fetches changes from
-//! other members learns which keys to fetch from [`Hub::take_interests`].
+//! other members learns which keys to fetch from [`Hub::take_interests`]. When a partition is split, its watches
+//! continue on the targets; see `splits`.
 
 mod catch_up;
 mod feed;
@@ -31,6 +32,7 @@ mod partitions;
 mod progress;
 mod questions;
 mod recent;
+mod splits;
 mod steps;
 mod stream;
 mod watcher;
@@ -45,6 +47,7 @@ pub use feed::Source;
 pub use held_steps::HeldSteps;
 pub use hub::{Counts, Hub};
 pub use questions::Question;
+pub use splits::{KeyMap, sealed_step_end};
 pub use steps::{Step, StepQueue};
 
 /// One client's stream of watches, numbered by the host and never reused.
@@ -202,7 +205,15 @@ pub struct PageRead {
 }
 
 impl PageRead {
-    /// Reads the page from the stores of its source, or finds the floor below which the history is compacted.
+    /// A page that covers no revision, for a source that is being split. The hub requests the page again, from the
+    /// source that the watch has by then.
+    #[must_use]
+    pub const fn postponed(&self) -> EventPage {
+        EventPage { changes: Vec::new(), next: self.query.from, current: self.until }
+    }
+
+    /// Reads the page from the stores of its source, or finds the floor below which the history is compacted. The page
+    /// is [postponed](Self::postponed) if one of them is sealed.
     ///
     /// # Errors
     /// A store cannot be read, or the hub requested an invalid page, which is a bug.
@@ -212,7 +223,11 @@ impl PageRead {
         }
         let mut compacted = Revision(0);
         for store in &stores {
-            compacted = compacted.max(mvcc::state(&**store)?.compacted);
+            let state = mvcc::state(&**store)?;
+            if state.is_sealed() {
+                return Ok(Ok(self.postponed()));
+            }
+            compacted = compacted.max(state.compacted);
         }
         if self.query.from < compacted {
             return Ok(Err(compacted));
@@ -227,6 +242,7 @@ impl PageRead {
     pub fn read(&self, view: &dyn View) -> Result<Result<EventPage, Revision>, ReadError> {
         match mvcc::events(view, &self.query, self.budget) {
             Err(ReadError::Reject(Reject::Compacted)) => Ok(Err(mvcc::state(view)?.compacted)),
+            Err(ReadError::Reject(Reject::Moved)) => Ok(Ok(self.postponed())),
             page => page.map(Ok),
         }
     }

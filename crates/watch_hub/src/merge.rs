@@ -47,6 +47,18 @@ impl Merge {
         Self { waiting, bytes: 0, bytes_max, reached, gap_to, settled: None, is_asked: false, awaited }
     }
 
+    /// A buffer that continues after `settled`, with the steps of each partition from where it has `reached`.
+    pub(crate) fn resumed(bytes_max: usize, settled: Revision, reached: BTreeMap<GroupId, Revision>) -> Self {
+        Self { reached, settled: Some(settled), ..Self::new(bytes_max) }
+    }
+
+    /// Lets the successors of each partition continue where it has ended. Its buffered changes stay.
+    pub(crate) fn inherit(&mut self, successors: impl Fn(GroupId) -> Vec<GroupId>) {
+        for (partition, reached) in std::mem::take(&mut self.reached) {
+            self.reached.extend(successors(partition).into_iter().map(|successor| (successor, reached)));
+        }
+    }
+
     /// A partition's store went from revision `before` to `after`.
     pub(crate) fn take_in(
         &mut self,

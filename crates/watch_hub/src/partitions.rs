@@ -34,17 +34,8 @@ impl Hub {
     #[must_use]
     pub fn over_partitions(config: Config) -> Self {
         let mut hub = Self::new(config);
-        hub.become_partitioned(&State::FRESH);
+        hub.feeds.become_partitioned();
         hub
-    }
-
-    /// Changes from one partition to several, which are at `state` and hold the history of the one. Open watches
-    /// continue where they are. Does nothing if the hub is over several partitions already.
-    pub fn become_partitioned(&mut self, state: &State) {
-        if self.feeds.is_one() {
-            self.feeds.become_partitioned();
-            self.reroute(&|_| true, state);
-        }
     }
 
     /// The sources of all watches.
@@ -71,7 +62,8 @@ impl Hub {
 
     /// Switches watches to all partitions if their keys may now be in any of them. The partitions are at `state`.
     pub fn reroute(&mut self, is_concerned: &dyn Fn(&Span) -> bool, state: &State) {
-        let concerned = |watcher: &Watcher| watcher.source != Source::All && is_concerned(&watcher.span);
+        let is_partial = |watcher: &Watcher| watcher.source != Source::All || watcher.is_confined;
+        let concerned = |watcher: &Watcher| is_partial(watcher) && is_concerned(&watcher.span);
         let old: Vec<_> = self.watchers.iter().filter(|(_, watcher)| concerned(watcher)).map(|(id, _)| *id).collect();
         for old in old {
             let watcher = &self.watchers[&old];

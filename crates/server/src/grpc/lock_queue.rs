@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Txn, TxnResult};
+use mvcc::{ReadError, Reject, Txn, TxnResult};
 
 use crate::errors::Error;
 use crate::grpc::recipe::{self, QueueEntry, Store};
@@ -66,8 +66,12 @@ impl QueueBackend {
     async fn is_gone(&self, key: &Bytes, created: Revision) -> Result<bool, Error> {
         if !self.key_waits.has_feed() {
             match self.stores.latest(self.stores.routing().map().partitions_of(key, b"")) {
-                Err(StoreError::NotHere(_)) => {}
-                view => return Ok(recipe::is_gone(&*view?, key, created)?),
+                Err(StoreError::NotHere(_) | StoreError::Moved) => {}
+                view => match recipe::is_gone(&*view?, key, created) {
+                    // The read below waits for the end of the split.
+                    Err(ReadError::Reject(Reject::Moved)) => {}
+                    is_gone => return Ok(is_gone?),
+                },
             }
         }
         let context = Context::MEMBER;

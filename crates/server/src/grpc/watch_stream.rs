@@ -8,6 +8,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
@@ -33,6 +34,8 @@ use crate::watch::{LocalHub, Stopping};
 
 /// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
+/// The backoff before a page of history is requested again while its partition is being split.
+const POSTPONED_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A page of history that is being read for a watch.
 type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Error>)> + Send>>;
@@ -209,16 +212,19 @@ impl WatchStream {
         self.service.metrics.watch_history_reads.add(1);
         self.read = Some(Box::pin(async move {
             let page = loop {
-                if let Some(partitions) = hub.remote_partitions(&read) {
-                    break service.feeds.history(&partitions, &read.query, read.until, read.budget).await;
+                if hub.has_feed() {
+                    break service.feeds.page(&read).await;
                 }
                 let (reader, request) = (Arc::clone(&hub), read.clone());
                 match service.blocking.read_history(move || Ok(reader.read(&request)?)).await.and_then(|page| page) {
                     // The feed was enabled, and a replica deleted, in the meantime.
-                    Err(_) if hub.remote_partitions(&read).is_some() => {}
+                    Err(_) if hub.has_feed() => {}
                     page => break page,
                 }
             };
+            if matches!(&page, Ok(Ok(page)) if *page == read.postponed()) {
+                tokio::time::sleep(POSTPONED_BACKOFF).await;
+            }
             (read.watcher, page)
         }));
     }

@@ -1,6 +1,6 @@
 //! Connects [`node::remote::feed`], which the simulator runs too, to the node, the stores and the hubs.
 //!
-//! Invariant: a member serves the feed calls of others whether or not it has a feed itself. Its own calls to its
+//! Invariant: a member serves the feed calls of others whether or not its own feed is enabled. Its calls to its own
 //! replicas take the same path, without a connection.
 
 use std::collections::BTreeSet;
@@ -15,6 +15,7 @@ use node::remote::{Call, CallFailure, Caller, HolderError, Locator, Reply};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
+use watch_hub::PageRead;
 
 use super::{BlockingReads, NodeClient, OnLearner, Remote};
 use crate::access::Access;
@@ -33,7 +34,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Fetches changes and history from holders, and serves such calls.
 pub(crate) struct Feeds {
     me: NodeId,
-    feed: Option<Arc<SharedFeed>>,
+    feed: Arc<SharedFeed>,
     remote: Arc<Remote>,
     node: Arc<NodeClient>,
     blocking: Arc<BlockingReads>,
@@ -44,11 +45,10 @@ pub(crate) struct Feeds {
     key_waits: Arc<KeyWaits>,
 }
 
-/// The host of the calls of a member that has a feed.
+/// The host of the calls that the member makes.
 #[derive(Clone)]
 struct FeedHost {
     member: Arc<Feeds>,
-    feed: Arc<SharedFeed>,
 }
 
 impl Feeds {
@@ -60,7 +60,7 @@ impl Feeds {
     ) -> Self {
         Self {
             me: state.member_list.me().id,
-            feed: state.feed.clone(),
+            feed: Arc::clone(&state.feed),
             remote: Arc::clone(remote),
             node: Arc::clone(node),
             blocking: Arc::clone(blocking),
@@ -74,25 +74,30 @@ impl Feeds {
 
     /// Sends the fetches of the member's feed, from when it starts until `stop` changes. One client thread runs this.
     pub(crate) async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        let Some(host) = self.host() else { return };
         tokio::select! {
-            () = host.feed.started() => self.key_waits.join_feed(&host.feed),
+            () = self.feed.started() => self.key_waits.join_feed(&self.feed),
             _ = stop.changed() => return,
         }
         let mut moved = self.stores.held_changed();
-        let (mut fetches, mut next_warning) = (JoinSet::new(), Instant::default());
+        let (mut fetches, mut next_warning, mut epoch) = (JoinSet::new(), Instant::default(), 0);
         loop {
             let now = clock::now();
-            let plan = |feed: &mut Feed| (self.remote.locator(|locator| feed.plan(locator, now)), feed.deadline());
-            let (planned, deadline) = host.feed.with(plan);
+            let (planned, deadline, followed) = self.feed.with(|feed| {
+                let planned = self.remote.locator(|locator| feed.plan(locator, now));
+                (planned, feed.deadline(), self.stores.epoch())
+            });
+            if std::mem::replace(&mut epoch, followed) != followed {
+                // See `Feed::switch`.
+                self.key_waits.anything();
+            }
             for fetch in planned {
-                let host = host.clone();
+                let host = self.host();
                 fetches.spawn(async move { feed::fetch(&host, fetch).await });
             }
-            host.feed.advanced.notify_waiters();
+            self.feed.advanced.notify_waiters();
             let backoff = deadline.map(|deadline| deadline.since(now));
             tokio::select! {
-                () = host.feed.changed.notified() => {}
+                () = self.feed.changed.notified() => {}
                 Ok(()) = moved.changed() => {}
                 () = tokio::time::sleep(backoff.unwrap_or_default()), if backoff.is_some() => {}
                 Some(fetched) = fetches.join_next() => {
@@ -101,7 +106,7 @@ impl Feeds {
                         warn!(%holder, ?error, "cannot fetch changes for watches");
                         next_warning = now + WARNING_INTERVAL;
                     }
-                    self.publish(&host.feed, fetched);
+                    self.publish(fetched);
                 }
                 _ = stop.changed() => return,
             }
@@ -109,7 +114,7 @@ impl Feeds {
     }
 
     /// Reads a page of history that ends at `until` at the latest, which the revision oracle must have reached. Waits
-    /// for as long as one of the partitions is unavailable.
+    /// for as long as one of the partitions is unavailable or sealed, and fails if one has been split.
     pub(crate) async fn history(
         self: &Arc<Self>,
         partitions: &[GroupId],
@@ -117,8 +122,12 @@ impl Feeds {
         until: Revision,
         budget: EventBudget,
     ) -> Result<Page, Error> {
-        let host = self.host().ok_or_else(|| Error::internal("remote history was requested without a feed"))?;
-        Ok(feed::history(&host, partitions, query, until, budget).await?)
+        Ok(feed::history(&self.host(), partitions, query, until, budget).await?)
+    }
+
+    /// Reads a page of history for a watch; see [`feed::page`].
+    pub(crate) async fn page(self: &Arc<Self>, read: &PageRead) -> Result<Page, Error> {
+        Ok(feed::page(&self.host(), read).await?)
     }
 
     /// Serves a feed call of a member, which may be this one.
@@ -163,8 +172,8 @@ impl Feeds {
     }
 
     /// Passes the result of a fetch to the hubs and to the requests that wait for a key.
-    fn publish(&self, feed: &SharedFeed, fetched: Fetched) {
-        let steps = feed.with(|feed| {
+    fn publish(&self, fetched: Fetched) {
+        let steps = self.feed.with(|feed| {
             let steps: Vec<_> = feed.receive(fetched).into_iter().map(Arc::new).collect();
             steps.iter().for_each(|step| self.publisher.publish_step(step));
             steps
@@ -178,8 +187,8 @@ impl Feeds {
         }
     }
 
-    fn host(self: &Arc<Self>) -> Option<FeedHost> {
-        self.feed.clone().map(|feed| FeedHost { member: Arc::clone(self), feed })
+    fn host(self: &Arc<Self>) -> FeedHost {
+        FeedHost { member: Arc::clone(self) }
     }
 }
 
@@ -236,7 +245,7 @@ impl Caller for FeedHost {
 
 impl Host for FeedHost {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
-        self.feed.with(with)
+        self.member.feed.with(with)
     }
 
     fn checks_permissions(&self) -> bool {

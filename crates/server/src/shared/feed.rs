@@ -4,11 +4,11 @@
 //! settled finds every step up to it. A hub's lock is taken before the feed's.
 //!
 //! A member that holds every partition leaves its feed idle, and passes changes directly from the apply thread to the
-//! hubs. It enables the feed before it first loses a replica, and keeps it until it stops.
+//! hubs. It enables the feed before it first loses a replica, when a partition is sealed, or when it follows a split,
+//! and keeps it until it stops.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{GroupId, Revision};
 use mvcc::Span;
@@ -16,17 +16,16 @@ use node::remote::feed::{Feed, Settlement, SubscriptionId};
 use parking_lot::Mutex;
 use placement::Reach;
 use tokio::sync::{Notify, SetOnce};
-use watch_hub::Source;
+use watch_hub::{KeyMap as _, Source};
 
-use crate::store::{Layout, Stores};
+use crate::store::Stores;
 
-/// The feed of a member of a partitioned cluster. Once it is enabled, it supplies the changes of all partitions, local
-/// or not.
+/// The feed of a member. Once it is enabled, it supplies the changes of all partitions, local or not.
 pub(crate) struct SharedFeed {
     feed: Mutex<Feed>,
-    stores: Arc<Stores>,
-    is_enabled: AtomicBool,
-    /// Set when the feed has adopted all hubs.
+    pub(crate) stores: Arc<Stores>,
+    /// The partitions that the member started with. They are the live ones until the feed is enabled.
+    initial: Vec<GroupId>,
     started: SetOnce<()>,
     /// Notified when the feed may have something new to fetch.
     pub(crate) changed: Notify,
@@ -42,25 +41,28 @@ pub(crate) struct Subscription {
 }
 
 impl SharedFeed {
-    /// A feed, unless the cluster has only one partition, which is never remote.
-    pub(crate) fn for_partitions(stores: &Arc<Stores>) -> Option<Arc<Self>> {
-        let Layout::Partitioned(routing) = stores.layout() else { return None };
-        let feed = Mutex::new(Feed::new(routing.groups(Reach::All)));
-        let (is_enabled, started, changed, advanced) = Default::default();
-        Some(Arc::new(Self { feed, stores: Arc::clone(stores), is_enabled, started, changed, advanced }))
+    /// An idle feed for the current partitions.
+    pub(crate) fn new(stores: &Arc<Stores>) -> Arc<Self> {
+        let initial = stores.groups(Reach::All);
+        let feed = Mutex::new(Feed::new(initial.clone()));
+        let (started, changed, advanced) = Default::default();
+        Arc::new(Self { feed, stores: Arc::clone(stores), initial, started, changed, advanced })
     }
 
     /// Whether the feed has replaced the apply thread as the source of steps.
     pub(crate) fn is_enabled(&self) -> bool {
-        self.is_enabled.load(Ordering::SeqCst)
+        self.started.initialized()
     }
 
-    /// Enables the feed, unless it is enabled already. Fetches start after `adopt_hubs` has returned.
-    pub(crate) fn enable(&self, adopt_hubs: impl FnOnce()) {
-        if !self.is_enabled.swap(true, Ordering::SeqCst) {
-            adopt_hubs();
-            self.started.set(()).expect("only the first call gets here");
-        }
+    /// Whether the apply thread publishes the steps of this group. It never does for the target of a split.
+    pub(crate) fn is_direct(&self, group: GroupId) -> bool {
+        !self.is_enabled() && self.initial.binary_search(&group).is_ok()
+    }
+
+    /// Enables the feed, and returns whether it was idle. The caller has locked the feed, and has it adopt the hubs
+    /// before it releases the lock.
+    pub(crate) fn enable(&self) -> bool {
+        self.started.set(()).is_ok()
     }
 
     /// Waits until fetches may start.
@@ -82,7 +84,8 @@ impl SharedFeed {
 
     /// See [`Feed::subscribe`].
     pub(crate) fn subscribe(self: &Arc<Self>, span: Span) -> Subscription {
-        // Under the lock, so that a rule that moves the keys either precedes this or finds the subscription.
+        // Under the lock, so that a rule or a split that moves the keys either precedes this or finds the
+        // subscription.
         let id = self.change(|feed| feed.subscribe(source_of(&self.stores, &span, Revision(0)), span));
         Subscription { feed: Arc::clone(self), id }
     }
@@ -121,8 +124,5 @@ pub(crate) fn source_of(stores: &Stores, span: &Span, start: Revision) -> Source
         // A group has applied a rule that the local routing table lacks, and the rule may cover these keys.
         return Source::All;
     }
-    match routing.reach_of(span, start) {
-        Reach::One(partition) => Source::Partition(partition.group()),
-        Reach::All => Source::All,
-    }
+    routing.source_of(span, start)
 }

@@ -42,7 +42,7 @@ pub(crate) struct KeyWaits {
     count: AtomicUsize,
     next: AtomicU64,
     waiting: Mutex<Waiting>,
-    /// Present if there are several partitions.
+    /// Absent if only the apply thread reports changes.
     feed: Option<Arc<SharedFeed>>,
 }
 
@@ -106,8 +106,8 @@ impl Drop for Wait {
 }
 
 impl KeyWaits {
-    pub(crate) fn new(feed: Option<Arc<SharedFeed>>) -> Self {
-        Self { feed, ..Self::default() }
+    pub(crate) fn new(feed: &Arc<SharedFeed>) -> Self {
+        Self { feed: Some(Arc::clone(feed)), ..Self::default() }
     }
 
     /// Whether changes are also reported from other members, so that waiting requests must read linearizably.

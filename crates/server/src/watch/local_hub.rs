@@ -22,7 +22,6 @@ use super::shared_steps::SharedSteps;
 use crate::clock;
 use crate::errors::Error;
 use crate::shared::clients::ConnectionId;
-use crate::shared::feed::SharedFeed;
 
 /// The number of changes passed to the hub before yielding to other tasks of the thread.
 const CHANGES_PER_BATCH: usize = 64;
@@ -45,6 +44,8 @@ pub(crate) struct LocalHub {
 
 struct Inner {
     hub: Hub,
+    /// The step that is being passed to the hub, and the number of its changes that have been.
+    partial: Option<(Arc<Step>, usize)>,
     /// The hub's queries to the cluster that are not sent yet.
     questions: Vec<Question>,
     wakers: BTreeMap<StreamId, Waker>,
@@ -52,6 +53,12 @@ struct Inner {
     owners: BTreeMap<StreamId, ConnectionId>,
     next_stream: u64,
     stopping: bool,
+}
+
+/// A hub that no other thread can use, while the member's feed adopts it or follows a split.
+pub(super) struct LockedHub<'a> {
+    owner: &'a LocalHub,
+    inner: MutexGuard<'a, Inner>,
 }
 
 /// The node is stopping, and its streams are terminated.
@@ -77,6 +84,7 @@ impl LocalHub {
         let hub = if is_single_partition(&*partitions) { Hub::new(config) } else { Hub::over_partitions(config) };
         let inner = Inner {
             hub,
+            partial: None,
             questions: Vec::new(),
             wakers: BTreeMap::new(),
             owners: BTreeMap::new(),
@@ -87,9 +95,14 @@ impl LocalHub {
         Arc::new(Self { number, queue: SharedSteps::default(), inner: Mutex::new(inner), partitions, watches, streams })
     }
 
-    /// Subscribes to the keys of all present and future watches in a feed that has just been enabled.
-    pub(super) fn join_feed(&self, feed: &SharedFeed) {
-        self.change(|inner| feed.change(|feed| feed.adopt_hub(self.number, &mut inner.hub)));
+    /// Locks the hub. The caller must call [`Self::wake_streams`] after it has released the lock.
+    pub(super) fn lock_for_handover(&self) -> LockedHub<'_> {
+        LockedHub { owner: self, inner: self.lock() }
+    }
+
+    /// Wakes the streams that have something new to send, and has the hub's queries sent.
+    pub(super) fn wake_streams(&self) {
+        self.change(|_| {});
     }
 
     /// Passes changes to the hub until `stop` changes, then terminates all streams.
@@ -103,9 +116,7 @@ impl LocalHub {
             }
             tokio::select! {
                 () = self.queue.arrived.notified() => {
-                    while let Some(step) = self.queue.take() {
-                        self.apply_step(&step).await;
-                    }
+                    while self.apply_step().await {}
                 }
                 () = tokio::time::sleep(due.unwrap_or(Duration::MAX)), if due.is_some() => {
                     self.change(|inner| inner.hub.tick(clock::now()));
@@ -113,8 +124,7 @@ impl LocalHub {
                 Some(answered) = questions.join_next() => {
                     let (question, settled) = answered.expect("a query task fails only if the node stops");
                     for _ in 0..self.queue.count() {
-                        let Some(step) = self.queue.take() else { break };
-                        self.apply_step(&step).await;
+                        self.apply_step().await;
                     }
                     self.change(|inner| inner.hub.answered(&question, settled, clock::now()));
                 }
@@ -132,16 +142,21 @@ impl LocalHub {
         Some(self.lock().hub.next_deadline()?.since(clock::now()))
     }
 
-    async fn apply_step(&self, step: &Step) {
-        let mut before = step.before;
-        for piece in step.changes.iter().flat_map(|changes| changes.chunks(CHANGES_PER_BATCH)) {
-            let after = piece.last().map_or(before, |change| change.revision);
-            self.change(|inner| inner.hub.applied_in(step.group, before, after, Some(piece)));
-            before = after;
-            tokio::task::yield_now().await;
+    /// Passes the next step to the hub, and yields after each piece. Returns false if no step is queued.
+    async fn apply_step(&self) -> bool {
+        loop {
+            let (mut piece, mut is_partial) = (None, false);
+            self.change(|inner| {
+                piece = inner.apply_piece(&self.queue);
+                is_partial = inner.partial.is_some();
+            });
+            if piece == Some(true) {
+                tokio::task::yield_now().await;
+            }
+            if !is_partial {
+                return piece.is_some();
+            }
         }
-        let rest = step.changes.as_ref().map(|_| &[][..]);
-        self.change(|inner| inner.hub.applied_in(step.group, before, step.after, rest));
     }
 
     /// Opens a stream on a client's connection, unless the node has reached its limit.
@@ -205,7 +220,7 @@ impl LocalHub {
         let is_allowed = self.watches.take();
         let mut created = Ok(());
         let grown = self.change(|inner| {
-            // Under the lock, so that a rule that moves the keys either precedes this or finds the watch.
+            // Under the lock, so that a rule or a split that moves the keys either precedes this or finds the watch.
             let source = self.source_of(create);
             // Set before the state is read, so that every later change reaches the hub.
             self.queue.want(source);
@@ -230,9 +245,9 @@ impl LocalHub {
         self.partitions.state(Source::All)
     }
 
-    /// The partitions of a page of history, if it must be read from their holders instead of with [`LocalHub::read`].
-    pub(crate) fn remote_partitions(&self, read: &PageRead) -> Option<Vec<GroupId>> {
-        self.partitions.feed().map(|feed| feed.with(|feed| feed.partitions_of(read.source)))
+    /// Whether history must be read from the holders of its partitions, instead of with [`LocalHub::read`].
+    pub(crate) fn has_feed(&self) -> bool {
+        self.partitions.feed().is_some()
     }
 
     /// Reads a page of history, or returns the compaction floor if the page is below it. Blocks, and may be slow.
@@ -283,19 +298,13 @@ impl LocalHub {
         self.change(|inner| inner.hub.forbid(stream, is_allowed, state.revision));
     }
 
-    /// Reroutes the watches on this prefix, whose keys may be stored in any partition after a new rule. If the member
-    /// has changed from one partition to several, all watches are rerouted.
+    /// Reroutes the watches on this prefix, whose keys may be stored in any partition after a new rule.
     pub(crate) fn reroute(&self, prefix: &[u8]) -> Result<(), Fault> {
         let mut found = Ok(());
         self.change(|inner| {
             self.queue.want(Source::All);
             match self.partitions.state(Source::All) {
-                Ok(state) => {
-                    if !is_single_partition(&*self.partitions) {
-                        inner.hub.become_partitioned(&state);
-                    }
-                    inner.hub.reroute(&|span| prefix_overlaps(prefix, span), &state);
-                }
+                Ok(state) => inner.hub.reroute(&|span| prefix_overlaps(prefix, span), &state),
                 Err(fault) => found = Err(fault),
             }
             self.queue.want_only(inner.hub.sources());
@@ -346,14 +355,49 @@ impl LocalHub {
     }
 }
 
+impl Inner {
+    /// Passes the hub the next piece of a step. Returns whether the piece had changes, or `None` if nothing is queued.
+    fn apply_piece(&mut self, queue: &SharedSteps) -> Option<bool> {
+        let (step, passed) = self.partial.take().or_else(|| Some((queue.take()?, 0)))?;
+        let Some(changes) = &step.changes else {
+            self.hub.applied_in(step.group, step.before, step.after, None);
+            return Some(false);
+        };
+        let end = changes.len().min(passed + CHANGES_PER_BATCH);
+        let before = changes[..passed].last().map_or(step.before, |change| change.revision);
+        let after = if end < changes.len() { changes[end - 1].revision } else { step.after };
+        self.hub.applied_in(step.group, before, after, Some(&changes[passed..end]));
+        if end < changes.len() {
+            self.partial = Some((step, end));
+        }
+        Some(end > passed)
+    }
+}
+
+impl LockedHub<'_> {
+    /// Passes the hub all queued steps. Returns it with its number in the feed.
+    pub(super) fn catch_up(&mut self) -> (usize, &mut Hub) {
+        while self.inner.apply_piece(&self.owner.queue).is_some() {}
+        (self.owner.number, &mut self.inner.hub)
+    }
+
+    /// Has the steps of the hub's present sources queued.
+    pub(super) fn want_sources(&self) {
+        self.owner.queue.want_only(self.inner.hub.sources());
+    }
+}
+
 fn is_single_partition(partitions: &dyn Partitions) -> bool {
     partitions.groups() == [GroupId(0)]
 }
 
-/// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin.
+/// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin. If a partition has been
+/// split, the hub asks about its targets at once.
 async fn send_query(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
-    let settled = partitions.read_barrier(question.groups(&partitions.groups())).await.ok();
-    if settled.is_none() {
+    let groups = question.groups(&partitions.groups());
+    let settled = partitions.read_barrier(groups.clone()).await.ok();
+    let are_live = |live: Vec<GroupId>| groups.iter().all(|group| live.binary_search(group).is_ok());
+    if settled.is_none() && are_live(partitions.groups()) {
         tokio::time::sleep(RETRY_BACKOFF).await;
     }
     (question, settled)

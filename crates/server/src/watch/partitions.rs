@@ -28,7 +28,7 @@ pub(crate) trait Partitions: Send + Sync {
     /// The member's feed, once it is enabled. From then on [`Self::stores`] may fail, and watches do not use it.
     fn feed(&self) -> Option<&SharedFeed>;
 
-    /// Views of the current local stores of a source.
+    /// Views of the current local stores of a source, which may be sealed.
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault>;
 
     /// The newest revision and the highest compaction floor of a source. With a feed, this is the newest revision that
@@ -44,11 +44,11 @@ pub(crate) trait Partitions: Send + Sync {
 pub(crate) struct ClusterPartitions {
     stores: Arc<Stores>,
     mailbox: Arc<Mailbox>,
-    feed: Option<Arc<SharedFeed>>,
+    feed: Arc<SharedFeed>,
 }
 
 impl ClusterPartitions {
-    pub(crate) const fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>, feed: Option<Arc<SharedFeed>>) -> Self {
+    pub(crate) const fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>, feed: Arc<SharedFeed>) -> Self {
         Self { stores, mailbox, feed }
     }
 }
@@ -63,7 +63,7 @@ impl Partitions for ClusterPartitions {
     }
 
     fn feed(&self) -> Option<&SharedFeed> {
-        self.feed.as_deref().filter(|feed| feed.is_enabled())
+        Some(&*self.feed).filter(|feed| feed.is_enabled())
     }
 
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
@@ -85,17 +85,18 @@ impl Partitions for ClusterPartitions {
     }
 
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
-        let (stores, mailbox, feed) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox), self.feed.clone());
+        let (stores, mailbox, feed) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox), Arc::clone(&self.feed));
         Box::pin(async move {
             if let Layout::Single = stores.layout() {
                 // A watch need not wait for more than the local state.
-                return Ok(stores.state()?.revision);
+                return Ok(stores.revision()?);
             }
-            let enabled = || feed.as_deref().filter(|feed| feed.is_enabled());
+            let enabled = || Some(&*feed).filter(|feed| feed.is_enabled());
             let local = if enabled().is_some() { Vec::new() } else { groups.clone() };
             let revision = mailbox.read_partitions(local.clone()).await?;
             stores.completed(&local, revision);
-            // If the feed was enabled during the barrier, the local replicas have not published all their steps.
+            // If the feed was enabled during the barrier, as it is when a partition is sealed, the local replicas have
+            // not published all their steps.
             match enabled() {
                 Some(feed) if !feed.settle(&groups, revision).await => {
                     Err(Error::unavailable("sinew: the partitions are no longer watched"))

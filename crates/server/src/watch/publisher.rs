@@ -2,20 +2,24 @@
 //!
 //! Invariant: a hub that has watches receives every step from then on, or notices that steps were dropped. While no hub
 //! has watches, nothing is kept and nothing is sent.
+//!
+//! A sealed partition publishes one last step, and the member's feed takes over. Group 0 needs neither, because its
+//! revision does not advance while it is sealed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
-use mvcc::{Change, State};
-use node::remote::feed::Holder;
+use mvcc::{Change, Machine};
+use node::remote::feed::{Feed, Holder};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use watch_hub::{Counts, HeldSteps, Step};
+use watch_hub::{Counts, HeldSteps, Hub, Source, Step, sealed_step_end};
 
 use super::local_hub::LocalHub;
 use crate::shared::clients::ConnectionId;
 use crate::shared::feed::SharedFeed;
+use crate::store::Layout;
 
 /// The apply thread's handle to the hubs of all client threads, and to the feed calls that this member serves.
 #[derive(Default)]
@@ -38,21 +42,84 @@ impl Publisher {
 
     /// Whether any hub has watches that need the changes of this group, so that they must be collected.
     pub(crate) fn is_wanted(&self, group: GroupId) -> bool {
-        let is_direct = self.feed.as_ref().is_none_or(|feed| !feed.is_enabled());
-        is_direct && self.hubs.iter().any(|hub| hub.queue.is_wanted(group))
+        self.is_direct(group) && self.hubs.iter().any(|hub| hub.queue.is_wanted(group))
+    }
+
+    fn is_direct(&self, group: GroupId) -> bool {
+        self.feed.as_ref().is_none_or(|feed| feed.is_direct(group))
     }
 
     /// Makes the feed the source of all steps, if there are several partitions. Open watches continue. Call this before
-    /// the member first lacks a partition, and not while a batch is being applied.
+    /// the member first lacks a partition.
     pub(crate) fn enable_feed(&self) {
-        if let Some(feed) = &self.feed {
-            feed.enable(|| self.hubs.iter().for_each(|hub| hub.join_feed(feed)));
+        let is_due = |feed: &&Arc<SharedFeed>| !feed.is_enabled() && !matches!(feed.stores.layout(), Layout::Single);
+        if let Some(shared) = self.feed.as_ref().filter(is_due) {
+            self.with_feed_enabled(shared, |_, _| {});
         }
+    }
+
+    /// Follows one or more splits. `install` replaces the routing of the stores; it must not use the publisher or the
+    /// key waits. No watch is created and no step is published in between.
+    ///
+    /// # Errors
+    /// If the member's revision cannot be read. Then the watches have not followed, and the member must stop.
+    pub(crate) fn switch<T>(&self, install: impl FnOnce() -> T) -> Result<T, Fault> {
+        let Some(shared) = &self.feed else { return Ok(install()) };
+        self.with_feed_enabled(shared, |feed, hubs| {
+            let installed = install();
+            feed.switch(&*shared.stores.routing(), shared.stores.revision()?, hubs);
+            Ok(installed)
+        })
+    }
+
+    /// Runs `change` on the enabled feed and on all hubs, which have been passed every step so far.
+    fn with_feed_enabled<T>(
+        &self,
+        shared: &SharedFeed,
+        change: impl FnOnce(&mut Feed, &mut [(usize, &mut Hub)]) -> T,
+    ) -> T {
+        let _no_direct_steps = self.held.lock();
+        let mut locked: Vec<_> = self.hubs.iter().map(|hub| hub.lock_for_handover()).collect();
+        let result = shared.change(|feed| {
+            let was_idle = shared.enable();
+            if was_idle {
+                let idle = self.holder.lock().idle_steps(feed.partitions_of(Source::All));
+                idle.into_iter().for_each(|step| self.publish_step(&Arc::new(step)));
+            }
+            let mut hubs: Vec<_> = locked.iter_mut().map(|hub| hub.catch_up()).collect();
+            if was_idle {
+                hubs.iter_mut().for_each(|(number, hub)| feed.adopt_hub(*number, hub));
+            }
+            let result = change(feed, &mut hubs);
+            locked.iter().for_each(|hub| hub.want_sources());
+            result
+        });
+        drop(locked);
+        self.hubs.iter().for_each(|hub| hub.wake_streams());
+        result
     }
 
     /// Forgets a replica that is being deleted.
     pub(crate) fn forget(&self, group: GroupId) {
         self.holder.lock().forget(group);
+    }
+
+    /// Publishes the state of any group after it was opened, or after a batch or a snapshot that took it from revision
+    /// `before`. The rules of [`Self::publish`] apply.
+    pub(crate) fn applied(&self, group: GroupId, before: Revision, machine: &Machine, changes: Option<Vec<Change>>) {
+        let (state, is_partition) = (machine.state(), group != GroupId::META);
+        if is_partition {
+            self.holder.lock().applied(group, &state);
+        }
+        if !self.is_direct(group) {
+            return;
+        }
+        if is_partition && state.is_sealed() {
+            self.publish(group, before, sealed_step_end(before, &state, changes.as_deref()), changes);
+            self.enable_feed();
+        } else {
+            self.publish(group, before, state.revision, changes);
+        }
     }
 
     /// Publishes that the group's state machine advanced from `before` to `after`. Call this once the engine shows the
@@ -82,11 +149,6 @@ impl Publisher {
         for hub in self.hubs.iter().filter(|hub| hub.queue.is_wanted(step.group)) {
             hub.queue.put(step);
         }
-    }
-
-    /// Publishes that the engine shows a new compaction floor of a group.
-    pub(crate) fn compacted(&self, group: GroupId, state: &State) {
-        self.holder.lock().compacted(group, state);
     }
 
     /// Makes the watches on this prefix cover all partitions, since a new rule may place its keys in any of them.

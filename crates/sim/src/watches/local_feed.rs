@@ -8,8 +8,10 @@ use base::{GroupId, Revision};
 use node::remote::feed::{Feed, Holder, Poll};
 use watch_hub::Question;
 
-/// The state of a node in a run with remote calls.
+/// A node serves feed calls whether or not its own feed is enabled.
 pub(crate) struct LocalFeed {
+    /// Whether the feed is the only source of the hub's steps.
+    pub(crate) is_enabled: bool,
     /// Shared with the procedures that send its calls.
     pub(crate) feed: Rc<RefCell<Feed>>,
     /// The hub's queries that wait for the feed to reach a revision in some partitions.
@@ -26,8 +28,9 @@ pub(crate) struct LocalFeed {
 }
 
 impl LocalFeed {
-    pub(crate) fn new(partitions: Vec<GroupId>) -> Self {
+    pub(crate) fn new(partitions: Vec<GroupId>, is_enabled: bool) -> Self {
         Self {
+            is_enabled,
             feed: Rc::new(RefCell::new(Feed::new(partitions))),
             settling: Vec::new(),
             is_planning: false,

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::GroupId;
 use mvcc::EventBudget;
-use watch_hub::{Config, Hub, Step, StepQueue, StreamId};
+use watch_hub::{Config, Hub, Source, Step, StepQueue, StreamId};
 
 use super::{LocalFeed, WatchRequest};
 use crate::random::{between, pick, stream};
+use crate::routes::Routes;
 
 /// A client's stream, as the host sees it.
 pub(crate) struct ClientStream {
@@ -35,8 +35,7 @@ impl ClientStream {
 /// A node's watch hub with its step queue and client streams.
 pub(crate) struct LocalHub {
     pub(crate) hub: Hub,
-    /// Present in runs with remote calls, where it is the only source of steps.
-    pub(crate) feed: Option<LocalFeed>,
+    pub(crate) feed: LocalFeed,
     is_wanted: bool,
     pub(crate) steps: StepQueue,
     steps_bytes_max: usize,
@@ -47,7 +46,7 @@ pub(crate) struct LocalHub {
 
 impl LocalHub {
     /// With limits so small that the slow paths are taken often.
-    pub(crate) fn new(run: &crate::config::Config) -> Self {
+    pub(crate) fn new(run: &crate::config::Config, routes: &Routes, has_feed: bool) -> Self {
         let seed = run.seed;
         let mut prng = stream(seed, 21);
         let config = Config {
@@ -63,20 +62,18 @@ impl LocalHub {
         };
         let steps_bytes_max = *pick(&mut prng, &[500, 2_000, 1_000_000]);
         let (steps, streams) = (StepQueue::default(), BTreeMap::new());
-        let (hub, feed) = match (run.is_partitioned(), run.remote_calls) {
-            (true, true) => {
-                let partitions = run.groups().filter(|group| *group != GroupId::META).collect();
-                (Hub::with_interests(config), Some(LocalFeed::new(partitions)))
-            }
-            (true, false) => (Hub::over_partitions(config), None),
-            (false, _) => (Hub::new(config), None),
+        let feed = LocalFeed::new(routes.partitions().collect(), routes.is_partitioned() && has_feed);
+        let hub = match (routes.is_partitioned(), feed.is_enabled) {
+            (true, true) => Hub::with_interests(config),
+            (true, false) => Hub::over_partitions(config),
+            (false, _) => Hub::new(config),
         };
         Self { hub, feed, is_wanted: false, steps, steps_bytes_max, streams, tick_at: u64::MAX }
     }
 
     /// Whether there are watches, so that the changes of the next commands are needed.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.is_wanted && self.feed.is_none()
+        self.is_wanted && !self.feed.is_enabled
     }
 
     /// From now on every step is kept. Called before the state is read from which a watch starts.
@@ -102,8 +99,26 @@ impl LocalHub {
 
     /// Passes changes of the watched keys to the feed. Returns whether there were any.
     pub(crate) fn update_feed(&mut self) -> bool {
-        let Some(local) = self.feed.as_ref().filter(|_| self.hub.has_interests()) else { return false };
-        local.feed.borrow_mut().update_hub(0, &mut self.hub);
-        true
+        let has_interests = self.hub.has_interests();
+        self.feed.feed.borrow_mut().update_hub(0, &mut self.hub);
+        has_interests
+    }
+
+    /// Passes the queued steps to the hub.
+    pub(crate) fn take_steps(&mut self) {
+        while let Some(step) = self.steps.pop() {
+            self.hub.applied_in(step.group, step.before, step.after, step.changes.as_deref());
+        }
+    }
+
+    /// Makes the feed the source of all steps. Open watches continue.
+    pub(crate) fn enable_feed(&mut self) {
+        let idle = self.feed.holder.borrow().idle_steps(self.feed.feed.borrow().partitions_of(Source::All));
+        for step in idle {
+            self.queue(Arc::new(step));
+        }
+        self.take_steps();
+        self.feed.feed.borrow_mut().adopt_hub(0, &mut self.hub);
+        self.feed.is_enabled = true;
     }
 }

@@ -1,7 +1,7 @@
-//! Runs `node::remote::feed` in runs with remote calls: a node's fetches as procedures, and the calls that it serves.
+//! Runs `node::remote::feed`: a node's fetches as procedures, and the calls that it serves.
 //!
-//! Invariant: as in the server, such a node's hub receives the steps of all partitions from its feed, and none from
-//! its own replicas.
+//! Invariant: as in the server, a node whose feed is enabled receives the steps of all partitions from it, and none
+//! from its own replicas. It is enabled from the start in runs with remote calls, and otherwise by a split.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ use super::{SimEvent, World, clients};
 use crate::machine::{Machine, Process};
 use crate::random::{between, percent};
 use crate::report::FailureKind;
-use crate::watches::LocalFeed;
+use crate::watches::{LocalFeed, LocalHub};
 
 /// An event of the feed of one node.
 #[derive(Clone, Copy)]
@@ -97,8 +97,7 @@ struct LocalReplicas<'a> {
 impl<'a> LocalReplicas<'a> {
     fn of(machine: &'a Machine) -> Self {
         let process = machine.process.as_deref().expect("a machine that serves a call is running");
-        let local = process.watches.feed.as_ref().expect("feed calls are made only in runs with feeds");
-        Self { machine, process, local }
+        Self { machine, process, local: &process.watches.feed }
     }
 }
 
@@ -129,15 +128,38 @@ impl Replicas for LocalReplicas<'_> {
 }
 
 impl World<'_> {
-    /// The feed of a running machine, in a run with remote calls.
+    /// The feed of a running machine, enabled or not.
     pub(super) fn local_feed(&mut self, machine: usize) -> Option<&mut LocalFeed> {
-        self.machines[machine].process.as_mut()?.watches.feed.as_mut()
+        Some(&mut self.machines[machine].process.as_mut()?.watches.feed)
+    }
+
+    /// Whether a machine is running, with its feed enabled.
+    pub(super) fn has_feed(&self, machine: usize) -> bool {
+        self.machines[machine].process.as_ref().is_some_and(|process| process.watches.feed.is_enabled)
+    }
+
+    /// Makes the feed the source of the steps of a machine with several partitions.
+    pub(super) fn enable_feed(&mut self, machine: usize) {
+        if !self.has_feed(machine) && self.machines[machine].is_partitioned() {
+            self.change_hub(machine, LocalHub::enable_feed);
+            self.subscribe_contenders(machine);
+            self.plan_soon(machine);
+        }
+    }
+
+    pub(super) fn enable_feed_if_sealed(&mut self, machine: usize) {
+        let mut groups = self.machines[machine].process.iter().flat_map(|process| process.groups.iter());
+        let is_sealed = groups.any(|(_, group)| group.state.state().is_sealed());
+        drop(groups);
+        if is_sealed {
+            self.enable_feed(machine);
+        }
     }
 
     /// Has the feed report the changes of these keys to [`World::wake_subscribed_locks`].
     pub(super) fn subscribe(&mut self, machine: usize, span: Span) -> SubscriptionId {
-        let source = self.source_of(&span);
-        let local = self.local_feed(machine).expect("a running machine has a feed in a run with remote calls");
+        let source = self.source_of(machine, &span);
+        let local = self.local_feed(machine).expect("a machine with a waiting contender is running");
         let id = local.feed.borrow_mut().subscribe(source, span);
         self.plan_soon(machine);
         id
@@ -164,7 +186,8 @@ impl World<'_> {
 
     /// Schedules the next fetches.
     pub(super) fn plan_soon(&mut self, machine: usize) {
-        if self.local_feed(machine).is_some_and(|local| !std::mem::replace(&mut local.is_planning, true)) {
+        let is_due = |local: &mut LocalFeed| local.is_enabled && !std::mem::replace(&mut local.is_planning, true);
+        if self.local_feed(machine).is_some_and(is_due) {
             let delay = self.feed_delay();
             self.schedule_feed_step(machine, delay, FeedStep::Plan);
         }
@@ -172,7 +195,7 @@ impl World<'_> {
 
     /// Completes a query of the hub once the feed has reached the oracle's revision.
     pub(super) fn settle_by_feed(&mut self, machine: usize, question: Question, revision: Revision) {
-        let groups = question.groups(&self.partitions());
+        let groups = question.groups(&self.partitions(machine));
         let Some(local) = self.local_feed(machine) else { return };
         local.feed.borrow_mut().settle(&groups, revision);
         local.settling.push((question, groups, revision));
@@ -182,9 +205,7 @@ impl World<'_> {
     /// Reads a page of history from the holders of its partitions.
     pub(super) fn fetch_history(&mut self, machine: usize, stream: StreamId, read: PageRead) {
         self.start_feed_procedure(machine, async move |host| {
-            let partitions = host.feed.borrow().partitions_of(read.source);
-            let page = feed::history(&host, &partitions, &read.query, read.until, read.budget).await;
-            FeedResult::Page(stream, read.watcher, page)
+            FeedResult::Page(stream, read.watcher, feed::page(&host, &read).await)
         });
     }
 
@@ -214,10 +235,10 @@ impl World<'_> {
     /// Wakes the calls that a machine serves, after a group has applied something.
     pub(super) fn feed_applied(&mut self, machine: usize, group: GroupId) {
         let Some(process) = &self.machines[machine].process else { return };
-        if let Some(local) = &process.watches.feed {
-            local.holder.borrow_mut().compacted(group, &process.groups[group].state.state());
-            self.poll_soon(machine);
+        if group != GroupId::META {
+            process.watches.feed.holder.borrow_mut().applied(group, &process.groups[group].state.state());
         }
+        self.poll_soon(machine);
     }
 
     /// Wakes the calls that a machine serves, after it has closed a replica.

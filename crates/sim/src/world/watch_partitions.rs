@@ -7,7 +7,7 @@
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
 use node::{Event, Request, Response, Ticket};
-use watch_hub::{Create, Question, Source, StreamId};
+use watch_hub::{Create, KeyMap as _, Question, Source, StreamId};
 
 use super::World;
 use super::clients::{Call, Caller};
@@ -24,44 +24,61 @@ pub(crate) enum HubRequest {
 }
 
 impl World<'_> {
-    pub(super) fn partitions(&self) -> Vec<GroupId> {
-        self.routes.partitions().collect()
+    /// The live partitions, as a machine knows them.
+    pub(super) fn partitions(&self, machine: usize) -> Vec<GroupId> {
+        self.machines[machine].routes().partitions().collect()
     }
 
-    /// The partitions that hold these keys.
-    pub(super) fn source_of(&self, span: &Span) -> Source {
-        match self.routes.groups_in(span)[..] {
-            [only] => Source::Partition(only),
-            _ => Source::All,
-        }
+    /// The partitions that hold these keys, as a machine knows them.
+    pub(super) fn source_of(&self, machine: usize, span: &Span) -> Source {
+        self.machines[machine].routes().routing().source_of(span, Revision(0))
     }
 
     pub(super) fn stores_of(&self, machine: usize, source: Source) -> Vec<Box<dyn View>> {
-        let groups = if let Source::Partition(group) = source { vec![group] } else { self.partitions() };
+        let groups = if let Source::Partition(group) = source { vec![group] } else { self.partitions(machine) };
         groups.into_iter().map(|group| self.machines[machine].view(group)).collect()
     }
 
     /// The newest revision in any store of a source, and the highest floor. As in the server, a node with a feed knows
     /// only some recent revision.
     pub(super) fn state_of(&self, machine: usize, source: Source) -> Result<State, Fault> {
-        if let Some(process) = self.machines[machine].process.as_ref().filter(|process| process.watches.feed.is_some())
-        {
-            return Ok(State { revision: process.freshness.newest().max(State::FRESH.revision), ..State::FRESH });
+        if self.has_feed(machine) {
+            return Ok(State { revision: self.known_revision(machine), ..State::FRESH });
         }
         mvcc::newest_state(&self.stores_of(machine, source))
     }
 
+    fn known_revision(&self, machine: usize) -> Revision {
+        let newest = self.machines[machine].process.as_ref().map(|process| process.freshness.newest());
+        newest.unwrap_or_default().max(State::FRESH.revision)
+    }
+
+    /// Continues the watches and the waiting contenders of a machine that has followed one or more splits.
+    pub(super) fn reroute_watches(&mut self, machine: usize) {
+        let (routes, known) = (self.machines[machine].routes(), self.known_revision(machine));
+        self.change_hub(machine, |local| {
+            if !local.feed.is_enabled {
+                local.enable_feed();
+            }
+            local.take_steps();
+            local.feed.feed.borrow_mut().switch(routes.routing(), known, &mut [(0, &mut local.hub)]);
+        });
+        self.subscribe_contenders(machine);
+        self.plan_soon(machine);
+    }
+
     /// Serves a request of a stream, or queues it behind one that waits for a read barrier.
     pub(super) fn watch_request(&mut self, machine: usize, client: usize, stream: StreamId, request: WatchRequest) {
+        let is_partitioned = self.machines[machine].is_partitioned();
         let Some(process) = &mut self.machines[machine].process else { return };
         if request != WatchRequest::Close
             && let Some(on) = process.watches.streams.get_mut(&stream).filter(|on| on.is_asking)
         {
             return on.waiting.push_back(request);
         }
-        let has_feed = process.watches.feed.is_some();
+        let has_feed = process.watches.feed.is_enabled;
         match request {
-            WatchRequest::Create(create) if has_feed || (create.start.0 == 0 && self.config.is_partitioned()) => {
+            WatchRequest::Create(create) if has_feed || (create.start.0 == 0 && is_partitioned) => {
                 if let Some(on) = process.watches.streams.get_mut(&stream) {
                     on.is_asking = true;
                     self.send_for_hub(machine, HubRequest::Present(stream, create), Vec::new());
@@ -81,7 +98,9 @@ impl World<'_> {
         present: Option<Revision>,
     ) {
         let key = if create.key.is_empty() { vec![0].into() } else { create.key.clone() };
-        let source = self.source_of(&Span::new(&key, &create.range_end));
+        let source = self.source_of(machine, &Span::new(&key, &create.range_end));
+        // The node may have started with a sealed replica.
+        self.enable_feed_if_sealed(machine);
         match self.state_of(machine, source) {
             Ok(state) => self.change_hub(machine, |local| {
                 local.want();
@@ -93,10 +112,10 @@ impl World<'_> {
     }
 
     pub(super) fn ask_questions(&mut self, machine: usize, questions: Vec<Question>) {
-        let all = self.partitions();
+        let all = self.partitions(machine);
         for question in questions {
             // With a feed, the holders settle the partitions once the oracle has responded.
-            let groups = if self.local_feed(machine).is_some() { Vec::new() } else { question.groups(&all) };
+            let groups = if self.has_feed(machine) { Vec::new() } else { question.groups(&all) };
             self.send_for_hub(machine, HubRequest::Question(question), groups);
         }
     }
@@ -124,7 +143,7 @@ impl World<'_> {
             self.check_read(machine, &groups, revision);
         }
         match (request, revision) {
-            (HubRequest::Question(question), Some(revision)) if groups.is_empty() => {
+            (HubRequest::Question(question), Some(revision)) if self.has_feed(machine) => {
                 self.settle_by_feed(machine, question, revision);
             }
             (HubRequest::Question(question), revision) => self.answer_question(machine, &question, revision),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base::{GroupId, Revision};
 use mvcc::{ReadError, Span};
 use node::remote::feed::Page;
-use watch_hub::{Next, PageRead, Response, ResponseKind, Source, Step, StreamId, WatcherId};
+use watch_hub::{Next, PageRead, Response, ResponseKind, Source, Step, StreamId, WatcherId, sealed_step_end};
 
 use super::feeds::FeedStep;
 use super::{START_US, SimEvent, World};
@@ -131,7 +131,10 @@ impl World<'_> {
     pub(super) fn last_revision(&self) -> Option<Revision> {
         let all = self.running().filter_map(|machine| machine.process.as_ref());
         if self.clients.are_idle() {
-            all.flat_map(|process| process.groups.iter()).map(|(_, group)| group.state.state().revision).max()
+            // Rejected commands raise the revision of a retired partition, and targets may be those of an aborted split.
+            let is_live = |group: GroupId| group == GroupId::META || self.routes.partitions().any(|live| live == group);
+            let live = all.flat_map(|process| process.groups.iter()).filter(|(group, _)| is_live(*group));
+            live.map(|(_, group)| group.state.state().revision).max()
         } else {
             None
         }
@@ -200,7 +203,7 @@ impl World<'_> {
                 let serving = &self.machines[self.index_of(self.watches.node(client))];
                 let absent = events
                     .iter()
-                    .filter(|event| !serving.holds_all(&self.routes.groups_in(&Span::Key(event.kv.key.clone()))))
+                    .filter(|event| !serving.holds_all(&serving.routes().groups_in(&Span::Key(event.kv.key.clone()))))
                     .count();
                 self.counters.add(Counter::AbsentWatchEvents, absent as u64);
                 self.counters.add(Counter::WatchEvents, events.len() as u64);
@@ -235,7 +238,8 @@ impl World<'_> {
         self.pump_soon(machine, stream, 0);
     }
 
-    /// The engine of a node shows a new state.
+    /// The engine of a node shows a new state of any group. As in the server, a sealed partition publishes one last
+    /// step, and the feed takes over.
     pub(super) fn publish(
         &mut self,
         machine: usize,
@@ -244,10 +248,19 @@ impl World<'_> {
         changes: Option<Vec<mvcc::Change>>,
     ) {
         self.wake_locks(machine);
-        if self.local_feed(machine).is_some() {
-            self.feed_applied(machine, group);
-        } else if before != after {
+        self.feed_applied(machine, group);
+        let Some(process) = self.machines[machine].process.as_ref().filter(|_| !self.has_feed(machine)) else { return };
+        if group != GroupId::META && !self.partitions(machine).contains(&group) {
+            return;
+        }
+        let state = process.groups[group].state.state();
+        let is_sealed = group != GroupId::META && state.is_sealed();
+        let after = if is_sealed { sealed_step_end(before, &state, changes.as_deref()) } else { after };
+        if before != after {
             self.queue_step(machine, Arc::new(Step::of(group, before, after, changes)));
+        }
+        if is_sealed {
+            self.enable_feed(machine);
         }
     }
 
@@ -264,11 +277,7 @@ impl World<'_> {
     }
 
     pub(super) fn take_steps(&mut self, machine: usize) {
-        self.change_hub(machine, |local| {
-            while let Some(step) = local.steps.pop() {
-                local.hub.applied_in(step.group, step.before, step.after, step.changes.as_deref());
-            }
-        });
+        self.change_hub(machine, LocalHub::take_steps);
     }
 
     fn watch_tick(&mut self, machine: usize, at: u64) {
@@ -353,7 +362,7 @@ impl World<'_> {
     }
 
     fn read_watch_page(&mut self, machine: usize, stream: StreamId, read: PageRead) {
-        if self.local_feed(machine).is_some() {
+        if self.has_feed(machine) {
             return self.fetch_history(machine, stream, read);
         }
         let page = match read.read_joined(self.stores_of(machine, read.source)) {

@@ -10,6 +10,7 @@ mod partitions;
 mod predicates;
 mod record;
 mod rules;
+mod splits;
 mod world;
 
 use base::Defect;
@@ -29,6 +30,10 @@ fn one_store(seed: u64, seen: &mut Seen) -> (Truth, Vec<Record>) {
 
 fn partitions(seed: u64, seen: &mut Seen) -> (Truth, Vec<Record>) {
     World::partitions(seed).run(seen)
+}
+
+fn splits(seed: u64, seen: &mut Seen) -> (Truth, Vec<Record>) {
+    World::splits(seed).run(seen)
 }
 
 /// Runs one world; the predicates that do not hold, with the reasons.
@@ -53,6 +58,11 @@ fn every_watch_sees_what_happened_once_and_in_order() {
 #[test]
 fn every_watch_over_partitions_sees_what_happened_once_and_in_order() {
     all_hold(partitions);
+}
+
+#[test]
+fn every_watch_sees_what_happened_once_and_in_order_across_splits() {
+    all_hold(splits);
 }
 
 fn all_hold(run: Run) {

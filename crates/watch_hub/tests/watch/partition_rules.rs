@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Defect, GroupId, Instant, Revision};
-use mvcc::{Change, Event, EventBudget, EventKind, KeyValue, State};
-use watch_hub::{Config, Create, Hub, NO_WATCH, Next, Question, ResponseKind, Source, StreamId};
+use mvcc::{Change, Event, EventBudget, EventKind, KeyValue, Span, State};
+use watch_hub::{Config, Create, Hub, KeyMap, NO_WATCH, Next, Question, ResponseKind, Source, StreamId};
 
 const STREAM: StreamId = StreamId(1);
 const FIRST: GroupId = GroupId(1);
@@ -31,7 +31,7 @@ fn open(new: fn(Config) -> Hub) -> Hub {
 
 /// Watches this key from now on, at revision 9.
 fn watch(hub: &mut Hub, source: Source, key: &'static str, range_end: &'static str) {
-    let state = State { revision: Revision(9), compacted: Revision(3), keys: 0, ahead: 0 };
+    let state = State { revision: Revision(9), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: key.into(), range_end: range_end.into(), ..Create::default() };
     hub.create_in(source, STREAM, &create, &state, state.revision);
 }
@@ -71,6 +71,27 @@ fn answer(hub: &mut Hub, revision: i64) {
     for question in questions(hub) {
         hub.answered(&question, Some(Revision(revision)), NOW);
     }
+}
+
+/// Group 0 has been split: the key `a` is in the first partition, and all others are in the second.
+struct TwoTargets;
+
+impl KeyMap for TwoTargets {
+    fn successors(&self, _: GroupId) -> Vec<GroupId> {
+        vec![FIRST, SECOND]
+    }
+
+    fn source_of(&self, span: &Span, _: Revision) -> Source {
+        match span {
+            Span::Key(key) => Source::Partition(if key == "a" { FIRST } else { SECOND }),
+            Span::Range(..) | Span::From(_) => Source::All,
+        }
+    }
+}
+
+fn split(hub: &mut Hub, cursor: i64) {
+    hub.start_interests();
+    hub.switch(&TwoTargets, &[FIRST, SECOND].map(|target| (target, Revision(cursor))).into());
 }
 
 /// How many of ten events a watch of the first partition gets while nobody can say how far the second one is.
@@ -120,10 +141,9 @@ fn a_watch_continues_when_one_partition_becomes_several() {
     watch(&mut hub, Source::ONLY, "a", "c");
     put(&mut hub, GroupId::META, 9, 10, "a");
     assert_eq!(drain(&mut hub), [(0, vec![10])]);
-    hub.become_partitioned(&State { revision: Revision(10), compacted: Revision(3), keys: 1, ahead: 0 });
+    split(&mut hub, 10);
     assert_eq!(hub.sources().collect::<Vec<_>>(), [Source::All]);
-    answer(&mut hub, 10);
-    assert_eq!(drain(&mut hub), []);
+    assert_eq!((hub.next(STREAM), questions(&mut hub)), (Next::Wait, vec![]), "it needs no history");
     put(&mut hub, SECOND, 10, 12, "b");
     put(&mut hub, FIRST, 10, 11, "a");
     answer(&mut hub, 12);
@@ -131,6 +151,39 @@ fn a_watch_continues_when_one_partition_becomes_several() {
     hub.progress(STREAM, Revision(12));
     answer(&mut hub, 50);
     assert_eq!(drain(&mut hub), [(NO_WATCH, vec![50])], "progress is that of the whole store");
+}
+
+#[test]
+fn a_watch_follows_the_one_target_that_has_its_keys() {
+    let mut hub = open(Hub::new);
+    watch(&mut hub, Source::ONLY, "b", "");
+    split(&mut hub, 9);
+    assert_eq!(hub.sources().collect::<Vec<_>>(), [Source::Partition(SECOND)]);
+    put(&mut hub, SECOND, 9, 12, "b");
+    assert_eq!((drain(&mut hub), questions(&mut hub)), (vec![(0, vec![12])], vec![]));
+}
+
+#[test]
+fn a_rule_reroutes_a_watch_that_a_split_has_moved_to_all_partitions() {
+    let mut hub = open(Hub::new);
+    watch(&mut hub, Source::ONLY, "a", "c");
+    split(&mut hub, 9);
+    let state = State { revision: Revision(12), ..State::FRESH };
+    hub.reroute(&|_| true, &state);
+    assert_eq!(hub.take_interests().len(), 2, "the watch is replaced, so that it reads history");
+    hub.reroute(&|_| true, &state);
+    assert_eq!(hub.take_interests(), []);
+}
+
+#[test]
+fn the_last_step_of_a_sealed_partition_ends_at_its_last_change_or_its_floor() {
+    let state = |floor| State { revision: Revision(50), compacted: Revision(floor), ..State::FRESH };
+    let changes = [Change { revision: Revision(12), events: Vec::new() }];
+    let ends = || {
+        [(3, Some(&changes[..])), (3, Some(&[][..])), (20, Some(&changes[..])), (20, None)]
+            .map(|(floor, changes)| watch_hub::sealed_step_end(Revision(9), &state(floor), changes).0)
+    };
+    assert_eq!(ends(), [12, 9, 20, 9]);
 }
 
 #[test]
@@ -170,7 +223,7 @@ fn progress_of_one_partition_reaches_the_present_of_the_whole_store() {
 #[test]
 fn an_idle_watch_is_told_the_present_of_the_whole_store() {
     let mut hub = hub();
-    let state = State { revision: Revision(9), compacted: Revision(3), keys: 0, ahead: 0 };
+    let state = State { revision: Revision(9), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: "a".into(), progress_notify: true, ..Create::default() };
     hub.create_in(Source::Partition(FIRST), STREAM, &create, &state, state.revision);
     assert_eq!(questions(&mut hub), []);
@@ -187,7 +240,7 @@ fn an_answer_to_a_question_from_before_the_watch_does_not_count() {
     let asked = questions(&mut hub);
     hub.cancel(STREAM, 0, Revision(9));
     // Now nobody watches: revision 10 is written, and not passed on.
-    let state = State { revision: Revision(10), compacted: Revision(3), keys: 0, ahead: 0 };
+    let state = State { revision: Revision(10), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: "a".into(), range_end: "c".into(), start: Revision(10), ..Create::default() };
     hub.create_in(Source::All, STREAM, &create, &state, state.revision);
     assert_eq!(drain(&mut hub), []);

@@ -68,7 +68,7 @@ impl Partitions {
         let states: Vec<_> = stores.map(|partition| partition.machine.state()).collect();
         let revision = states.iter().map(|state| state.revision).max().unwrap();
         let compacted = states.iter().map(|state| state.compacted).max().unwrap();
-        State { revision, compacted, keys: 0, ahead: 0 }
+        State { revision, compacted, ..State::FRESH }
     }
 }
 

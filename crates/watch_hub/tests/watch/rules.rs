@@ -25,7 +25,7 @@ fn hub() -> Hub {
 }
 
 fn at(revision: i64) -> State {
-    State { revision: Revision(revision), compacted: Revision(3), keys: 0, ahead: 0 }
+    State { revision: Revision(revision), compacted: Revision(3), ..State::FRESH }
 }
 
 fn watch(key: &'static str, range_end: &'static str, start: i64) -> Create {

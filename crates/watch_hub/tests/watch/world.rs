@@ -1,5 +1,5 @@
-//! A hub over a store, and clients that are fast, slow or gone; every step is drawn from a seed. `one_store` and
-//! `partitions` supply the store, its writes, and the mix of steps.
+//! A hub over a store, and clients that are fast, slow or gone; every step is drawn from a seed. `one_store`,
+//! `partitions` and `splits` supply the store, its writes, and the mix of steps.
 
 use std::time::Duration;
 

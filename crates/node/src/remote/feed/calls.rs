@@ -12,7 +12,8 @@ use std::time::Duration;
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::future::{Either, select};
-use mvcc::{Change, EventBudget, EventPage, EventQuery};
+use mvcc::{Change, EventBudget, EventPage, EventQuery, Reject};
+use watch_hub::{PageRead, Source};
 
 use super::member::{Feed, Fetch};
 use super::message::{History, Part, Request, Response, size_of_change};
@@ -71,11 +72,28 @@ pub async fn fetch(host: &impl Host, fetch: Fetch) -> Fetched {
     Fetched { fetch, result }
 }
 
-/// Reads a page of history from these partitions. It ends at `until` at the latest, which the revision oracle must have
-/// reached. This waits for as long as one of the partitions is unavailable.
+/// Reads a page of history for a hub. It is [postponed](PageRead::postponed) if one of its partitions has been split.
 ///
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response.
+pub async fn page(host: &impl Host, read: &PageRead) -> Result<Page, CallError> {
+    let partitions = host.feed(|feed| match read.source {
+        Source::Partition(partition) if !feed.partitions.contains(&partition) => None,
+        Source::Partition(_) | Source::All => Some(feed.partitions_of(read.source)),
+    });
+    let Some(partitions) = partitions else { return Ok(Ok(read.postponed())) };
+    match history(host, &partitions, &read.query, read.until, read.budget).await {
+        Err(CallError::Holder(HolderError::Rejected(Reject::Moved))) => Ok(Ok(read.postponed())),
+        page => page,
+    }
+}
+
+/// Reads a page of history from these partitions. It ends at `until` at the latest, which the revision oracle must have
+/// reached. This waits for as long as one of the partitions is unavailable or sealed.
+///
+/// # Errors
+/// If a holder's data is damaged, or one revision is too large for a response. [`Reject::Moved`] if a partition has
+/// been split.
 pub async fn history(
     host: &impl Host,
     partitions: &[GroupId],

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId, Revision};
 use mvcc::{State, View};
+use watch_hub::Step;
 
 /// The member that serves a feed call.
 pub trait Replicas {
     /// Runs `with` on the state that all calls share.
     fn holder<T>(&self, with: impl FnOnce(&mut Holder) -> T) -> T;
 
-    /// A view of a local replica, or `None` if this member has none.
+    /// A view of a local replica, which may be sealed, or `None` if this member has no readable one.
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>>;
 
     /// The revision up to which a local replica is complete. Views that are opened later contain all of it.
@@ -48,11 +49,21 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Records the state of a replica. Call this after a batch that has raised its compaction floor, before the next.
-    pub fn compacted(&mut self, partition: GroupId, state: &State) {
-        if state.compacted > self.compaction(partition).floor {
+    /// Records the state of a replica. Call this after a batch that has raised its compaction floor or has opened it as
+    /// the target of a split, before the next.
+    pub fn applied(&mut self, partition: GroupId, state: &State) {
+        // A target has the floor of its source before it has the revision of the source's newest write.
+        if state.compacted > self.compaction(partition).floor && !state.is_unopened() {
             self.compactions.insert(partition, Compaction { floor: state.compacted, newest: state.newest() });
         }
+    }
+
+    /// Empty steps that take the idle ones among these replicas up to their compaction floors. A host that has published
+    /// their steps directly publishes these last, so that its feed does not start below a floor.
+    pub fn idle_steps(&self, partitions: Vec<GroupId>) -> Vec<Step> {
+        let compactions = partitions.into_iter().map(|partition| (partition, self.compaction(partition)));
+        let idle = compactions.filter(|(_, compaction)| compaction.newest < compaction.floor);
+        idle.map(|(partition, idle)| Step::of(partition, idle.newest, idle.floor, Some(Vec::new()))).collect()
     }
 
     /// Forgets a replica that was deleted. Its successor may be at another floor.

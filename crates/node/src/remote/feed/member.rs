@@ -56,14 +56,14 @@ pub enum Settlement {
     Reached,
     /// Some are still being fetched.
     Pending,
-    /// The feed does not follow one of them, because no subscription needs it any more.
+    /// The feed does not follow one of them, because no subscription needs it any more, or it has been split.
     Abandoned,
 }
 
 /// A partition that the feed follows.
 #[derive(Debug, Default)]
-struct Followed {
-    cursor: Cursor,
+pub(super) struct Followed {
+    pub(super) cursor: Cursor,
     /// The best holder when `failed` was last emptied.
     best: Option<NodeId>,
     failed: BTreeSet<NodeId>,
@@ -81,13 +81,13 @@ struct Lane {
 /// What one member fetches for all its hubs and waiting requests.
 #[derive(Debug)]
 pub struct Feed {
-    /// All partitions of the cluster.
-    partitions: Vec<GroupId>,
-    subscriptions: Subscriptions,
-    followed: BTreeMap<GroupId, Followed>,
+    /// The live partitions of the cluster, in ascending order.
+    pub(super) partitions: Vec<GroupId>,
+    pub(super) subscriptions: Subscriptions,
+    pub(super) followed: BTreeMap<GroupId, Followed>,
     lanes: BTreeMap<NodeId, Lane>,
-    /// The highest revision in any step so far.
-    newest: Revision,
+    /// The highest revision in any step so far, or at which a cursor has started without a gap.
+    pub(super) newest: Revision,
     /// The partition rules up to this number have been applied locally.
     pub(super) rules: u32,
     last_number: u64,
@@ -269,6 +269,10 @@ impl Feed {
 }
 
 impl Followed {
+    pub(super) fn at(after: Revision, settle_at: Revision) -> Self {
+        Self { cursor: Cursor { after, settle_at }, ..Self::default() }
+    }
+
     /// The best holder that has not failed. Failures are forgotten when the leader changes, and after a backoff once
     /// all holders have failed. Returning to a failed holder any sooner would stall the partition again and again.
     fn choose(&mut self, candidates: &[NodeId], now: Instant) -> Option<NodeId> {

@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `member` | the cursors of a member, and the fetches that it sends to each holder |
 //! | `subscriptions`, `filter` | the partitions and keys that it needs |
+//! | `switch` | continues on the targets of a partition that has been split |
 //! | `calls` | one fetch, and one page of history over several holders |
 //! | `poll`, `holder` | serves a call from local replicas; what the calls on one holder share |
 //! | `message` | requests and responses |
@@ -27,6 +28,7 @@ mod member;
 mod message;
 mod poll;
 mod subscriptions;
+mod switch;
 
 #[cfg(test)]
 mod random_walk;
@@ -35,7 +37,7 @@ mod test_cluster;
 #[cfg(test)]
 mod tests;
 
-pub use calls::{Fetched, Host, Page, fetch, history};
+pub use calls::{Fetched, Host, Page, fetch, history, page};
 pub use holder::{Holder, Replicas};
 pub use member::{Feed, Fetch, Settlement};
 pub use poll::{Next, POLL_TIMEOUT, Poll};

@@ -3,6 +3,9 @@
 //! Invariant: a response reaches only to a revision up to which the replica is complete. The holder never takes the
 //! caller's word for a revision. It passes a read barrier of its own, which continues after the call has ended, so that
 //! frequent changes of one partition cannot keep another from being settled.
+//!
+//! A sealed replica is never complete, because its targets may have accepted writes. It is reported as stalled, and the
+//! other partitions of the fetch continue. Completeness is read before the view that shows whether it is sealed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -55,6 +58,7 @@ struct Partition {
     /// The call needs the replica to be complete up to this revision.
     settle_at: Revision,
     has_barrier: bool,
+    is_sealed: bool,
     /// For a fetch: what has been read so far.
     part: Part,
 }
@@ -89,6 +93,7 @@ impl Poll {
             group,
             settle_at,
             has_barrier: false,
+            is_sealed: false,
             part: Part::empty(after),
         };
         Ok(Self { kind, partitions: partitions.iter().zip(cursors).map(partition).collect() })
@@ -160,14 +165,13 @@ impl Poll {
                 replicas.holder(|holder| holder.latest.retain(|member, latest| (*member, *latest) != (from, number)));
                 let part = |partition: Partition| {
                     let is_unsettled = is_timed_out && partition.part.through < partition.settle_at;
-                    Part { is_stalled: is_unsettled || leaderless.contains(&partition.group), ..partition.part }
+                    let is_stalled = is_unsettled || partition.is_sealed || leaderless.contains(&partition.group);
+                    Part { is_stalled, ..partition.part }
                 };
                 self.partitions.into_iter().map(part).collect()
             }
             Kind::History(_, Some(page)) => page,
-            Kind::History(_, None) => {
-                return Err(HolderError::Unavailable("sinew: a partition of the watch is unavailable".to_owned()));
-            }
+            Kind::History(_, None) => return Err(unavailable()),
         };
         // These are read last, so that they include everything that precedes the changes.
         let (rules, checks_permissions) = (replicas.newest_rule(), replicas.checks_permissions());
@@ -176,10 +180,10 @@ impl Poll {
 
     /// Whether a fetch has read something that its caller needs without delay.
     fn has_response(&self, replicas: &impl Replicas) -> bool {
-        let is_urgent = |Partition { group, part, .. }: &Partition| {
+        let is_urgent = |Partition { group, part, is_sealed, .. }: &Partition| {
             // If the caller lost this response, it could not continue from a cursor below the floor.
             let floor = || replicas.holder(|holder| holder.compaction(*group).floor);
-            part.has_news() || (part.through > part.after && part.after < floor())
+            *is_sealed || part.has_news() || (part.through > part.after && part.after < floor())
         };
         let settling = || self.partitions.iter().filter(|partition| partition.settle_at > partition.part.after);
         let is_settled = settling().all(|partition| partition.part.through >= partition.settle_at);
@@ -208,7 +212,7 @@ impl Partition {
     }
 
     fn has_unread(&self, replicas: &impl Replicas) -> bool {
-        !self.part.has_news() && self.complete_to(replicas) > self.part.through
+        !self.is_sealed && !self.part.has_news() && self.complete_to(replicas) > self.part.through
     }
 
     /// Extends the part, which has no changes yet. Returns the size of those that it has afterwards.
@@ -216,6 +220,13 @@ impl Partition {
         let complete = self.complete_to(replicas);
         let (view, state) = open(replicas, self.group)?;
         let mut complete = complete.max(state.revision).max(state.compacted);
+        if state.is_sealed() {
+            if planted(Defect::SealedAdvancesWatches) {
+                self.part.through = complete;
+            }
+            self.is_sealed = true;
+            return Ok(0);
+        }
         if planted(Defect::FeedNewestWrite) {
             complete = complete.max(state.newest());
         }
@@ -263,6 +274,9 @@ fn read_history(
     for partition in partitions {
         until = until.min(partition.complete_to(replicas));
         let (view, state) = open(replicas, partition.group)?;
+        if state.is_sealed() {
+            return Err(unavailable());
+        }
         if history.query.from < state.compacted {
             parts.push(Part { through: Revision(state.compacted.0 - 1), changes: None, ..start });
             continue;
@@ -284,6 +298,10 @@ fn open(replicas: &impl Replicas, partition: GroupId) -> Result<(Box<dyn View>, 
     let view = replicas.view(partition).ok_or(HolderError::NotHere)?;
     let state = mvcc::state(&*view).map_err(|fault| damaged(&fault))?;
     Ok((view, state))
+}
+
+fn unavailable() -> HolderError {
+    HolderError::Unavailable("sinew: a partition of the watch is unavailable".to_owned())
 }
 
 fn damaged(fault: &Fault) -> HolderError {

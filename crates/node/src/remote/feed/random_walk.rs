@@ -1,4 +1,5 @@
-//! Random walks of a feed and a hub against lagging replicas, moves, compactions, and late, lost or repeated responses.
+//! Random walks of a feed and a hub against lagging replicas, moves, splits, compactions, and late, lost or repeated
+//! responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,32 +7,35 @@ use std::time::Duration;
 use base::planted::plant;
 use base::{Defect, GroupId, Prng, Revision};
 use futures_util::FutureExt as _;
-use mvcc::{EventBudget, State};
-use watch_hub::{Config, Create, Hub, Next, Question, ResponseKind, Source, Step, StreamId};
+use mvcc::{EventBudget, Span, State};
+use watch_hub::{Config, Create, Hub, KeyMap as _, Next, PageRead, Question, ResponseKind, Step, StreamId};
 
-use super::test_cluster::{Cluster, HOLDERS, PARTITIONS, partition_of};
-use super::{Fetch, Fetched, Poll, Settlement, history};
+use super::test_cluster::{Cluster, HOLDERS, KEYS, PARTITIONS};
+use super::{Fetch, Fetched, Poll, Settlement, page};
 use crate::remote::{CallError, CallFailure};
 
 const SEEDS: u64 = 400;
-const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+/// The keys of watches: each key, those of each founding partition, and all.
+const SPANS: [(&str, &str); 7] = [("a", ""), ("b", ""), ("c", ""), ("d", ""), ("a", "c"), ("c", "e"), ("a", "e")];
 
 /// A watch on a stream of its own.
 struct Watch {
-    /// `None` is every key.
-    key: Option<&'static str>,
+    span: Span,
     start: Revision,
     events: Vec<(Revision, Vec<u8>)>,
     /// It was told that it has everything up to here.
     covered: Revision,
     is_open: bool,
+    /// The page that no holder has served yet.
+    read: Option<PageRead>,
 }
 
 struct Walk {
     prng: Prng,
+    has_splits: bool,
     cluster: Cluster,
     hub: Hub,
-    /// Every write, in the order in which watches deliver them.
+    /// Every accepted write, in the order of revisions and keys.
     writes: Vec<(Revision, &'static str)>,
     watches: Vec<Watch>,
     polls: Vec<(Fetch, Poll)>,
@@ -53,7 +57,7 @@ impl Walk {
         };
         let (writes, watches, polls, responses, questions, cursors) = Default::default();
         let (prng, cluster, hub) = (Prng::new(seed), Cluster::new(), new_hub(config));
-        Self { prng, cluster, hub, writes, watches, polls, responses, questions, cursors }
+        Self { prng, has_splits: seed % 2 == 1, cluster, hub, writes, watches, polls, responses, questions, cursors }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -61,7 +65,7 @@ impl Walk {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        match self.below(16) {
+        match self.below(if self.has_splits { 17 } else { 16 }) {
             0 => self.write(),
             1 if self.below(2) == 0 => self.write(),
             1 => drop(self.cluster.write(&[])),
@@ -73,7 +77,7 @@ impl Walk {
                 self.cluster.move_to(holder);
             }
             3..=5 => {
-                let (holder, partition, count) = (HOLDERS[self.below(3)], PARTITIONS[self.below(2)], self.below(8));
+                let (holder, partition, count) = (HOLDERS[self.below(3)], self.some_partition(), self.below(8));
                 self.cluster.apply(holder, partition, count);
             }
             6 if self.watches.len() < 6 && self.below(3) == 0 => self.create(),
@@ -97,39 +101,73 @@ impl Walk {
                 self.receive(fetched)?;
             }
             14 | 15 => self.deliver(),
+            16 => self.split(),
             _ => {}
         }
         Ok(())
     }
 
+    /// A partition that is live in the cluster, or in the map of the member.
+    fn some_partition(&mut self) -> GroupId {
+        let partitions = [self.cluster.map.borrow().live(), self.cluster.followed.borrow().live()].concat();
+        partitions[self.below(partitions.len())]
+    }
+
+    /// Takes the next step of a split. The member follows late, and sometimes several splits at once.
+    fn split(&mut self) {
+        match (self.cluster.sealed.get(), self.below(4)) {
+            (None, 0) => {
+                let key = KEYS[self.below(4)];
+                let source = self.cluster.map.borrow().home_of(key);
+                self.cluster.seal(source);
+            }
+            (Some(_), 0) => self.cluster.abort(),
+            (Some(_), 1 | 2) => self.cluster.switch(),
+            (None, 1) | (Some(_), _) => self.follow(),
+            (None, _) => {}
+        }
+    }
+
+    fn follow(&mut self) {
+        if self.cluster.map.borrow().live() != self.cluster.followed.borrow().live() {
+            self.cluster.follow(&mut self.hub);
+            // A partition that was not followed may continue at a later revision.
+            self.cursors.clear();
+        }
+    }
+
     fn write(&mut self) {
         let keys = if self.below(5) == 0 { vec!["b", "c"] } else { vec![KEYS[self.below(4)]] };
-        let revision = self.cluster.write(&keys);
+        self.write_keys(keys);
+    }
+
+    fn write_keys(&mut self, mut keys: Vec<&'static str>) {
+        let (revision, map) = (self.cluster.write(&keys), self.cluster.map.borrow().clone());
         if self.below(2) == 0 {
             for holder in HOLDERS {
-                self.cluster.apply(holder, partition_of(keys[0]), usize::MAX);
+                self.cluster.apply(holder, map.home_of(keys[0]), usize::MAX);
             }
         }
+        keys.retain(|key| self.cluster.sealed.get().is_none_or(|(source, _)| source != map.home_of(key)));
         self.writes.extend(keys.into_iter().map(|key| (revision, key)));
     }
 
     fn create(&mut self) {
-        let (key, now) = (KEYS.get(self.below(5)).copied(), self.cluster.oracle.get());
+        let (span, now) = (SPANS[self.below(SPANS.len())], self.cluster.oracle.get());
         let start = Revision((now.0 + 1 - self.below(6) as i64).max(1));
-        self.create_at(key, start);
+        self.create_at(span, start);
     }
 
-    fn create_at(&mut self, key: Option<&'static str>, start: Revision) {
+    fn create_at(&mut self, (key, range_end): (&'static str, &'static str), start: Revision) {
         let now = self.cluster.oracle.get();
-        let (source, create) = match key {
-            Some(key) => (Source::Partition(partition_of(key)), Create { key: key.into(), start, ..Create::default() }),
-            None => (Source::All, Create { range_end: "\0".into(), start, ..Create::default() }),
-        };
+        let create = Create { key: key.into(), range_end: range_end.into(), start, ..Create::default() };
+        let span = Span::new(&create.key, &create.range_end);
+        let source = self.cluster.followed.borrow().source_of(&span, start);
         let stream = StreamId(self.watches.len() as u64);
         self.hub.open(stream, self.cluster.now.get());
         self.hub.create_in(source, stream, &create, &State { revision: now, ..State::FRESH }, now);
         self.cluster.feed.borrow_mut().update_hub(0, &mut self.hub);
-        self.watches.push(Watch { key, start, events: Vec::new(), covered: Revision(0), is_open: true });
+        self.watches.push(Watch { span, start, events: Vec::new(), covered: Revision(0), is_open: true, read: None });
     }
 
     fn send(&mut self) {
@@ -163,10 +201,10 @@ impl Walk {
     fn check_step(&mut self, step: &Step) -> Result<(), String> {
         let (cursor, is_first) = (self.cursors.insert(step.group, step.after), step.before == Revision(0));
         let is_old = step.changes.iter().flatten().any(|change| change.revision <= step.before);
-        if is_old || step.after <= step.before || (!is_first && cursor != Some(step.before)) {
+        if is_old || step.after <= step.before || (!is_first && cursor.is_some_and(|end| end != step.before)) {
             return Err(format!("overlap: {step:?} follows {cursor:?}"));
         }
-        let has_write = self.writes.iter().any(|(at, key)| *at > step.before && partition_of(key) == step.group);
+        let has_write = self.cluster.newest.borrow().get(&step.group).is_some_and(|newest| *newest > step.before);
         if step.changes.is_none() && !is_first && !has_write {
             return Err(format!("needless gap: {step:?}"));
         }
@@ -179,7 +217,8 @@ impl Walk {
             self.questions.push((question, self.cluster.oracle.get()));
         }
         for (question, revision) in std::mem::take(&mut self.questions) {
-            match self.cluster.feed.borrow_mut().settle(&question.groups(&PARTITIONS), revision) {
+            let groups = question.groups(&self.cluster.followed.borrow().live());
+            match self.cluster.feed.borrow_mut().settle(&groups, revision) {
                 Settlement::Reached => self.hub.answered(&question, Some(revision), self.cluster.now.get()),
                 Settlement::Abandoned => self.hub.answered(&question, None, self.cluster.now.get()),
                 Settlement::Pending => self.questions.push((question, revision)),
@@ -191,6 +230,10 @@ impl Walk {
     fn drain(&mut self, number: usize) {
         let (stream, watch) = (StreamId(number as u64), &mut self.watches[number]);
         loop {
+            // If no holder can serve the page, the watch stalls until the next call.
+            if let Some(page) = watch.read.as_ref().and_then(|read| page(&self.cluster, read).now_or_never()) {
+                self.hub.page(stream, watch.read.take().unwrap().watcher, page.unwrap());
+            }
             match self.hub.next(stream) {
                 Next::Response(response) => match response.kind {
                     ResponseKind::Events { events, .. } => {
@@ -201,41 +244,44 @@ impl Walk {
                     ResponseKind::Created => {}
                     _ => watch.is_open = false,
                 },
-                Next::Read(read) => {
-                    let partitions = self.cluster.feed.borrow().partitions_of(read.source);
-                    let page = history(&self.cluster, &partitions, &read.query, read.until, read.budget);
-                    // If no holder can serve the page, the watch stalls.
-                    if let Some(page) = page.now_or_never() {
-                        self.hub.page(stream, read.watcher, page.unwrap());
-                    }
-                }
+                Next::Read(read) => watch.read = Some(read),
                 Next::Yield => {}
                 Next::Wait => return,
             }
         }
     }
 
+    /// Requests progress for every watch, and completes one round of fetches.
+    fn exchange(&mut self, last: Revision) -> Result<(), String> {
+        (0..self.watches.len()).for_each(|number| self.hub.progress(StreamId(number as u64), last));
+        self.deliver();
+        self.send();
+        while !self.polls.is_empty() {
+            self.serve(0, true, false);
+        }
+        std::mem::take(&mut self.responses).into_iter().try_for_each(|fetched| self.receive(fetched))
+    }
+
     /// Runs without faults until every open watch must have reached the last revision.
     fn finish(&mut self) -> Result<(), String> {
-        let last = self.cluster.write(&[]);
-        for _ in 0..12 {
-            (0..self.watches.len()).for_each(|number| self.hub.progress(StreamId(number as u64), last));
-            self.deliver();
-            self.send();
-            while !self.polls.is_empty() {
-                self.serve(0, true, false);
-            }
-            std::mem::take(&mut self.responses).into_iter().try_for_each(|fetched| self.receive(fetched))?;
+        if self.cluster.sealed.get().is_some() {
+            self.cluster.abort();
         }
-        for Watch { key, start, events, covered, is_open } in &self.watches {
-            let due = self.writes.iter().filter(|(at, _)| (start..=covered).contains(&at));
-            let due = due.filter(|(_, written)| key.is_none_or(|key| key == *written));
+        self.cluster.apply_where_sealed();
+        self.follow();
+        let last = self.cluster.write(&[]);
+        (0..12).try_for_each(|_| self.exchange(last))?;
+        for Watch { span, start, events, covered, is_open, read } in &mut self.watches {
+            // The order within a revision is that of the partitions.
+            events.chunk_by_mut(|one, other| one.0 == other.0).for_each(<[_]>::sort);
+            let due = self.writes.iter().filter(|(at, _)| (*start..=*covered).contains(at));
+            let due = due.filter(|(_, written)| span.contains(written.as_bytes()));
             let due: Vec<_> = due.map(|(at, key)| (*at, key.as_bytes().to_vec())).collect();
             if *events != due {
                 return Err(format!("wrong events: {events:?} instead of {due:?}"));
             }
             if *is_open && *covered < last {
-                return Err(format!("stalled: at {covered} of {last}"));
+                return Err(format!("stalled: {span:?} at {covered} of {last}, reading {read:?}"));
             }
         }
         Ok(())
@@ -259,7 +305,7 @@ fn watches_receive_every_event_once_and_in_order() {
 #[test]
 fn an_adopted_hub_misses_no_event_and_keeps_the_watch_of_an_idle_partition() {
     let mut walk = Walk::new(0, Hub::over_partitions);
-    walk.create_at(Some("a"), Revision(2));
+    walk.create_at(("a", ""), Revision(2));
     walk.cluster.write(&["c"]);
     walk.cluster.compact(walk.cluster.write(&["c"]));
     // The replica has stopped publishing before the hub is adopted.
@@ -269,6 +315,39 @@ fn an_adopted_hub_misses_no_event_and_keeps_the_watch_of_an_idle_partition() {
     walk.finish().unwrap();
     assert!(walk.watches[0].is_open);
     assert_eq!(walk.watches[0].events, [(Revision(4), b"a".to_vec())]);
+}
+
+#[test]
+fn watches_of_an_idle_source_continue_below_the_floor_on_one_target_or_on_several() {
+    let mut walk = Walk::new(0, Hub::over_partitions);
+    walk.create_at(("a", ""), Revision(2));
+    walk.create_at(("a", "c"), Revision(2));
+    walk.cluster.write(&["c"]);
+    walk.cluster.compact(walk.cluster.write(&["c"]));
+    walk.cluster.seal(PARTITIONS[0]);
+    walk.write_keys(vec!["a"]);
+    walk.cluster.switch();
+    walk.write_keys(vec!["a"]);
+    walk.write_keys(vec!["b"]);
+    walk.cluster.feed.borrow_mut().adopt_hub(0, &mut walk.hub);
+    walk.finish().unwrap();
+    let ends: Vec<_> = walk.watches.iter().map(|watch| (watch.is_open, watch.events.len())).collect();
+    assert_eq!(ends, [(true, 1), (true, 2)]);
+}
+
+#[test]
+fn a_sealed_partition_delays_no_event_of_another() {
+    let mut walk = Walk::new(0, Hub::with_interests);
+    walk.create_at(("a", ""), Revision(2));
+    walk.create_at(("c", ""), Revision(2));
+    walk.finish().unwrap();
+    walk.cluster.seal(PARTITIONS[0]);
+    walk.write_keys(vec!["a", "c"]);
+    for _ in 0..4 {
+        walk.exchange(walk.cluster.oracle.get()).unwrap();
+    }
+    let covered: Vec<_> = walk.watches.iter().map(|watch| watch.covered.0).collect();
+    assert_eq!(covered, [2, 4]);
 }
 
 /// F1 needs an open transaction, and is found by the simulator.
@@ -281,6 +360,7 @@ fn planted_defects_are_found() {
         (Defect::FeedOldFilter, "wrong events"),
         (Defect::FeedKeepsRecent, "wrong events"),
         (Defect::FeedIdleCompacted, "needless gap"),
+        (Defect::SealedAdvancesWatches, "wrong events"),
     ] {
         plant(Some(defect));
         let is_found = (0..SEEDS).any(|seed| walk(seed).is_err_and(|error| error.starts_with(symptom)));

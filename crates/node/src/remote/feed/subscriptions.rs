@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::GroupId;
 use mvcc::{Span, prefix_overlaps};
 use watch_hub::{Source, WatcherId};
 
@@ -70,6 +71,23 @@ impl Subscriptions {
         // Another order of insertion may merge other ranges.
         self.generation += u64::from(!self.filter.covers(&filter));
         self.filter = filter;
-        Some(self.all.values().map(|(source, _)| *source).collect())
+        Some(self.sources())
+    }
+
+    pub(super) fn sources(&self) -> BTreeSet<Source> {
+        self.all.values().map(|(source, _)| *source).collect()
+    }
+
+    pub(super) fn set_source(&mut self, subscriber: Subscriber, source: Source) {
+        self.all.entry(subscriber).and_modify(|(current, _)| *current = source);
+    }
+
+    /// Finds new sources for the subscriptions to a partition that is not among the `live` ones, which are sorted.
+    pub(super) fn leave_retired(&mut self, live: &[GroupId], source_of: impl Fn(&Span) -> Source) {
+        for (source, span) in self.all.values_mut() {
+            if matches!(source, Source::Partition(partition) if live.binary_search(partition).is_err()) {
+                *source = source_of(span);
+            }
+        }
     }
 }

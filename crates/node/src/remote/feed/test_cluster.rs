@@ -1,5 +1,5 @@
-//! A cluster for tests of the feed. Member 1 has a feed and no replica. Members 2 to 4 hold both partitions, and each
-//! replica applies its log only when it is told to, or for a read barrier.
+//! A cluster for tests of the feed. Member 1 has a feed and no replica. Members 2 to 4 hold all partitions, and each
+//! replica applies its log only when it is told to, or for a read barrier. Member 1 follows splits when it is told to.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,19 +8,60 @@ use std::time::Duration;
 
 use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, Compact, Engine as _, GroupEngine, Machine, MemEngine, Put, Space, View};
+use mvcc::{
+    Command, Compact, Engine as _, EventBudget, GroupEngine, Machine, MemEngine, Put, SourceReader, Space, Span,
+    SplitState, SplitStep, View,
+};
+use watch_hub::{Hub, KeyMap, Source};
 
 use super::message::Response;
 use super::{Feed, Fetch, Fetched, Holder, Host, Next, Poll, Replicas};
-use crate::remote::{Call, CallFailure, Caller, Holders, Locator, Reply};
+use crate::remote::{Call, CallFailure, Caller, HolderError, Holders, Locator, Reply};
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 pub(super) const HOLDERS: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
+pub(super) const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const ME: NodeId = NodeId(1);
 
-/// Keys from `c` on are in the second partition.
+/// The founding partition of a key. Keys from `c` on are in the second one.
 pub(super) fn partition_of(key: &str) -> GroupId {
     PARTITIONS[usize::from(key >= "c")]
+}
+
+/// The two targets of each split. The parity of a key's letter chooses between them.
+#[derive(Clone, Default)]
+pub(super) struct Map(BTreeMap<GroupId, [GroupId; 2]>);
+
+impl Map {
+    pub(super) fn live(&self) -> Vec<GroupId> {
+        let live: BTreeSet<_> = PARTITIONS.into_iter().flat_map(|root| self.successors(root)).collect();
+        live.into_iter().collect()
+    }
+
+    pub(super) fn home_of(&self, key: &str) -> GroupId {
+        let mut partition = partition_of(key);
+        while let Some(targets) = self.0.get(&partition) {
+            partition = target_of(*targets, key.as_bytes());
+        }
+        partition
+    }
+}
+
+impl KeyMap for Map {
+    fn successors(&self, partition: GroupId) -> Vec<GroupId> {
+        let of_targets = |targets: &[GroupId; 2]| targets.iter().flat_map(|target| self.successors(*target)).collect();
+        self.0.get(&partition).map_or(vec![partition], of_targets)
+    }
+
+    fn source_of(&self, span: &Span, _: Revision) -> Source {
+        let mut homes = KEYS.into_iter().filter(|key| span.contains(key.as_bytes())).map(|key| self.home_of(key));
+        let first = homes.next().unwrap();
+        if homes.all(|home| home == first) { Source::Partition(first) } else { Source::All }
+    }
+}
+
+fn target_of(targets: [GroupId; 2], key: &[u8]) -> GroupId {
+    targets[usize::from(key[0] % 2)]
 }
 
 struct Replica {
@@ -28,6 +69,22 @@ struct Replica {
     machine: Machine,
     applied: usize,
     complete_to: Revision,
+}
+
+impl Replica {
+    fn new(group: GroupId) -> Self {
+        let engine = GroupEngine::new(Arc::new(MemEngine::new()), Space::of(group).unwrap());
+        let machine = Machine::open(&engine).unwrap();
+        Self { engine, machine, applied: 0, complete_to: Revision(0) }
+    }
+
+    fn apply(&mut self, command: &Bytes) {
+        let mut apply = self.machine.begin(self.engine.view()).unwrap();
+        apply.command(command, false).unwrap();
+        self.engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
+        self.applied += 1;
+        self.complete_to = self.complete_to.max(self.machine.state().revision);
+    }
 }
 
 pub(super) struct Member {
@@ -41,6 +98,15 @@ pub(super) struct Member {
 pub(super) struct Cluster {
     pub(super) oracle: Cell<Revision>,
     logs: RefCell<BTreeMap<GroupId, Vec<Bytes>>>,
+    /// The map of the cluster, and the one that member 1 follows.
+    pub(super) map: RefCell<Map>,
+    pub(super) followed: RefCell<Map>,
+    /// The partition that is sealed, and the oracle's revision at the seal, which also numbers the attempt.
+    pub(super) sealed: Cell<Option<(GroupId, Revision)>>,
+    /// The revision of the last stamped command of each partition, or that of its source.
+    pub(super) newest: RefCell<BTreeMap<GroupId, Revision>>,
+    /// The members that serve the partitions.
+    holders: RefCell<Vec<NodeId>>,
     pub(super) members: BTreeMap<NodeId, Member>,
     pub(super) feed: RefCell<Feed>,
     locator: RefCell<Locator>,
@@ -52,12 +118,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new() -> Self {
         let member = |id| {
-            let shared = Arc::new(MemEngine::new());
-            let replica = |group| {
-                let engine = GroupEngine::new(Arc::clone(&shared), Space::of(group).unwrap());
-                let machine = Machine::open(&engine).unwrap();
-                (group, Replica { engine, machine, applied: 0, complete_to: Revision(0) })
-            };
+            let replica = |group| (group, Replica::new(group));
             let (holder, leaderless, newest_rule, has_users) = Default::default();
             (
                 id,
@@ -76,6 +137,11 @@ impl Cluster {
         Self {
             oracle: Cell::new(Revision(1)),
             logs: RefCell::new(PARTITIONS.map(|partition| (partition, Vec::new())).into()),
+            map: RefCell::default(),
+            followed: RefCell::default(),
+            sealed: Cell::new(None),
+            newest: RefCell::default(),
+            holders: RefCell::new(HOLDERS.to_vec()),
             members: HOLDERS.map(member).into(),
             feed: RefCell::new(Feed::new(PARTITIONS.to_vec())),
             locator: RefCell::new(locator),
@@ -85,18 +151,88 @@ impl Cluster {
         }
     }
 
-    /// Writes at most one key in each partition, at the next revision.
+    /// Writes at most one key in each partition, at the next revision. A sealed partition rejects its key.
     pub(super) fn write(&self, keys: &[&'static str]) -> Revision {
         self.oracle.set(Revision(self.oracle.get().0 + 1));
         for &key in keys {
             let put = Command::Put(Put { key: key.into(), ..Put::default() }).encode();
-            self.logs.borrow_mut().entry(partition_of(key)).or_default().push(mvcc::stamp(&put, self.oracle.get()));
+            let partition = self.map.borrow().home_of(key);
+            self.logs.borrow_mut().entry(partition).or_default().push(mvcc::stamp(&put, self.oracle.get()));
+            self.newest.borrow_mut().insert(partition, self.oracle.get());
         }
         self.oracle.get()
     }
 
+    /// Compacts at a revision, or at the newest one at which all partitions can have settled.
     pub(super) fn compact(&self, revision: Revision) {
+        let revision = self.sealed.get().map_or(revision, |(_, sealed_at)| sealed_at.min(revision));
         self.logs.borrow_mut().values_mut().for_each(|log| log.push(Command::Compact(Compact { revision }).encode()));
+    }
+
+    pub(super) fn seal(&self, source: GroupId) {
+        let sealed_at = self.write(&[]);
+        self.sealed.set(Some((source, sealed_at)));
+        self.propose(source, SplitStep::Begin { attempt: sealed_at.0 as u64, rules: 0 });
+        self.propose(source, SplitStep::Seal { attempt: sealed_at.0 as u64 });
+    }
+
+    pub(super) fn abort(&self) {
+        let (source, sealed_at) = self.sealed.take().unwrap();
+        self.propose(source, SplitStep::Reopen { attempt: sealed_at.0 as u64 });
+    }
+
+    /// Copies the sealed partition into two targets, which every holder opens, and changes the map of the cluster.
+    pub(super) fn switch(&self) {
+        let (source, sealed_at) = self.sealed.take().unwrap();
+        let mut copied = Replica::new(source);
+        self.logs.borrow()[&source].iter().for_each(|command| copied.apply(command));
+        let split = copied.machine.state().split;
+        let first = self.logs.borrow().len() as u64 + 1;
+        let (targets, mut cursors) = ([first, first + 1].map(GroupId), BTreeMap::new());
+        for target in targets {
+            for member in self.members.values() {
+                member.replicas.borrow_mut().insert(target, Replica::new(target));
+            }
+            self.propose(target, SplitStep::Receive { floor: split.source().unwrap().floor });
+            self.apply(HOLDERS[0], target, 1);
+            let received = self.members[&HOLDERS[0]].replicas.borrow()[&target].machine.state().split;
+            let SplitState::Receiving(cursor) = received else { panic!("a target is {received:?}") };
+            cursors.insert(target, cursor);
+        }
+        let (mut reader, budget) =
+            (SourceReader::new(sealed_at.0 as u64), EventBudget { events_max: 999, bytes_max: 99_999 });
+        let page =
+            reader.read(&*copied.engine.view(), &cursors, &|key| target_of(targets, key), budget).unwrap().unwrap();
+        page.changes.into_iter().for_each(|(target, changes)| self.propose(target, SplitStep::Copy(changes)));
+        for target in targets {
+            self.propose(target, SplitStep::Open(page.opening.clone().unwrap()));
+            HOLDERS.into_iter().for_each(|holder| self.apply(holder, target, usize::MAX));
+            self.newest.borrow_mut().insert(target, split.final_revision().unwrap());
+        }
+        self.propose(source, SplitStep::Retire);
+        self.map.borrow_mut().0.insert(source, targets);
+        self.place();
+    }
+
+    /// Lets the sealed replicas learn how their attempts have ended. No read barrier would make them.
+    pub(super) fn apply_where_sealed(&self) {
+        for (holder, member) in &self.members {
+            for partition in self.logs.borrow().keys() {
+                if member.replicas.borrow()[partition].machine.state().is_sealed() {
+                    self.apply(*holder, *partition, usize::MAX);
+                }
+            }
+        }
+    }
+
+    /// Makes member 1 follow all splits so far.
+    pub(super) fn follow(&self, hub: &mut Hub) {
+        self.followed.replace(self.map.borrow().clone());
+        self.feed.borrow_mut().switch(&*self.map.borrow(), self.oracle.get(), &mut [(0, hub)]);
+    }
+
+    fn propose(&self, partition: GroupId, step: SplitStep) {
+        self.logs.borrow_mut().entry(partition).or_default().push(Command::Split(Box::new(step)).encode());
     }
 
     /// Applies at most `count` further commands on one replica.
@@ -105,18 +241,19 @@ impl Cluster {
         let mut replicas = member.replicas.borrow_mut();
         let replica = replicas.get_mut(&partition).unwrap();
         for command in self.logs.borrow()[&partition].iter().skip(replica.applied).take(count) {
-            let mut apply = replica.machine.begin(replica.engine.view()).unwrap();
-            apply.command(command, false).unwrap();
-            replica.engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
-            replica.applied += 1;
-            replica.complete_to = replica.complete_to.max(replica.machine.state().revision);
-            member.holder.borrow_mut().compacted(partition, &replica.machine.state());
+            replica.apply(command);
+            member.holder.borrow_mut().applied(partition, &replica.machine.state());
         }
     }
 
-    /// Makes one member the only holder of both partitions.
+    /// Makes one member the only holder of all partitions.
     pub(super) fn move_to(&self, holder: NodeId) {
-        let table = PARTITIONS.into_iter().map(|partition| (partition, vec![holder])).collect();
+        self.holders.replace(vec![holder]);
+        self.place();
+    }
+
+    fn place(&self) {
+        let table = self.logs.borrow().keys().map(|partition| (*partition, self.holders.borrow().clone())).collect();
         self.locator.borrow_mut().update(ClusterVersion::REMOTE_CALLS, Holders::Table(table));
     }
 
@@ -130,6 +267,10 @@ impl Cluster {
 
     /// Runs a call until it can respond or has to wait. Its read barriers pass at once.
     pub(super) fn run(&self, holder: NodeId, poll: &mut Poll) -> Next {
+        self.try_run(holder, poll).unwrap()
+    }
+
+    fn try_run(&self, holder: NodeId, poll: &mut Poll) -> Result<Next, HolderError> {
         let member = &self.members[&holder];
         for partition in poll.take_barriers(member) {
             self.apply(holder, partition, usize::MAX);
@@ -137,9 +278,9 @@ impl Cluster {
             member.holder.borrow_mut().barrier_ended(partition);
         }
         while poll.next(member) == Next::Read {
-            poll.read(member).unwrap();
+            poll.read(member)?;
         }
-        poll.next(member)
+        Ok(poll.next(member))
     }
 
     pub(super) fn finish(&self, fetch: Fetch, poll: Poll) -> Fetched {
@@ -190,8 +331,8 @@ impl Caller for Cluster {
 
     async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
         let mut poll = self.start(to, call);
-        self.run(to, &mut poll);
-        Ok(Reply { leaders: Vec::new(), result: poll.finish(&self.members[&to]) })
+        let result = self.try_run(to, &mut poll).and_then(|_| poll.finish(&self.members[&to]));
+        Ok(Reply { leaders: Vec::new(), result })
     }
 
     async fn pause(&self, _: Duration) {

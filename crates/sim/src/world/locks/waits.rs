@@ -1,13 +1,13 @@
 //! The contenders that wait for the key ahead of theirs.
 //!
 //! Invariant: a contender is woken by the deletion of that key. It is checked against the local replica, which may lag,
-//! whenever that changes. In runs with remote calls it also subscribes to the key, reads it linearizably, and reads it
+//! whenever that changes. On a node with a feed it also subscribes to the key, reads it linearizably, and reads it
 //! again only when the feed wakes it. Without a local replica, a change that the feed loses therefore leaves it
 //! waiting, which fails a run without faults.
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Change, Span};
+use mvcc::{Change, ReadError, Reject, Span};
 use node::recipe;
 
 use super::LockStep;
@@ -28,7 +28,7 @@ const OVERDUE_MAX: u64 = 4;
 impl World<'_> {
     pub(super) fn begin_wait(&mut self, machine: usize, ticket: u64, key: Bytes, created: Revision) {
         self.counters.count(Counter::LockWaits);
-        let subscription = self.config.remote_calls.then(|| self.subscribe(machine, Span::Key(key.clone())));
+        let subscription = self.has_feed(machine).then(|| self.subscribe(machine, Span::Key(key.clone())));
         let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
         contender.state = ContenderState::Waiting(Wait { key, created, subscription, check: Check::Idle });
         if subscription.is_none() {
@@ -38,6 +38,21 @@ impl World<'_> {
             self.schedule_lock_step(machine, AUDIT_INTERVAL_US, LockStep::Audit { ticket, created, overdue: 0 });
         }
         self.check_key(machine, ticket);
+    }
+
+    /// Subscribes to the keys of the waiting contenders, and has them read again. The feed of their node has just been
+    /// enabled, or has followed a split.
+    pub(in crate::world) fn subscribe_contenders(&mut self, machine: usize) {
+        let Some(locks) = self.locks(machine) else { return };
+        let direct = locks.waits().filter(|(_, wait)| wait.subscription.is_none());
+        let direct: Vec<_> = direct.map(|(ticket, wait)| (ticket, wait.key.clone())).collect();
+        for (ticket, key) in direct {
+            let subscription = self.subscribe(machine, Span::Key(key));
+            if let Some(wait) = self.locks(machine).and_then(|locks| locks.wait_mut(ticket)) {
+                wait.subscription = Some(subscription);
+            }
+        }
+        self.wake_subscribed_locks(machine, None);
     }
 
     /// Ends the subscription of a contender that has left this state.
@@ -62,11 +77,16 @@ impl World<'_> {
         let idle = locks.waits().filter(|(_, wait)| wait.check == Check::Idle);
         let idle: Vec<_> = idle.map(|(ticket, wait)| (ticket, wait.key.clone(), wait.created)).collect();
         let is_gone = |(ticket, key, created): (u64, Bytes, Revision)| {
-            let (state, group) = (&self.machines[machine], self.group_of_key(&key));
+            let state = &self.machines[machine];
+            let group = state.routes().groups_in(&Span::Key(key.clone()))[0];
             if !state.is_readable(group) {
                 return Ok((ticket, false));
             }
-            recipe::is_gone(&*state.view(group), &key, created).map(|gone| (ticket, gone))
+            match recipe::is_gone(&*state.view(group), &key, created) {
+                // The end of the split wakes the contender.
+                Err(ReadError::Reject(Reject::Moved)) => Ok((ticket, false)),
+                is_gone => is_gone.map(|is_gone| (ticket, is_gone)),
+            }
         };
         let found: Result<Vec<_>, _> = idle.into_iter().map(is_gone).collect();
         let found = found.map_err(|error| format!("a contender cannot read the engine: {error:?}"));
@@ -131,7 +151,7 @@ impl World<'_> {
         self.schedule_lock_step(machine, AUDIT_INTERVAL_US, LockStep::Audit { ticket, created, overdue });
     }
 
-    /// The partition of a lock's key. No rule that a run adds applies to locks.
+    /// The partition of a lock's key by the newest routing. No rule that a run adds applies to locks.
     pub(super) fn group_of_key(&self, key: &Bytes) -> GroupId {
         self.routes.groups_in(&Span::Key(key.clone()))[0]
     }

@@ -1,0 +1,62 @@
+//! Makes a member's feed and its hubs follow the splits of partitions.
+//!
+//! Invariant: the targets of a split continue from the cursor of their source. A sealed source does not advance it, so
+//! it is below every write that the targets accept, and they have the history from there.
+
+use std::collections::BTreeMap;
+
+use base::{GroupId, Revision};
+use mvcc::Span;
+use placement::{PartitionId, Reach};
+use watch_hub::{Hub, KeyMap, Source};
+
+use super::member::{Feed, Followed};
+use super::subscriptions::Subscriber;
+use crate::routing::Routing;
+
+impl KeyMap for Routing {
+    fn successors(&self, partition: GroupId) -> Vec<GroupId> {
+        let successors = u16::try_from(partition.0).map(|number| self.map().successors(PartitionId(number)));
+        successors.into_iter().flatten().map(PartitionId::group).collect()
+    }
+
+    fn source_of(&self, span: &Span, start: Revision) -> Source {
+        match self.reach_of(span, start) {
+            Reach::One(partition) => Source::Partition(partition.group()),
+            Reach::All => Source::All,
+        }
+    }
+}
+
+impl Feed {
+    /// Follows a map with one or more further splits. `known` is the newest revision that the member knows to exist.
+    ///
+    /// `hubs` are all hubs of the member, with their numbers. The feed must have adopted them, and they must have been
+    /// passed all its steps. Afterwards the host must make the waiting requests read their keys again.
+    pub fn switch(&mut self, map: &impl KeyMap, known: Revision, hubs: &mut [(usize, &mut Hub)]) {
+        for (number, hub) in &mut *hubs {
+            self.update_hub(*number, hub);
+        }
+        let followed = std::mem::take(&mut self.followed);
+        self.newest = followed.values().map(|followed| followed.cursor.after).fold(self.newest.max(known), Ord::max);
+        // No subscription needs the earlier changes of a partition that is not followed: a later watch reads history up
+        // to `newest`. Starting without a cursor would be a gap for the watches that move to all partitions.
+        let mut cursors = BTreeMap::new();
+        for partition in &self.partitions {
+            let after = followed.get(partition).map_or(self.newest, |followed| followed.cursor.after);
+            cursors.extend(map.successors(*partition).into_iter().map(|successor| (successor, after)));
+        }
+        self.partitions = cursors.keys().copied().collect();
+        for (number, hub) in hubs {
+            for (watcher, source) in hub.switch(map, &cursors) {
+                self.subscriptions.set_source(Subscriber::Watch(*number, watcher), source);
+            }
+        }
+        self.subscriptions.leave_retired(&self.partitions, |span| map.source_of(span, Revision(0)));
+        let needed: Vec<_> = self.subscriptions.sources().into_iter().flat_map(|of| self.partitions_of(of)).collect();
+        for partition in needed {
+            let settle_at = followed.get(&partition).map(|followed| followed.cursor.settle_at).unwrap_or_default();
+            self.followed.insert(partition, Followed::at(cursors[&partition], settle_at));
+        }
+    }
+}
