@@ -113,7 +113,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 33] = [
+const LAXER: [(&str, &str); 35] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -136,9 +136,11 @@ const LAXER: [(&str, &str); 33] = [
     ("sinew.v1.Import/Status", "uuuuuu"),
     ("sinew.v1.Import/Users", "uuuuuu"),
     ("sinew.v1.Insight/Top", "uuuuuu"),
+    ("sinew.v1.Nodes/Advise", "uuuuuu"),
     ("sinew.v1.Nodes/Availability", "uuuuuu"),
     ("sinew.v1.Nodes/Configure", "uuuuuu"),
     ("sinew.v1.Nodes/Drain", "uuuuuu"),
+    ("sinew.v1.Nodes/Grow", "uuuuuu"),
     ("sinew.v1.Nodes/List", "uuuuuu"),
     ("sinew.v1.Nodes/RecoverPartition", "uuuuuu"),
     ("sinew.v1.Nodes/Remove", "uuuuuu"),
@@ -243,9 +245,11 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Import/Status", sinew::ImportStatusRequest::default(), USER),
         row("sinew.v1.Import/Users", sinew::ImportUsersRequest::default(), ROOT),
         row("sinew.v1.Insight/Top", sinew::TopRequest::default(), ROOT),
+        row("sinew.v1.Nodes/Advise", sinew::AdviseRequest {}, ROOT),
         row("sinew.v1.Nodes/Availability", sinew::AvailabilityRequest {}, USER),
         row("sinew.v1.Nodes/Configure", sinew::ConfigureNodesRequest::default(), ROOT),
         row("sinew.v1.Nodes/Drain", sinew::DrainNodeRequest::default(), ROOT),
+        row("sinew.v1.Nodes/Grow", sinew::GrowRequest::default(), ROOT),
         row("sinew.v1.Nodes/List", sinew::ListNodesRequest {}, ROOT),
         row("sinew.v1.Nodes/RecoverPartition", sinew::RecoverPartitionRequest::default(), ROOT),
         row("sinew.v1.Nodes/Remove", sinew::RemoveNodeRequest::default(), ROOT),

@@ -9,7 +9,7 @@ use connect::{Client, Failure, Format, Settings};
 use serde_json::{Value, json};
 
 use crate::kv::bytes_of;
-use crate::nodes::{Listing, recover};
+use crate::nodes::{Listing, grow, recover};
 use crate::streams::Streams;
 
 /// Arguments of `partition`.
@@ -18,12 +18,14 @@ use crate::streams::Streams;
 users/8, are stored in the same partition. They can be written together without a
 cross-partition transaction. A rule changes the grouping for a prefix:
 use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
-running one.
+running one. `grow` and `split` add partitions while clients keep working.
 
 Examples:
   sinew partition list
   sinew partition show users/7 /registry/pods/default/web
-  sinew partition rule add events/=keys")]
+  sinew partition rule add events/=keys
+  sinew partition grow --to 8
+  sinew partition split --rule /registry/pods/=3 --into 8")]
 pub struct PartitionArgs {
     #[command(subcommand)]
     subcommand: PartitionCommand,
@@ -42,6 +44,10 @@ enum PartitionCommand {
     /// Manage the rules that determine which keys are stored together
     #[command(subcommand)]
     Rule(RuleCommand),
+    /// Take a running cluster to more partitions
+    Grow(grow::GrowArgs),
+    /// Spread one large or busy directory over new partitions
+    Split(grow::SplitArgs),
     /// Recover a partition that has lost its majority; this can lose acknowledged writes
     Recover(recover::RecoverArgs),
 }
@@ -93,6 +99,8 @@ pub(crate) async fn run(
                 false => rules.iter().try_for_each(|rule| writeln!(streams.out, "{rule}"))?,
             }
         }
+        PartitionCommand::Grow(arguments) => grow::grow(arguments, settings, streams).await?,
+        PartitionCommand::Split(arguments) => grow::split(arguments, settings, streams).await?,
         PartitionCommand::Recover(arguments) => recover::run(arguments, settings, streams).await?,
         PartitionCommand::Show { keys } => {
             let located = client.locate(keys.iter().map(|key| bytes_of(key).into()).collect()).await?;

@@ -2287,6 +2287,32 @@ pub struct AdmitResponse {
     #[prost(string, repeated, tag = "3")]
     pub notices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Requests the load that a member's own clients cause: `/sinew.v1.Members/Load`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadRequest {}
+/// Rates are averaged over the last ten seconds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LoadResponse {
+    /// The reads and writes of all prefixes.
+    #[prost(double, tag = "1")]
+    pub requests_per_second: f64,
+    /// The busiest prefixes.
+    #[prost(message, repeated, tag = "2")]
+    pub prefixes: ::prost::alloc::vec::Vec<load_response::Prefix>,
+}
+/// Nested message and enum types in `LoadResponse`.
+pub mod load_response {
+    /// The load of one prefix.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Prefix {
+        /// The first two path segments, including the trailing slash, or the whole key if it has no slash.
+        #[prost(bytes = "bytes", tag = "1")]
+        pub prefix: ::prost::bytes::Bytes,
+        /// Its reads and writes.
+        #[prost(double, tag = "2")]
+        pub requests_per_second: f64,
+    }
+}
 /// Requests the list of nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListNodesRequest {}
@@ -2320,6 +2346,43 @@ pub struct ListNodesResponse {
     /// The leader of group 0; 0 if the responding member knows none.
     #[prost(uint64, tag = "8")]
     pub leader: u64,
+    /// The growth that has not finished, if there is one.
+    #[prost(message, optional, tag = "9")]
+    pub growth: ::core::option::Option<PartitionGrowth>,
+}
+/// The progress of a growth, which splits one partition at a time.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionGrowth {
+    /// The number of partitions at the end.
+    #[prost(uint32, tag = "1")]
+    pub goal: u32,
+    /// The number of partitions that have been split.
+    #[prost(uint32, tag = "2")]
+    pub splits_done: u32,
+    /// The number of partitions that have yet to be split.
+    #[prost(uint32, tag = "3")]
+    pub splits_left: u32,
+    /// The partition that is being split, or is next.
+    #[prost(uint32, tag = "4")]
+    pub source: u32,
+    /// Whether it is being copied.
+    #[prost(bool, tag = "5")]
+    pub running: bool,
+    /// An estimate of the bytes of it that have been copied.
+    #[prost(uint64, tag = "6")]
+    pub bytes_done: u64,
+    /// An estimate of the bytes of it that remain.
+    #[prost(uint64, tag = "7")]
+    pub bytes_left: u64,
+    /// The attempts that have failed since the last success.
+    #[prost(uint32, tag = "8")]
+    pub failures: u32,
+    /// Why the last attempt was aborted; empty if it was not.
+    #[prost(string, tag = "9")]
+    pub last_error: ::prost::alloc::string::String,
+    /// Whether it has failed too often, and waits for the operator to repeat the request or to cancel it.
+    #[prost(bool, tag = "10")]
+    pub stopped: bool,
 }
 /// The cluster-wide placement settings.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2665,6 +2728,9 @@ pub struct NodeChangeResponse {
     /// The moves that are expected until the cluster has settled.
     #[prost(message, repeated, tag = "5")]
     pub forecast: ::prost::alloc::vec::Vec<ReplicaMove>,
+    /// A consequence that the operator may not expect; empty if there is none.
+    #[prost(string, tag = "6")]
+    pub warning: ::prost::alloc::string::String,
 }
 /// Selects the partition to recover.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2706,6 +2772,86 @@ pub struct RecoverPartitionResponse {
     /// The other nodes with a replica of the partition. Their replicas are deleted and rebuilt from the survivor.
     #[prost(uint64, repeated, tag = "9")]
     pub discarded: ::prost::alloc::vec::Vec<u64>,
+}
+/// Requests more partitions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrowRequest {
+    /// PREFIX=PARTS or PREFIX=keys. They may only divide directories.
+    #[prost(string, repeated, tag = "4")]
+    pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// 1, 3, 5 or all. If it is absent, the cluster keeps its factor.
+    #[prost(string, optional, tag = "5")]
+    pub replication_factor: ::core::option::Option<::prost::alloc::string::String>,
+    /// Checks the request and returns its plan, without starting it.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+    /// What to do.
+    #[prost(oneof = "grow_request::Action", tags = "1, 2, 3")]
+    pub action: ::core::option::Option<grow_request::Action>,
+}
+/// Nested message and enum types in `GrowRequest`.
+pub mod grow_request {
+    /// What to do.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        /// Splits every partition, so that there are this many: a multiple of the present number.
+        #[prost(uint32, tag = "1")]
+        To(u32),
+        /// Spreads the prefix of the only rule over this many new partitions.
+        #[prost(uint32, tag = "2")]
+        Into(u32),
+        /// Drops the growth in progress. Splits that have finished remain.
+        #[prost(message, tag = "3")]
+        Cancel(super::CancelGrowth),
+    }
+}
+/// Cancels a growth.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancelGrowth {}
+/// A growth has been recorded or, in a dry run, would be accepted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GrowResponse {
+    /// The version of the topology with the request.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The present number of partitions.
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    /// The number of partitions at the end.
+    #[prost(uint32, tag = "3")]
+    pub goal: u32,
+    /// The splits that remain, in order. There are none if the growth has finished or is cancelled.
+    #[prost(message, repeated, tag = "4")]
+    pub splits: ::prost::alloc::vec::Vec<PlannedSplit>,
+    /// The settings with the request.
+    #[prost(message, optional, tag = "5")]
+    pub settings: ::core::option::Option<PlacementSettings>,
+}
+/// A partition that is to be replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlannedSplit {
+    /// Its number.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The number of partitions that replace it.
+    #[prost(uint32, tag = "2")]
+    pub targets: u32,
+    /// An estimate of its size. The nodes of the new partitions need this much more space during the split.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+/// Requests advice.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdviseRequest {}
+/// Both fields are empty if more partitions would not help.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdviseResponse {
+    /// What is wrong, as a sentence for the operator.
+    #[prost(string, tag = "1")]
+    pub finding: ::prost::alloc::string::String,
+    /// The command that helps.
+    #[prost(string, tag = "2")]
+    pub command: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod nodes_client {
@@ -2962,6 +3108,44 @@ pub mod nodes_client {
                 .insert(GrpcMethod::new("sinew.v1.Nodes", "RecoverPartition"));
             self.inner.unary(req, path, codec).await
         }
+        /// Starts, resumes or cancels a growth to more partitions. Repeating a request is safe.
+        pub async fn grow(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GrowRequest>,
+        ) -> std::result::Result<tonic::Response<super::GrowResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Nodes/Grow");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Grow"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Says whether more partitions would help. The response may name a prefix of keys.
+        pub async fn advise(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdviseRequest>,
+        ) -> std::result::Result<tonic::Response<super::AdviseResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Nodes/Advise");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Advise"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3033,6 +3217,16 @@ pub mod nodes_server {
             tonic::Response<super::RecoverPartitionResponse>,
             tonic::Status,
         >;
+        /// Starts, resumes or cancels a growth to more partitions. Repeating a request is safe.
+        async fn grow(
+            &self,
+            request: tonic::Request<super::GrowRequest>,
+        ) -> std::result::Result<tonic::Response<super::GrowResponse>, tonic::Status>;
+        /// Says whether more partitions would help. The response may name a prefix of keys.
+        async fn advise(
+            &self,
+            request: tonic::Request<super::AdviseRequest>,
+        ) -> std::result::Result<tonic::Response<super::AdviseResponse>, tonic::Status>;
     }
     /// Inspects and changes the nodes of a cluster. Any member serves these calls. A change only records the operator's
     /// intent and returns; List reports its progress.
@@ -3406,6 +3600,92 @@ pub mod nodes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RecoverPartitionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/Grow" => {
+                    #[allow(non_camel_case_types)]
+                    struct GrowSvc<T: Nodes>(pub Arc<T>);
+                    impl<T: Nodes> tonic::server::UnaryService<super::GrowRequest>
+                    for GrowSvc<T> {
+                        type Response = super::GrowResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GrowRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::grow(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GrowSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/Advise" => {
+                    #[allow(non_camel_case_types)]
+                    struct AdviseSvc<T: Nodes>(pub Arc<T>);
+                    impl<T: Nodes> tonic::server::UnaryService<super::AdviseRequest>
+                    for AdviseSvc<T> {
+                        type Response = super::AdviseResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AdviseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::advise(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AdviseSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -82,6 +82,8 @@ methods! {
     "/sinew.v1.Nodes/Remove": v1::RemoveNodeRequest => v1::NodeChangeResponse,
     "/sinew.v1.Nodes/Configure": v1::ConfigureNodesRequest => v1::NodeChangeResponse,
     "/sinew.v1.Nodes/RecoverPartition": v1::RecoverPartitionRequest => v1::RecoverPartitionResponse,
+    "/sinew.v1.Nodes/Grow": v1::GrowRequest => v1::GrowResponse,
+    "/sinew.v1.Nodes/Advise": v1::AdviseRequest => v1::AdviseResponse,
     "/sinew.v1.Partitions/List": v1::ListPartitionsRequest => v1::ListPartitionsResponse,
     "/sinew.v1.Partitions/Locate": v1::LocateRequest => v1::LocateResponse,
     "/sinew.v1.Partitions/AddRule": v1::AddRuleRequest => v1::AddRuleResponse,

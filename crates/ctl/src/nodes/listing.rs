@@ -14,6 +14,7 @@ use connect::server_error::ServerError;
 use connect::{Client, Failure};
 use serde_json::{Value, json};
 
+use super::growth;
 use crate::print::{bytes, duration, grid};
 use crate::quote::printable;
 
@@ -112,18 +113,19 @@ impl Listing {
         partitions.map(|partition| partition.number).collect()
     }
 
-    /// One line for each running move, and a summary of all. Empty if nothing is moving.
+    /// One line for each running move, a summary of all, and the progress of a growth. Empty if nothing is moving.
     pub(crate) fn movements(&self) -> Vec<String> {
         let mut lines: Vec<String> =
             self.moves().filter(|one| one.running).map(|one| self.describe_move(one)).collect();
         if self.moves().next().is_some() {
             lines.push(summarize(self.moves()));
         }
+        lines.extend(self.response.growth.as_ref().and_then(growth::progress));
         lines.extend(self.obstacle().map(|obstacle| format!("waiting: {obstacle}")));
         lines
     }
 
-    /// The unavailable and the under-replicated partitions, one line for each kind.
+    /// The unavailable and the under-replicated partitions, one line for each kind, and a failure of a growth.
     pub(crate) fn problems(&self) -> Vec<String> {
         let line = |health, text: &str| {
             let numbers = self.partitions_with(health);
@@ -131,7 +133,9 @@ impl Listing {
         };
         let lost =
             "no majority of the replicas is reachable; start the missing nodes, or see `sinew partition recover`";
-        line(Health::Unavailable, lost).into_iter().chain(line(Health::UnderReplicated, "under-replicated")).collect()
+        let failure = self.response.growth.as_ref().and_then(growth::failure);
+        let lines = [line(Health::Unavailable, lost), line(Health::UnderReplicated, "under-replicated"), failure];
+        lines.into_iter().flatten().collect()
     }
 
     /// The source and the destination of a move.
@@ -187,6 +191,7 @@ impl Listing {
             "waiting": (!self.response.waiting.is_empty()).then_some(&self.response.waiting),
             "nodes": self.response.nodes.iter().map(node).collect::<Vec<_>>(),
             "moves": self.moves().map(|one| self.move_json(one)).collect::<Vec<_>>(),
+            "growth": self.response.growth.as_ref().map(growth::json),
             "unavailable_partitions": self.partitions_with(Health::Unavailable),
             "under_replicated_partitions": self.partitions_with(Health::UnderReplicated),
         })

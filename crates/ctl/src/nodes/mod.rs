@@ -3,6 +3,8 @@
 //! Invariant: a subcommand only records the operator's intent, and the cluster carries it out. Waiting changes nothing,
 //! so it can be interrupted at any time.
 
+pub(crate) mod grow;
+pub(crate) mod growth;
 mod listing;
 pub(crate) mod recover;
 mod wait;
@@ -132,6 +134,16 @@ enum Stage {
     Finished,
 }
 
+impl Stage {
+    const fn of(is_dry_run: bool, returns_at_once: bool) -> Self {
+        match (is_dry_run, returns_at_once) {
+            (true, _) => Self::Checked,
+            (false, true) => Self::Recorded,
+            (false, false) => Self::Finished,
+        }
+    }
+}
+
 /// Runs `node`.
 pub(crate) async fn run(arguments: NodeArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     if matches!(settings.style.format, Format::Fields | Format::Protobuf) {
@@ -212,13 +224,10 @@ async fn change(
     // This comes first, because the endpoint may be the node that is removed.
     let before = Listing::fetch(&client).await.map_err(advise)?;
     let changed = client.administer(Kind::Write, request).await?;
-    let stage = if flags.dry_run {
-        Stage::Checked
-    } else if flags.no_wait {
-        Stage::Recorded
-    } else {
-        Stage::Finished
-    };
+    if !changed.warning.is_empty() {
+        writeln!(streams.err, "warning: {}", printable(&changed.warning))?;
+    }
+    let stage = Stage::of(flags.dry_run, flags.no_wait);
     let is_json = settings.style.format == Format::Json;
     if stage == Stage::Finished {
         let goal = match kind {

@@ -13,6 +13,7 @@ use connect::{Client, Failure, Settings, progress_bar, signals};
 use indicatif::ProgressBar;
 use tokio::time::{Instant, sleep};
 
+use super::growth;
 use super::listing::Listing;
 use crate::print::{bytes, duration};
 
@@ -38,11 +39,13 @@ pub(super) enum Goal {
     Available(u32),
     /// Nothing is moving.
     Settled,
+    /// The cluster has this many partitions.
+    Grown(u32),
 }
 
 impl Goal {
     /// # Errors
-    /// Another operator has cancelled the change.
+    /// Another operator has cancelled the change, or a growth has stopped.
     fn is_reached(self, listing: &Listing) -> Result<bool, Failure> {
         match self {
             Self::Drained(id) | Self::Removed(id) => match (self, listing.node(id).map(|node| node.state())) {
@@ -63,13 +66,23 @@ impl Goal {
                     listing.response.nodes.iter().any(|node| node.reachable && node.state() == State::Joining);
                 Ok(listing.response.settled && !is_joining)
             }
+            Self::Grown(goal) => match (listing.response.partitions.len(), &listing.response.growth) {
+                (count, _) if count >= goal as usize => Ok(true),
+                (_, Some(growth)) if growth.goal == goal => match growth::failure(growth).filter(|_| growth.stopped) {
+                    Some(reason) => Err(Failure::Request(reason)),
+                    None => Ok(false),
+                },
+                (count, _) => {
+                    Err(Failure::Request(format!("the growth was cancelled at {count} of {goal} partitions")))
+                }
+            },
         }
     }
 
     fn depends_on(self, one: &ReplicaMove) -> bool {
         match self {
             Self::Drained(id) | Self::Removed(id) => one.from == id,
-            Self::Available(_) => false,
+            Self::Available(_) | Self::Grown(_) => false,
             Self::Settled => true,
         }
     }
@@ -81,6 +94,7 @@ impl Goal {
             Self::Removed(_) => "waiting for the node to leave",
             Self::Available(_) => "waiting for the partition to elect a leader",
             Self::Settled => "waiting for the cluster to settle",
+            Self::Grown(_) => "waiting for the new partitions",
         }
     }
 }
@@ -125,7 +139,13 @@ async fn poll(goal: Goal, version: u64, client: &Client, mut display: Display<'_
                     return Ok(listing);
                 }
                 progress.update(listing.moves().filter(|one| goal.depends_on(one)));
-                let text = progress.describe(started.elapsed()).unwrap_or_else(|| goal.last_step().to_owned());
+                // A drain also waits for a split, if its node holds one of the new partitions.
+                let growth = listing.response.growth.as_ref().filter(|_| !matches!(goal, Goal::Available(_)));
+                let (position, text) = match (progress.describe(started.elapsed()), growth) {
+                    (None, Some(growth)) => (steps(growth::fraction(growth)), growth::progress(growth)),
+                    (text, _) => (progress.position(), text),
+                };
+                let text = text.unwrap_or_else(|| goal.last_step().to_owned());
                 let obstacle = match (listing.response.leader, goal) {
                     (0, _) => {
                         // This member may be cut off from the others, or removed.
@@ -135,8 +155,9 @@ async fn poll(goal: Goal, version: u64, client: &Client, mut display: Display<'_
                     // A recovery does not depend on the planner.
                     (_, Goal::Available(_)) => None,
                     (_, Goal::Drained(_) | Goal::Removed(_) | Goal::Settled) => listing.obstacle(),
+                    (_, Goal::Grown(_)) => growth.and_then(growth::failure).or_else(|| listing.obstacle()),
                 };
-                display.show(progress.position(), &text, &obstacle.unwrap_or_default())?;
+                display.show(position, &text, &obstacle.unwrap_or_default())?;
             }
             Ok(_) => client.skip_endpoint(),
             Err(Failure::Request(reason)) if last_contact.elapsed() < CONTACT_TIMEOUT => {
@@ -148,6 +169,10 @@ async fn poll(goal: Goal, version: u64, client: &Client, mut display: Display<'_
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+fn steps(fraction: f64) -> u64 {
+    (fraction * STEPS as f64) as u64
 }
 
 /// The progress of a set of moves, which may grow.
@@ -193,7 +218,7 @@ impl Progress {
     }
 
     fn position(&self) -> u64 {
-        (self.fraction() * STEPS as f64) as u64
+        steps(self.fraction())
     }
 
     /// The progress after `elapsed`, with the time left at the average rate so far. `None` if nothing is moving.

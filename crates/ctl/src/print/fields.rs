@@ -97,7 +97,7 @@ pub(super) fn render(output: &Output) -> Vec<u8> {
             page.field("Keys", summary.keys);
             page.field("Size", summary.bytes);
             if let Some(map) = &summary.partitions {
-                page.field("Partitions", map.count());
+                page.field("Partitions", map.partitions().len());
                 map.rules().for_each(|rule| page.field("Rule", super::json::string(&rule.to_string())));
             }
         }

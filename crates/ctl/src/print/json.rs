@@ -98,7 +98,7 @@ pub(super) fn render(output: &Output, hex: bool) -> String {
             object.raw("totalKey", Some(summary.keys.to_string()));
             object.raw("totalSize", Some(summary.bytes.to_string()));
             if let Some(map) = &summary.partitions {
-                object.raw("partitions", Some(map.count().to_string()));
+                object.raw("partitions", Some(map.partitions().len().to_string()));
                 object.raw("rules", list(map.rules().map(|rule| string(&rule.to_string()))));
             }
             object.finish()

@@ -112,7 +112,10 @@ pub(super) fn snapshot_row(summary: &SnapshotSummary) -> Vec<String> {
     // With one partition the cells are those of etcdctl.
     if let Some(map) = summary.partitions.as_ref().filter(|map| map.has_several()) {
         let rules: Vec<_> = map.rules().map(|rule| rule.to_string().escape_debug().to_string()).collect();
-        cells.extend([map.count().to_string(), if rules.is_empty() { "-".to_owned() } else { rules.join(" ") }]);
+        cells.extend([
+            map.partitions().len().to_string(),
+            if rules.is_empty() { "-".to_owned() } else { rules.join(" ") },
+        ]);
     }
     cells
 }

@@ -13,15 +13,16 @@ use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
-use api::sinew::v1::ImportStatusRequest;
+use api::sinew::v1::node::State;
 use api::sinew::v1::partition_placement::Health;
+use api::sinew::v1::{AdviseRequest, AdviseResponse, ImportStatusRequest};
 use bytes::Bytes;
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 use tokio::time::Instant;
 
-use crate::nodes::Listing;
+use crate::nodes::{Listing, growth};
 use crate::print::{Object, bytes, duration, grid, list};
 use crate::quote::printable;
 use alarms::Alarm;
@@ -55,6 +56,8 @@ struct Report {
     placement: Result<Option<Listing>, String>,
     /// The revision up to which a standby has imported; `None` for other clusters.
     import_cursor: Result<Option<i64>, String>,
+    /// Why and how to add partitions, if that would help.
+    advice: Option<AdviseResponse>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -100,8 +103,8 @@ impl Report {
                 Err(failure) => Err(failure.reason()),
             }
         };
-        let (statuses, read, placement, import_cursor) =
-            tokio::join!(statuses, read, Listing::fetch_availability(&client), import_cursor(&client));
+        let (statuses, read, placement, import_cursor, advice) =
+            tokio::join!(statuses, read, Listing::fetch_availability(&client), import_cursor(&client), advice(&client));
         let placement = placement.map_err(Failure::reason);
         let members = members
             .into_iter()
@@ -114,6 +117,7 @@ impl Report {
             members,
             placement,
             import_cursor,
+            advice,
             read,
         })
     }
@@ -250,7 +254,7 @@ impl Report {
                     lines.push(format!("{name} runs, and does not tell how it is: {reason}"));
                 }
                 Err(reason) => {
-                    lines.push(format!("{name} does not answer: {reason}; start it, or replace it if its data is lost"))
+                    lines.push(format!("{name} does not answer: {reason}; {}", self.remedy(entry.member.id)))
                 }
                 Ok(status) => {
                     let (_, others) = alarms::sort(status.errors.iter());
@@ -275,6 +279,20 @@ impl Report {
             alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
         }));
         lines
+    }
+
+    /// What to do about a member that does not respond.
+    fn remedy(&self, id: u64) -> String {
+        let node = self.managed().and_then(|listing| listing.node(id));
+        let is_replaced = node.is_some_and(|node| match node.state() {
+            State::Drained => true,
+            State::Dead => node.replicas == 0,
+            State::Serving | State::Joining | State::Learner | State::Draining | State::Leaving => false,
+        });
+        match is_replaced {
+            true => format!("its replicas are on other nodes now: start it, or run `sinew node remove {id:x}`"),
+            false => "start it, or replace it if its data is lost".to_owned(),
+        }
     }
 
     /// The availability line. "yes" means that no action is needed.
@@ -341,6 +359,9 @@ impl Report {
         };
         lines("Moving", self.movements(), "nothing");
         lines("Trouble", self.problems(), "none");
+        if let Some(advice) = &self.advice {
+            lines("Advice", vec![format!("{}; run:", printable(&advice.finding)), printable(&advice.command)], "");
+        }
         text.push('\n');
         text.push_str(&self.table());
         text
@@ -415,6 +436,10 @@ impl Report {
             object.raw("partitions", Some(listing.response.partitions.len().to_string()));
             object.always_text("replication_factor", &listing.settings().replication_factor);
         }
+        let growth = self.listing().and_then(|listing| listing.response.growth.as_ref());
+        object.raw("growth", growth.map(|growth| growth::json(growth).to_string()));
+        let advice = self.advice.iter().map(|it| serde_json::json!({ "finding": it.finding, "command": it.command }));
+        object.raw("advice", Some(advice.collect::<serde_json::Value>().to_string()));
         object.raw("moving", Some(strings(self.movements())));
         object.raw("trouble", Some(strings(self.problems())));
         let members = list(self.members.iter().map(|entry| self.member_json(entry)));
@@ -454,6 +479,12 @@ async fn import_cursor(client: &Client) -> Result<Option<i64>, String> {
     }
 }
 
+/// There is none for a user without the root role, because it names keys, or from a server without the call. Any other
+/// failure affects the rest of the report too, which shows it.
+async fn advice(client: &Client) -> Option<AdviseResponse> {
+    client.call(Kind::Read, AdviseRequest {}).await.ok().filter(|advice| !advice.command.is_empty())
+}
+
 /// Explains how to authenticate if the request had no user.
 fn with_advice(failure: Failure) -> Failure {
     match failure {
@@ -491,7 +522,7 @@ mod tests {
 
     fn report(members: Vec<MemberStatus>, available: bool) -> Report {
         let read = if available { Ok(Duration::from_millis(2)) } else { Err("etcdserver: no leader".to_owned()) };
-        Report { cluster: 0xc, members, placement: Ok(None), import_cursor: Ok(None), read }
+        Report { cluster: 0xc, members, placement: Ok(None), import_cursor: Ok(None), advice: None, read }
     }
 
     #[test]
@@ -551,6 +582,15 @@ Trouble         none
         report.read = Err("context deadline exceeded".to_owned());
         assert_eq!(report.availability(), "IN PARTS, 3 of 3 voters answer; no majority in 1 of 2 partitions");
         assert!(report.problems()[1].starts_with("partition 2: no majority") && !report.is_available());
+    }
+
+    #[test]
+    fn a_node_whose_replicas_are_rebuilt_needs_no_replacement() {
+        let mut report = managed(7, &[&[1, 2, 3]]);
+        assert!(report.problems()[0].ends_with("replace it if its data is lost"));
+        let listing = report.placement.as_mut().ok().and_then(Option::as_mut).expect("a listing");
+        listing.response.nodes[6].set_state(State::Dead);
+        assert!(report.problems()[0].ends_with("on other nodes now: start it, or run `sinew node remove 7`"));
     }
 
     #[test]

@@ -51,7 +51,8 @@ impl Reporter {
     }
 
     pub(super) fn report(&self, turn: &Turn) -> Report {
-        let has_keys = |group: &&Group| (group.id == GroupId::META) == turn.config.partitions.is_none();
+        let is_single = turn.config.partitions.is_none() && turn.config.topology.splits.is_empty();
+        let is_partition = |group: &&Group| group.id != GroupId::META || is_single;
         let replica = |group: &Group| {
             let last = group.replica.last_position();
             ReplicaReport {
@@ -69,7 +70,8 @@ impl Reporter {
             topology_version: turn.config.topology.version,
             quota_bytes: self.usage.quota_bytes,
             used_bytes: self.usage.used_bytes,
-            replicas: turn.groups.iter().filter(has_keys).map(replica).collect(),
+            free_bytes: self.usage.free_bytes,
+            replicas: turn.groups.iter().filter(is_partition).map(replica).collect(),
         }
     }
 }

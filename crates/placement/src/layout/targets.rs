@@ -1,7 +1,7 @@
 //! Chooses the nodes that should vote in each partition: first what safety requires, then the balance.
 //!
-//! Invariant: a node that is silent but not dead loses no replica and gains none. The targets of a split stay where they
-//! are until its attempt has ended.
+//! Invariant: a node that is silent but not dead loses no replica and gains none. The targets of a split stay where
+//! they are until its attempt has ended.
 
 use std::cmp::Reverse;
 

@@ -85,6 +85,9 @@ const RULES: &[(&str, Rule)] = &[
     ("sinew.v1.Nodes/Remove", Rule::Root),
     ("sinew.v1.Nodes/Configure", Rule::Root),
     ("sinew.v1.Nodes/RecoverPartition", Rule::Root),
+    ("sinew.v1.Nodes/Grow", Rule::Root),
+    // The response may name a prefix of keys.
+    ("sinew.v1.Nodes/Advise", Rule::Root),
     ("sinew.v1.Jobs/Submit", Rule::Request),
     ("sinew.v1.Jobs/Work", Rule::Request),
     ("sinew.v1.Jobs/Progress", Rule::Request),

@@ -12,11 +12,13 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
+use super::advice::{LOAD, own_load};
 use super::{ClusterService, MaintenanceService, PartitionsService};
 use crate::access::caller::FromMember;
 use crate::clock;
 use crate::peer::call::{ADMIT, Asked};
 use crate::request::{Acks, CATCH_UP, Enrolment, REPORT, RequestPath, own_report};
+use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 
@@ -29,6 +31,7 @@ pub(crate) struct MemberCalls {
     enrolment: Arc<Enrolment>,
     me: NodeId,
     node_status: Arc<NodeStatus>,
+    hot_prefixes: Arc<HotPrefixes>,
 }
 
 impl MemberCalls {
@@ -41,6 +44,7 @@ impl MemberCalls {
             enrolment: Arc::clone(&path.enrolment),
             me: state.member_list.me().id,
             node_status: Arc::clone(&state.node_status),
+            hot_prefixes: Arc::clone(&state.hot_prefixes),
         }
     }
 
@@ -57,7 +61,7 @@ impl MemberCalls {
     }
 
     async fn dispatch(&self, method: &str, message: Bytes, has_certificate: bool) -> Result<Bytes, Status> {
-        let Self { cluster, partitions, maintenance, acks, enrolment, me, node_status } = self;
+        let Self { cluster, partitions, maintenance, acks, enrolment, me, node_status, hot_prefixes } = self;
         match method {
             "/etcdserverpb.Cluster/MemberAdd" => encode_response(cluster.member_add(decode_request(message)?).await),
             "/etcdserverpb.Cluster/MemberRemove" => {
@@ -81,6 +85,7 @@ impl MemberCalls {
                 encode_response(Ok(Response::new(CatchUpResponse {})))
             }
             REPORT => encode_response(Ok(Response::new(own_report(*me, node_status)))),
+            LOAD => encode_response(Ok(Response::new(own_load(hot_prefixes)))),
             ADMIT => {
                 let admitted = enrolment.admit(decode_request(message)?.get_ref(), has_certificate).await?;
                 encode_response(Ok(Response::new(admitted)))

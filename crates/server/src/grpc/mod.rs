@@ -1,11 +1,13 @@
 //! The gRPC services. They convert wire types and delegate to the request path; they implement no rule of the store.
 
+pub(crate) mod advice;
 pub(crate) mod auth;
 mod cluster;
 pub(crate) mod convert;
 mod election;
+mod growth;
 mod import;
-mod input_readiness;
+pub(crate) mod input_readiness;
 mod insight;
 mod kv;
 mod lease;
@@ -20,7 +22,7 @@ mod range_stream;
 mod recipe;
 mod snapshot;
 mod transactions;
-mod watch_fragments;
+pub(crate) mod watch_fragments;
 mod watch_stream;
 
 use std::sync::Arc;

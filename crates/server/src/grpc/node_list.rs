@@ -10,8 +10,9 @@ use base::{GroupId, NodeId};
 use pb::node::{Role, State};
 use pb::partition_placement::Health;
 use placement::admin::{self, Cluster, Move};
-use placement::{Factor, Intent, NodeRecord, Reach, ReplicaReport, Topology};
+use placement::{BadFactor, Factor, Growth, Intent, NodeRecord, PartitionId, ReplicaReport, Topology};
 
+use crate::errors::Error;
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
@@ -36,7 +37,11 @@ impl NodeList {
     pub(super) fn describe(&self, cluster: &Cluster) -> pb::ListNodesResponse {
         let topology = &cluster.topology;
         let moves = if topology.is_managed { cluster.forecast(topology).moves } else { Vec::new() };
-        let groups = self.stores.groups(Reach::All);
+        // The routing may be a switch ahead of the topology, or behind it. The node stops on splits that do not fit.
+        let routing = self.stores.routing();
+        let map = routing.map().with_splits(&topology.splits).unwrap_or_else(|_| routing.map().clone());
+        let groups: Vec<GroupId> = map.partitions().map(PartitionId::group).collect();
+        let is_growing = topology.growth.as_ref().is_some_and(|growth| !growth.is_stopped());
         let partitions: Vec<_> = groups.iter().map(|group| self.partition(cluster, *group, &moves)).collect();
         let records = if topology.is_managed { topology.nodes.clone() } else { cluster.manage().nodes };
         let leader = self.node_status.look(|status| status.leader);
@@ -51,7 +56,8 @@ impl NodeList {
             version: topology.version,
             settings: Some(settings(topology)),
             waiting: cluster.waiting().map(|waiting| waiting.to_string()).unwrap_or_default(),
-            settled: moves.is_empty() && !lacks_rows && !has_orders && !has_departures,
+            settled: moves.is_empty() && !lacks_rows && !has_orders && !has_departures && !is_growing,
+            growth: topology.growth.as_ref().map(|growth| describe_growth(cluster, growth)),
             leader: leader.unwrap_or_default().0,
             nodes,
             partitions,
@@ -169,8 +175,29 @@ pub(super) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesRespon
         waiting: listed.waiting,
         settled: listed.settled,
         leader: listed.leader,
+        growth: listed.growth,
         ..Default::default()
     }
+}
+
+fn describe_growth(cluster: &Cluster, growth: &Growth) -> pb::PartitionGrowth {
+    let progress = cluster.copy_progress();
+    pb::PartitionGrowth {
+        goal: growth.goal.into(),
+        splits_done: growth.finished.into(),
+        splits_left: growth.pending.len() as u32,
+        source: growth.pending.first().map_or(0, |source| source.0.into()),
+        running: growth.attempt.is_some(),
+        bytes_done: progress.copied_bytes,
+        bytes_left: progress.bytes - progress.copied_bytes,
+        failures: growth.failures,
+        last_error: growth.last_error.clone(),
+        stopped: growth.is_stopped(),
+    }
+}
+
+pub(super) fn parse_factor(text: Option<&str>) -> Result<Option<Factor>, Error> {
+    text.map(str::parse).transpose().map_err(|bad: BadFactor| Error::invalid(format!("sinew: {bad}")))
 }
 
 pub(super) fn settings(topology: &Topology) -> pb::PlacementSettings {

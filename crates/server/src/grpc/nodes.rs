@@ -1,4 +1,5 @@
-//! The `sinew.v1.Nodes` service: lists, drains and removes nodes, issues join tokens, and changes placement settings.
+//! The `sinew.v1.Nodes` service: lists, drains and removes nodes, issues join tokens, changes placement settings, and
+//! adds partitions.
 //!
 //! Invariant: a dry run makes the same decision on the same input as the change itself, and proposes nothing.
 
@@ -8,15 +9,17 @@ use std::time::Duration;
 use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
 use placement::admin::{Cluster, Refusal};
-use placement::{BadFactor, Factor, JoinToken, Topology};
+use placement::{JoinToken, Role, Topology};
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
+use super::advice::Advisor;
+use super::growth::GrowthRequest;
 use super::node_list::{self, NodeList};
 use crate::access::join_token;
 use crate::clock::unix_ms;
 use crate::errors::{self, Error};
-use crate::request::{Authorizer, Context, NodeClient, Proposal, Reports, RequestPath, TopologyEditor};
+use crate::request::{Authorizer, Context, NodeClient, Partitioned, Proposal, Reports, RequestPath, TopologyEditor};
 use crate::shared::member_list::{Member, MemberList};
 use crate::state::MemberState;
 use crate::store::{Layout, Stores};
@@ -30,9 +33,11 @@ pub(crate) struct NodesService {
     authorizer: Arc<Authorizer>,
     editor: Arc<TopologyEditor>,
     node: Arc<NodeClient>,
+    partitioned: Arc<Partitioned>,
     member_list: Arc<MemberList>,
     stores: Arc<Stores>,
     list: Arc<NodeList>,
+    advisor: Arc<Advisor>,
 }
 
 /// A change that an operator requests.
@@ -49,9 +54,11 @@ impl NodesService {
             authorizer: Arc::clone(&path.authorizer),
             editor: Arc::clone(&path.topology_editor),
             node: Arc::clone(&path.node),
+            partitioned: Arc::clone(&path.partitioned),
             member_list: Arc::clone(&state.member_list),
             stores: Arc::clone(&state.stores),
             list: Arc::new(NodeList::new(state)),
+            advisor: Arc::new(Advisor::new(state, path)),
         }
     }
 
@@ -75,18 +82,28 @@ impl NodesService {
         Ok(changed)
     }
 
-    /// Applies a change that may move replicas, and forecasts the moves.
+    /// Applies a change that may move replicas, and forecasts the moves. `node` is the one that it is about.
     async fn apply_with_forecast(
         &self,
         change: &Change,
+        node: Option<NodeId>,
         decide: impl Fn(&Cluster) -> Result<Topology, Refusal>,
     ) -> Result<pb::NodeChangeResponse, Error> {
         let reports = self.editor.reports().await;
         let (cluster, Proposal { topology, .. }) = self.apply(change, reports, |now| Ok((decide(now)?, ()))).await?;
+        let mut moves = cluster.forecast(&topology).moves;
+        moves.retain(|planned| topology.role(planned.partition) == Role::Live);
+        let warning = node.and_then(|node| cluster.emptied_zone(&topology, node)).map(|zone| {
+            format!(
+                "no other node serves in zone {zone}, so its replicas go to the remaining zones, and losing one of \
+                 those may then cost a partition its majority"
+            )
+        });
         Ok(pb::NodeChangeResponse {
+            warning: warning.unwrap_or_default(),
             version: topology.version,
             settings: Some(node_list::settings(&topology)),
-            forecast: cluster.forecast(&topology).moves.iter().map(node_list::replica_move).collect(),
+            forecast: moves.iter().map(node_list::replica_move).collect(),
             ..Default::default()
         })
     }
@@ -102,7 +119,7 @@ impl NodesService {
         self.editor.catch_up().await?;
         let member = select(self.member_list.members(), selector)?;
         let change = Change { context, action: format!("{verb} {selector}"), is_dry_run };
-        let response = self.apply_with_forecast(&change, |cluster| decide(cluster, member.id)).await?;
+        let response = self.apply_with_forecast(&change, Some(member.id), |cluster| decide(cluster, member.id)).await?;
         Ok(Response::new(pb::NodeChangeResponse { node_id: member.id.0, node_name: member.name, ..response }))
     }
 }
@@ -162,8 +179,7 @@ impl pb::nodes_server::Nodes for NodesService {
         if replication_factor.is_none() && paused.is_none() && grace_period_ms.is_none() {
             return Err(Error::invalid("sinew: the request changes no setting").into());
         }
-        let factor: Result<Option<Factor>, BadFactor> = replication_factor.map(|text| text.parse()).transpose();
-        let factor = factor.map_err(|bad| Error::invalid(format!("sinew: {bad}")))?;
+        let factor = node_list::parse_factor(replication_factor.as_deref())?;
         let grace_period = grace_period_ms.map(Duration::from_millis);
         self.editor.catch_up().await?;
         let decide = |cluster: &Cluster| {
@@ -172,7 +188,7 @@ impl pb::nodes_server::Nodes for NodesService {
             Ok(next)
         };
         let change = Change { context, action: String::from("change the settings"), is_dry_run: dry_run };
-        Ok(Response::new(self.apply_with_forecast(&change, decide).await?))
+        Ok(Response::new(self.apply_with_forecast(&change, None, decide).await?))
     }
 
     async fn recover_partition(
@@ -208,6 +224,31 @@ impl pb::nodes_server::Nodes for NodesService {
             discarded: loss.discarded.iter().map(|node| node.0).collect(),
             revision: revision.0,
         }))
+    }
+
+    async fn grow(&self, request: Request<pb::GrowRequest>) -> Result<Response<pb::GrowResponse>, Status> {
+        let growth = GrowthRequest::parse(request.get_ref())?;
+        let (context, is_dry_run) = (self.authorizer.context(&request), request.get_ref().dry_run);
+        let change = Change { context, action: growth.action(), is_dry_run };
+        self.editor.catch_up().await?;
+        let is_cancellation = matches!(growth, GrowthRequest::Cancel);
+        if self.stores.is_importing() && !is_cancellation {
+            let advice = "the cluster is a standby: finish its import with `sinew migrate --finish` first";
+            return Err(Error::precondition(format!("sinew: cannot {}: {advice}", change.action)).into());
+        }
+        if !is_cancellation && !is_dry_run && matches!(self.stores.layout(), Layout::Partitioned(_)) {
+            // No split begins while a rule is undecided.
+            self.partitioned.decide_proposed_rule().await?;
+        }
+        let decide = |cluster: &Cluster| growth.decide(cluster, self.stores.routing().map());
+        let (_, proposal) = self.apply(&change, self.editor.reports().await, decide).await?;
+        Ok(Response::new(proposal.detail))
+    }
+
+    async fn advise(&self, _: Request<pb::AdviseRequest>) -> Result<Response<pb::AdviseResponse>, Status> {
+        let advice = self.advisor.advise().await;
+        let (finding, command) = advice.map(|it| (it.finding.to_string(), it.remedy.to_string())).unwrap_or_default();
+        Ok(Response::new(pb::AdviseResponse { finding, command }))
     }
 }
 

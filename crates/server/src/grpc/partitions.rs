@@ -15,6 +15,7 @@ use crate::request::{FORWARDED, Partitioned, Peers, RequestPath, run_to_completi
 use crate::shared::locator::SharedLocator;
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
+use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 use crate::store::{StoreError, Stores};
 
@@ -28,6 +29,7 @@ pub(crate) struct PartitionsService {
     locator: Arc<SharedLocator>,
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
 }
 
 impl PartitionsService {
@@ -40,6 +42,7 @@ impl PartitionsService {
             locator: Arc::clone(&state.locator),
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
         }
     }
 
@@ -47,7 +50,7 @@ impl PartitionsService {
     fn describe(&self, group: GroupId, leader: NodeId) -> Result<pb::Partition, Error> {
         let number = u32::try_from(group.0).unwrap_or(u32::MAX);
         let view = match self.stores.view(group) {
-            Err(StoreError::NotHere(_)) => {
+            Err(StoreError::NotHere(_) | StoreError::Moved) => {
                 return Ok(pb::Partition { number, unreachable: true, ..Default::default() });
             }
             view => view?,
@@ -118,6 +121,13 @@ impl pb::partitions_server::Partitions for PartitionsService {
     async fn add_rule(&self, request: Request<pb::AddRuleRequest>) -> Result<Response<pb::AddRuleResponse>, Status> {
         let text = request.into_inner().rule;
         let rule = text.parse().map_err(|error: BadRule| Status::invalid_argument(format!("sinew: {error}")))?;
+        // The rule would abort the split in progress.
+        if self.topology.get().growth.is_some() {
+            let advice = "wait until the growth has finished, or drop it with `sinew partition grow --cancel`";
+            return Err(
+                Error::precondition(format!("sinew: cannot add a rule while the cluster grows: {advice}")).into()
+            );
+        }
         let partitioned = Arc::clone(&self.partitioned);
         // An undecided rule would block writes until another request decides it.
         run_to_completion(async move { partitioned.add_rule(&rule).await }).await?;
@@ -148,7 +158,10 @@ fn complete(partitions: &mut [pb::Partition], responses: Vec<pb::ListPartitionsR
     let absent: Vec<bool> = partitions.iter().map(|partition| partition.unreachable).collect();
     let rank = |partition: &pb::Partition| (!partition.unreachable, partition.leader_answered, partition.revision);
     for response in responses {
-        for ((own, is_absent), reported) in partitions.iter_mut().zip(&absent).zip(response.partitions) {
+        for reported in response.partitions {
+            // During a growth, members may know different partitions.
+            let Ok(nth) = partitions.binary_search_by_key(&reported.number, |own| own.number) else { continue };
+            let (own, is_absent) = (&mut partitions[nth], &absent[nth]);
             if *is_absent && rank(&reported) > rank(own) {
                 *own = reported;
             } else if !is_absent && reported.leader_answered {
@@ -167,13 +180,20 @@ mod tests {
         let absent = || pb::Partition { unreachable: true, ..Default::default() };
         let follower = |revision| pb::Partition { leader: 7, keys: 1, revision, ..Default::default() };
         let leader = |revision| pb::Partition { missing: vec![9], leader_answered: true, ..follower(revision) };
-        let reports = [[absent(), follower(6), follower(4), absent()], [leader(5), leader(5), follower(3), absent()]];
+        let numbered = |partitions: [pb::Partition; 4]| -> Vec<pb::Partition> {
+            (1..).zip(partitions).map(|(number, partition)| pb::Partition { number, ..partition }).collect()
+        };
+        let mut reports =
+            [[absent(), follower(6), follower(4), absent()], [leader(5), leader(5), follower(3), absent()]]
+                .map(numbered);
+        reports[0].remove(0);
+        reports[0].push(pb::Partition { number: 5, ..leader(9) });
         for order in [[0, 1], [1, 0]] {
             let response =
-                |at: usize| pb::ListPartitionsResponse { partitions: reports[at].to_vec(), ..Default::default() };
-            let mut partitions = [follower(2), absent(), absent(), absent()];
+                |at: usize| pb::ListPartitionsResponse { partitions: reports[at].clone(), ..Default::default() };
+            let mut partitions = numbered([follower(2), absent(), absent(), absent()]);
             complete(&mut partitions, order.map(response).into());
-            assert_eq!(partitions, [leader(2), leader(5), follower(4), absent()]);
+            assert_eq!(partitions, numbered([leader(2), leader(5), follower(4), absent()]));
         }
     }
 }

@@ -11,10 +11,13 @@ use base::{Fault, GroupId};
 use mvcc::Space;
 use node::{Event, Usage};
 use parking_lot::Mutex;
+use placement::Role;
+use storage::FreeSpace;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{debug, info};
 
 use crate::host::maintenance::Maintenance;
+use crate::shared::disk_space::low_bytes;
 use crate::shared::quota::StorageQuota;
 use crate::store::{Layout, Stores};
 
@@ -28,6 +31,8 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 const BYTES_PER_QUIET_SECOND: u64 = 64 << 20;
 /// The pause before another compaction if one has left deleted rows behind, because an old view still needed them.
 const REPEAT_PAUSE: Duration = Duration::from_secs(60);
+/// Free space is reported with this many binary digits after the first.
+const FREE_SPACE_PRECISION_BITS: u32 = 4;
 
 /// The bytes of the snapshots that are being received or installed, by group.
 pub(crate) type ReceivedBytes = Mutex<BTreeMap<GroupId, u64>>;
@@ -74,6 +79,8 @@ pub(crate) struct UsageMeter {
     node: UnboundedSender<Vec<Event>>,
     measured_at: Option<Instant>,
     reported: Usage,
+    /// The size of the only partition, with its write buffers, when it last had the engine to itself.
+    single_bytes: u64,
     reclamation: Reclamation,
 }
 
@@ -86,7 +93,7 @@ impl UsageMeter {
         node: UnboundedSender<Vec<Event>>,
     ) -> Self {
         let (measured_at, reported, reclamation) = Default::default();
-        Self { stores, quota, maintenance, received, node, measured_at, reported, reclamation }
+        Self { stores, quota, maintenance, received, node, measured_at, reported, single_bytes: 0, reclamation }
     }
 
     /// Measures if that is due. The node is woken only if the usage has changed.
@@ -96,20 +103,19 @@ impl UsageMeter {
             return;
         }
         self.measured_at = Some(now);
-        let mut replica_bytes = match self.stores.layout() {
-            Layout::Single => BTreeMap::from([(GroupId::META, self.stores.stored_bytes())]),
-            Layout::Partitioned(_) => match self.measure_partitions(now) {
-                Ok(replica_bytes) => replica_bytes,
-                // Sizes are only hints, and a read of the same table would report damage.
-                Err(fault) => return debug!(%fault, "cannot measure the size of the replicas"),
-            },
+        let mut replica_bytes = match self.measure_replicas(now) {
+            Ok(replica_bytes) => replica_bytes,
+            // Sizes are only hints, and a read of the same table would report damage.
+            Err(fault) => return debug!(%fault, "cannot measure the size of the replicas"),
         };
         for (group, bytes) in &mut replica_bytes {
             // A snapshot replaces the rows that the replica has.
             *bytes = self.received.lock().get(group).map_or(*bytes, |received| *received.max(bytes));
         }
         let quota_bytes = self.quota.quota_bytes.unwrap_or(0);
-        let usage = Usage { quota_bytes, used_bytes: self.quota.sizes.taken(), replica_bytes };
+        // The disk thread logs a failure of the same call.
+        let free_bytes = FreeSpace::at(self.stores.engine().root()).ok().flatten().map(usable_bytes);
+        let usage = Usage { quota_bytes, used_bytes: self.quota.sizes.taken(), free_bytes, replica_bytes };
         if usage != self.reported {
             self.reported = usage.clone();
             // The node thread is gone only while the process stops.
@@ -117,8 +123,31 @@ impl UsageMeter {
         }
     }
 
-    /// The size of each replica. Requests a compaction for the rest of the tables if one is due.
-    fn measure_partitions(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
+    /// The size of each replica.
+    fn measure_replicas(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
+        let (topology, is_single) = (self.stores.topology(), matches!(self.stores.layout(), Layout::Single));
+        if is_single && topology.attempt().is_none() {
+            self.single_bytes = self.stores.stored_bytes();
+            if topology.attempts > 0 {
+                // The targets of an aborted attempt have left rows behind.
+                self.measure_tables(now)?;
+            }
+            return Ok(BTreeMap::from([(GroupId::META, self.single_bytes)]));
+        }
+        let mut sizes = self.measure_tables(now)?;
+        // Write buffers are not measured by group. During a split, they mostly hold the copy.
+        let targets: Vec<GroupId> = sizes.keys().copied().filter(|it| topology.role(*it) == Role::Target).collect();
+        for target in &targets {
+            *sizes.entry(*target).or_default() += self.stores.engine().stats().memtable_bytes / targets.len() as u64;
+        }
+        if is_single {
+            sizes.entry(GroupId::META).and_modify(|bytes| *bytes = self.single_bytes.max(*bytes));
+        }
+        Ok(sizes)
+    }
+
+    /// The size of each replica in the tables. Requests a compaction for the rest of them if one is due.
+    fn measure_tables(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
         let is_compacting = self.maintenance.is_making_room();
         let mut rest = self.stores.engine().group_bytes()?;
         let total_bytes = rest.values().sum();
@@ -135,6 +164,14 @@ impl UsageMeter {
         }
         Ok(replica_bytes)
     }
+}
+
+/// The free space above the level at which writes are refused. It is rounded down, so that other users of the disk
+/// rarely wake the node.
+fn usable_bytes(space: FreeSpace) -> u64 {
+    let bytes = space.free_bytes.saturating_sub(low_bytes(space.total_bytes));
+    let dropped_bits = bytes.checked_ilog2().unwrap_or(0).saturating_sub(FREE_SPACE_PRECISION_BITS);
+    bytes >> dropped_bits << dropped_bits
 }
 
 #[cfg(test)]

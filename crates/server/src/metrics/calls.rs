@@ -39,7 +39,7 @@ impl Kind {
 }
 
 /// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 76] = [
+const METHODS: [(&str, &str, Kind); 78] = [
     ("etcdserverpb.KV", "Range", Kind::Unary),
     ("etcdserverpb.KV", "Put", Kind::Unary),
     ("etcdserverpb.KV", "Txn", Kind::Unary),
@@ -107,6 +107,8 @@ const METHODS: [(&str, &str, Kind); 76] = [
     ("sinew.v1.Nodes", "Remove", Kind::Unary),
     ("sinew.v1.Nodes", "Configure", Kind::Unary),
     ("sinew.v1.Nodes", "RecoverPartition", Kind::Unary),
+    ("sinew.v1.Nodes", "Grow", Kind::Unary),
+    ("sinew.v1.Nodes", "Advise", Kind::Unary),
     ("sinew.v1.Jobs", "Submit", Kind::Client),
     ("sinew.v1.Jobs", "Work", Kind::Both),
     ("sinew.v1.Jobs", "Progress", Kind::Unary),

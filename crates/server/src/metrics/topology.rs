@@ -1,11 +1,11 @@
-//! The metrics of a managed cluster: the health of its partitions and the states of its nodes.
+//! The metrics of a managed cluster: the health of its partitions, the states of its nodes, and its growth.
 //!
 //! Every member reports the whole cluster, as far as its own topology and connections show it. A scrape therefore
 //! contacts no other member, and the metrics remain available without a leader.
 
 use base::NodeId;
 use placement::admin::{Health, health};
-use placement::{Intent, NodeRecord, Topology};
+use placement::{Growth, Intent, NodeRecord, Topology};
 
 use crate::metrics::{gauge, header, line};
 
@@ -22,7 +22,7 @@ pub(super) fn render(out: &mut String, topology: &Topology, is_live: impl Fn(Nod
         let count = topology.nodes.iter().filter(|(id, node)| state_of(node, is_live(**id)) == state).count();
         line(out, format_args!("sinew_nodes{{state=\"{state}\"}} {count}"));
     }
-    let partitions: Vec<Health> = topology.rows.values().map(|row| health(topology, row, &is_live)).collect();
+    let partitions: Vec<Health> = topology.live_rows().map(|(_, row)| health(topology, row, &is_live)).collect();
     let count = |is_counted: fn(&Health) -> bool| partitions.iter().filter(|health| is_counted(health)).count();
     let help = "Partitions of the cluster of which this member reaches no majority.";
     gauge(out, "sinew_partitions_unavailable", help, count(|health| health.is_unavailable));
@@ -31,6 +31,15 @@ pub(super) fn render(out: &mut String, topology: &Topology, is_live: impl Fn(Nod
     let help = "Partitions of the cluster whose replicas are being changed.";
     gauge(out, "sinew_partitions_moving", help, count(|health| health.is_moving));
     gauge(out, "sinew_moves_paused", "Whether moves are paused.", u8::from(topology.is_paused));
+    let growth = topology.growth.as_ref();
+    gauge(out, "sinew_splits_finished", "Partitions that have been split.", topology.splits.len());
+    let help = "Partitions that have yet to be split for the growth in progress.";
+    gauge(out, "sinew_splits_pending", help, growth.map_or(0, |growth| growth.pending.len()));
+    let ended = topology.attempts.saturating_sub(topology.attempt().is_some().into());
+    let help = "Attempts to split a partition that were aborted or cancelled.";
+    gauge(out, "sinew_splits_aborted", help, ended.saturating_sub(topology.splits.len() as u64));
+    let help = "Whether a growth has failed too often, and waits for the operator.";
+    gauge(out, "sinew_growth_stopped", help, u8::from(growth.is_some_and(Growth::is_stopped)));
 }
 
 const fn state_of(node: &NodeRecord, is_live: bool) -> &'static str {

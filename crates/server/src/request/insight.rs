@@ -1,7 +1,7 @@
 //! Reports this member's load, which is its hot keys and connected clients, and what the whole store holds.
 //!
-//! Invariant: every report goes through [`Inspector::report`]. It reveals keys and clients, so `access::rules` requires
-//! the root role for the call.
+//! Invariant: every report and sample comes from [`Inspector`]. They reveal keys and clients, so `access::rules`
+//! requires the root role for the calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,6 +23,10 @@ use crate::watch::Publisher;
 const ESTIMATE_TTL: Duration = Duration::from_secs(60);
 /// How many of the largest keys are remembered.
 const LARGEST_KEYS: usize = 100;
+/// A store below this size is sampled for each request for advice. That is cheap, and it may be filling quickly.
+const SMALL_STORE_BYTES_MAX: u64 = 8 << 20;
+/// How much of each sampled key is remembered.
+const SAMPLED_KEY_BYTES_MAX: usize = 256;
 
 /// A report of this member's load.
 #[derive(Debug)]
@@ -48,6 +52,8 @@ pub(crate) struct Stored {
     pub(crate) all: Size,
     pub(crate) keys_seen: u64,
     prefixes: BTreeMap<Vec<u8>, Size>,
+    /// The sampled keys, each with the bytes that it represents.
+    sample: Vec<(Vec<u8>, u64)>,
     /// The largest first.
     pub(crate) largest: Vec<(Bytes, u64)>,
 }
@@ -91,6 +97,20 @@ impl Inspector {
         })
     }
 
+    /// A sample of the keys, each with the bytes that it represents. Long keys are truncated.
+    pub(crate) async fn sample(&self) -> Result<Vec<(Vec<u8>, u64)>, Error> {
+        let is_large = |stored: &Stored| stored.all.bytes >= SMALL_STORE_BYTES_MAX;
+        let last = self.last_stored.0.lock().clone();
+        if last.is_some_and(|(_, stored)| is_large(&stored)) {
+            return Ok(self.stored().await?.sample.clone());
+        }
+        let stored = Arc::new(estimate(self.inspection.sample(Vec::new()).await?));
+        if is_large(&stored) {
+            *self.last_stored.0.lock() = Some((Instant::now(), Arc::clone(&stored)));
+        }
+        Ok(stored.sample.clone())
+    }
+
     async fn stored(&self) -> Result<Arc<Stored>, Error> {
         let last = || self.last_stored.0.lock();
         let known = last().clone();
@@ -113,6 +133,9 @@ fn estimate(sample: Vec<Sampled>) -> Stored {
     for Sampled { key, bytes, stands_for } in sample {
         if stands_for > 0 {
             stored.keys_seen += 1;
+            stored
+                .sample
+                .push((key[..key.len().min(SAMPLED_KEY_BYTES_MAX)].to_vec(), stands_for.saturating_mul(bytes)));
             for sum in [&mut stored.all, stored.prefixes.entry(prefix_of(&key).to_vec()).or_default()] {
                 sum.keys = sum.keys.saturating_add(stands_for);
                 sum.bytes = sum.bytes.saturating_add(stands_for.saturating_mul(bytes));

@@ -1,0 +1,197 @@
+//! `sinew partition grow` and `split`: more partitions for a running cluster.
+//!
+//! Invariant: the warning is printed before anything changes, and nothing prompts. The cluster finishes a growth by
+//! itself, so the command may be interrupted and repeated.
+
+use api::sinew::v1::grow_request::Action;
+use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, PlannedSplit};
+use clap::{Args, value_parser};
+use connect::client::Kind;
+use connect::{Client, Failure, Format, Settings};
+use placement::{Factor, PARTITIONS_MAX, Rule};
+use serde_json::json;
+
+use super::listing::{Listing, settings_json};
+use super::wait::{Goal, wait};
+use super::{Stage, advise};
+use crate::print::bytes;
+use crate::streams::Streams;
+
+/// Arguments of `partition grow`.
+#[derive(Debug, Args)]
+#[command(after_help = "Each partition is copied into new ones, one at a time, while clients keep working.
+Keys, revisions, history, leases and watches are unaffected. With several
+partitions, revisions have gaps, and only a snapshot leads back to fewer.
+
+The command does not prompt. It reports its progress on standard error. Ctrl-C
+stops the waiting, not the growth; repeat the command to wait again, or to
+resume a growth that has stopped.
+
+Examples:
+  sinew partition grow --to 8 --dry-run
+  sinew partition grow --to 64 --rule /registry/=2 --replication-factor 3
+  sinew partition grow --cancel")]
+pub(crate) struct GrowArgs {
+    /// Number of partitions at the end: a multiple of the present number, up to 256
+    #[arg(long, value_name = "N", required_unless_present = "cancel")]
+    #[arg(value_parser = value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
+    to: Option<u32>,
+    /// Divide the directories under a prefix: PREFIX=PARTS or PREFIX=keys. Repeat the flag, or use commas
+    #[arg(long = "rule", value_name = "RULE", value_delimiter = ',')]
+    rules: Vec<Rule>,
+    /// Drop the growth or split in progress; partitions that have been split remain
+    #[arg(long, conflicts_with_all = ["to", "rules", "replication_factor"])]
+    cancel: bool,
+    #[command(flatten)]
+    flags: GrowthFlags,
+}
+
+/// Arguments of `partition split`.
+#[derive(Debug, Args)]
+#[command(after_help = "The keys under the prefix must be in one partition. It is replaced by N partitions
+for them, and one for its other keys, while clients keep working. A list or watch
+of the whole prefix then involves every partition. With several partitions,
+revisions have gaps, and only a snapshot leads back to fewer.
+
+The command does not prompt. Ctrl-C stops the waiting, not the split;
+`sinew partition grow --cancel` does that.
+
+Examples:
+  sinew partition split --rule /registry/pods/=3 --into 8 --dry-run
+  sinew partition split --rule users/=keys --into 4")]
+pub(crate) struct SplitArgs {
+    /// The directory and how to divide it: PREFIX=PARTS or PREFIX=keys
+    #[arg(long, value_name = "RULE")]
+    rule: Rule,
+    /// Number of partitions for the keys under the prefix
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(2..i64::from(PARTITIONS_MAX)))]
+    into: u32,
+    #[command(flatten)]
+    flags: GrowthFlags,
+}
+
+#[derive(Debug, Args, Clone, Copy)]
+struct GrowthFlags {
+    /// Number of replicas of each partition: 1, 3, 5 or all. By default the cluster keeps its factor
+    #[arg(long, value_name = "FACTOR")]
+    replication_factor: Option<Factor>,
+    /// Check the request and show the plan, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Return as soon as the request is recorded, without waiting for the new partitions
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Runs `partition grow`.
+pub(crate) async fn grow(arguments: &GrowArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    match arguments.to {
+        Some(to) => request(Action::To(to), &arguments.rules, arguments.flags, settings, streams).await,
+        None => cancel(arguments.flags.dry_run, settings, streams).await,
+    }
+}
+
+/// Runs `partition split`.
+pub(crate) async fn split(
+    arguments: &SplitArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let rules = std::slice::from_ref(&arguments.rule);
+    request(Action::Into(arguments.into), rules, arguments.flags, settings, streams).await
+}
+
+async fn request(
+    action: Action,
+    rules: &[Rule],
+    flags: GrowthFlags,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let client = Client::new(settings);
+    let request = GrowRequest {
+        action: Some(action),
+        rules: rules.iter().map(ToString::to_string).collect(),
+        replication_factor: flags.replication_factor.map(|factor| factor.to_string()),
+        dry_run: true,
+    };
+    let before = Listing::fetch(&client).await.map_err(advise)?;
+    let mut plan = client.administer(Kind::Read, request.clone()).await.map_err(advise)?;
+    if !plan.splits.is_empty() {
+        writeln!(streams.err, "{}", warning(&plan))?;
+    }
+    if !flags.dry_run {
+        // The request can be repeated, like a read, so another member may be tried if its outcome is unknown.
+        plan = client.administer(Kind::Read, GrowRequest { dry_run: false, ..request }).await?;
+    }
+    let stage = Stage::of(flags.dry_run, flags.no_wait && !plan.splits.is_empty());
+    if stage == Stage::Finished && !plan.splits.is_empty() {
+        wait(Goal::Grown(plan.goal), plan.version, &before, settings, streams.err).await?;
+    }
+    if settings.style.format != Format::Json {
+        return Ok(write!(streams.out, "{}", describe(&plan, stage))?);
+    }
+    let split = |it: &PlannedSplit| json!({ "partition": it.partition, "into": it.targets, "size_bytes": it.bytes });
+    let json = json!({
+        "from": plan.partitions,
+        "to": plan.goal,
+        "dry_run": stage == Stage::Checked,
+        "finished": stage == Stage::Finished,
+        "settings": settings_json(&plan.settings.clone().unwrap_or_default()),
+        "splits": plan.splits.iter().map(split).collect::<Vec<_>>(),
+    });
+    Ok(writeln!(streams.out, "{json}")?)
+}
+
+async fn cancel(dry_run: bool, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let request = GrowRequest { action: Some(Action::Cancel(CancelGrowth {})), dry_run, ..GrowRequest::default() };
+    let count = Client::new(settings).administer(Kind::Write, request).await.map_err(advise)?.partitions;
+    let line = match (settings.style.format == Format::Json, dry_run) {
+        (true, _) => json!({ "partitions": count, "dry_run": dry_run, "cancelled": !dry_run }).to_string(),
+        (false, true) => format!("dry run, nothing was changed: the cluster would keep {}", partitions(count)),
+        (false, false) => format!("the growth is cancelled, and the cluster keeps {}", partitions(count)),
+    };
+    Ok(writeln!(streams.out, "{line}")?)
+}
+
+fn warning(plan: &GrowResponse) -> &'static str {
+    match plan.partitions {
+        1 => {
+            "warning: with several partitions, revisions will have gaps. This cannot be undone: only restoring a \
+             snapshot leads back to one partition"
+        }
+        _ => {
+            "warning: revisions will have gaps, as they do now. This cannot be undone: only restoring a snapshot leads \
+             back to fewer partitions"
+        }
+    }
+}
+
+fn describe(plan: &GrowResponse, stage: Stage) -> String {
+    let factor = plan.settings.clone().unwrap_or_default().replication_factor;
+    let result = format!("{}, replication factor {factor}", partitions(plan.goal));
+    let Some(largest) = plan.splits.iter().map(|split| split.bytes).max() else {
+        let note = if stage == Stage::Checked { "dry run, nothing was changed: " } else { "" };
+        return format!("{note}the cluster already has {result}\n");
+    };
+    match stage {
+        Stage::Checked => {
+            let line = |it: &PlannedSplit| {
+                format!("partition {}: split into {}, about {}\n", it.partition, it.targets, bytes(it.bytes))
+            };
+            format!(
+                "the cluster can grow from {} to {result}\n{}dry run, nothing was changed: each node needs up to {} \
+                 more during a split\n",
+                plan.partitions,
+                plan.splits.iter().map(line).collect::<String>(),
+                bytes(largest)
+            )
+        }
+        Stage::Recorded => format!("the cluster is growing to {result}; `sinew status` shows the progress\n"),
+        Stage::Finished => format!("the cluster has grown to {result}\n"),
+    }
+}
+
+fn partitions(count: u32) -> String {
+    format!("{count} partition{}", if count == 1 { "" } else { "s" })
+}
