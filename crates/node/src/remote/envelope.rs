@@ -34,11 +34,14 @@ pub enum Service {
     Snapshot,
     /// A repeatable step of a multi-step request; see [`crate::procedure::serve_query`].
     Procedure,
+    /// A step of a split for one of its targets; see [`crate::split::serve`].
+    Split,
 }
 
 impl Service {
     /// All services, in the order of their declaration.
-    pub const ALL: [Self; 6] = [Self::Write, Self::Read, Self::Feed, Self::Inspect, Self::Snapshot, Self::Procedure];
+    pub const ALL: [Self; 7] =
+        [Self::Write, Self::Read, Self::Feed, Self::Inspect, Self::Snapshot, Self::Procedure, Self::Split];
 
     /// The name in metrics and traces.
     #[must_use]
@@ -50,6 +53,7 @@ impl Service {
             Self::Inspect => "inspect",
             Self::Snapshot => "snapshot",
             Self::Procedure => "procedure",
+            Self::Split => "split",
         }
     }
 
@@ -57,7 +61,7 @@ impl Service {
     pub(super) const fn is_repeatable(self) -> bool {
         match self {
             Self::Write => false,
-            Self::Read | Self::Feed | Self::Inspect | Self::Snapshot | Self::Procedure => true,
+            Self::Read | Self::Feed | Self::Inspect | Self::Snapshot | Self::Procedure | Self::Split => true,
         }
     }
 
@@ -69,6 +73,7 @@ impl Service {
             Self::Inspect => 4,
             Self::Snapshot => 5,
             Self::Procedure => 6,
+            Self::Split => 7,
         }
     }
 }
@@ -225,7 +230,7 @@ fn read_leader(reader: &mut Reader) -> Result<(GroupId, Leader), DecodeError> {
 mod tests {
     use super::*;
 
-    fn calls() -> [(Call, &'static [u8]); 2] {
+    fn calls() -> [(Call, &'static [u8]); 3] {
         let call = |service, partitions: &[u64]| Call {
             service,
             partitions: partitions.iter().copied().map(GroupId).collect(),
@@ -234,6 +239,7 @@ mod tests {
         [
             (call(Service::Write, &[3]), b"\x01\x01\x03\x02ab"),
             (call(Service::Read, &[1, 200]), b"\x02\x02\x01\xc8\x01\x02ab"),
+            (call(Service::Split, &[9]), b"\x07\x01\x09\x02ab"),
         ]
     }
 

@@ -9,8 +9,9 @@ use crate::request::RequestPath;
 use crate::shared::mailbox::Mailbox;
 use crate::state::MemberState;
 
-mod auto_compaction;
-mod certificates;
+pub(crate) mod auto_compaction;
+pub(crate) mod certificates;
+mod copiers;
 mod disk_full_handover;
 mod learners;
 mod member_comparison;
@@ -36,6 +37,7 @@ pub(crate) fn spawn_all(
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(stop.clone()));
     }
+    tokio::spawn(copiers::run(Arc::clone(&path.split), Arc::clone(&state.stores), stop.clone()));
     tokio::spawn(learners::Promoter::new(state, path).run(stop.clone()));
     if let Some(policy) = config.auto_compaction {
         tokio::spawn(auto_compaction::CompactionTask::new(state, path).run(policy, stop.clone()));

@@ -9,7 +9,7 @@ use base::{GroupId, NodeId};
 use bytes::Bytes;
 use node::remote::{Call, HolderError, Reply, Service};
 
-use super::{Backups, Feeds, Inspection, Partitioned, RemoteReads};
+use super::{Backups, Feeds, Inspection, Partitioned, RemoteReads, SplitHost};
 use crate::metrics::Metrics;
 use crate::peer::remote::Handler;
 use crate::shared::locator::SharedLocator;
@@ -24,6 +24,7 @@ pub(crate) struct Holder {
     feeds: Arc<Feeds>,
     inspection: Arc<Inspection>,
     backups: Arc<Backups>,
+    split: Arc<SplitHost>,
     locator: Arc<SharedLocator>,
     member_list: Arc<MemberList>,
     stores: Arc<Stores>,
@@ -38,6 +39,7 @@ impl Holder {
         feeds: &Arc<Feeds>,
         inspection: &Arc<Inspection>,
         backups: &Arc<Backups>,
+        split: &Arc<SplitHost>,
     ) -> Self {
         Self {
             partitioned: Arc::clone(partitioned),
@@ -45,6 +47,7 @@ impl Holder {
             feeds: Arc::clone(feeds),
             inspection: Arc::clone(inspection),
             backups: Arc::clone(backups),
+            split: Arc::clone(split),
             locator: Arc::clone(&state.locator),
             member_list: Arc::clone(&state.member_list),
             stores: Arc::clone(&state.stores),
@@ -77,17 +80,20 @@ impl Holder {
             Service::Inspect => Box::pin(self.inspection.serve(partitions, body)).await,
             Service::Snapshot => Box::pin(self.backups.serve(partitions, body)).await,
             Service::Procedure => Box::pin(self.partitioned.serve_query(partitions, body)).await,
+            Service::Split => return Box::pin(node::split::serve(&*self.split, partitions, body)).await,
         };
         result.map_err(HolderError::from)
     }
 
-    /// Whether this member serves the partitions of a call. The view that a snapshot has pinned outlives its replica.
+    /// Whether this member serves the partitions of a call. The view that a snapshot has pinned outlives its replica,
+    /// and the target of a split is not readable yet.
     fn accepts(&self, call: &Call) -> bool {
         let is_held = || {
             call.partitions.iter().all(|partition| self.stores.is_complete(*partition))
                 && !self.locator.with(|locator| locator.has_lost_any(&call.partitions))
         };
-        !call.partitions.contains(&GroupId::META) && (call.service == Service::Snapshot || is_held())
+        !call.partitions.contains(&GroupId::META)
+            && (matches!(call.service, Service::Snapshot | Service::Split) || is_held())
     }
 }
 
@@ -97,7 +103,15 @@ impl Handler for Holder {
         let result = self.serve(from, &call).await;
         self.locator.with(|locator| Reply {
             leaders: locator.leaders(&call.partitions),
-            result: result.map_err(|error| locator.reply_error(&call.partitions, error)),
+            result: result.map_err(|error| match call.service {
+                Service::Split => error,
+                Service::Write
+                | Service::Read
+                | Service::Feed
+                | Service::Inspect
+                | Service::Snapshot
+                | Service::Procedure => locator.reply_error(&call.partitions, error),
+            }),
         })
     }
 }

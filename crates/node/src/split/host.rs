@@ -1,0 +1,98 @@
+//! The interface between the copier and the member that runs it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{GroupId, Instant, NodeId};
+use bytes::Bytes;
+use mvcc::{Outcome, Reject, View};
+use placement::Topology;
+
+use crate::remote::{Call, CallFailure, HolderError, Reply};
+use crate::routing::Routing;
+
+/// The member that runs a copier, or serves its calls. Any of the futures may be dropped before it completes.
+pub trait Host {
+    /// This member.
+    fn me(&self) -> NodeId;
+
+    /// The time on the member's monotonic clock.
+    fn now(&self) -> Instant;
+
+    /// The newest topology that the member follows.
+    fn topology(&self) -> Arc<Topology>;
+
+    /// The routing that the member has installed.
+    fn routing(&self) -> Arc<Routing>;
+
+    /// The groups that this member believes it leads, including group 0.
+    fn led_groups(&self) -> Vec<GroupId>;
+
+    /// The current state of the local replica of a group, even if it is sealed or otherwise not readable for clients.
+    fn view(&self, group: GroupId) -> Option<Box<dyn View>>;
+
+    /// Checks this member's quota and disk space for a step with these [`mvcc::Command::space_bytes`].
+    ///
+    /// # Errors
+    /// [`Reject::NoSpace`].
+    fn admit(&self, target: GroupId, space_bytes: u64) -> Result<(), Reject>;
+
+    /// Sends one [`crate::Request::Propose`] to the local node, and waits until the entry is applied here. The outcome
+    /// is not for a client, and must not affect [`crate::consistency::Freshness`]. Requests reach the node in the
+    /// order in which their futures are first polled.
+    fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, HolderError>>;
+
+    /// Like [`crate::remote::Caller::send`], but also while the cluster has one partition. The other member passes the
+    /// call to [`super::serve`], although its replica is not readable.
+    fn send(&self, to: NodeId, call: &Call) -> impl Future<Output = Result<Reply, CallFailure>>;
+
+    /// Runs a read that may be slow. Returns `None` if the member is stopping.
+    fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static)
+    -> impl Future<Output = Option<T>>;
+
+    /// Waits for the given time.
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
+
+    /// The most events in a page. Tests lower it, so that a small store takes several pages.
+    fn page_events_max(&self) -> usize {
+        PAGE_EVENTS_MAX
+    }
+
+    /// Reports progress, for logs and traces.
+    fn report(&self, source: GroupId, attempt: u64, milestone: Milestone);
+}
+
+/// Clients wait while a page is applied, which takes some milliseconds at this size.
+const PAGE_EVENTS_MAX: usize = 2048;
+
+/// What a copier has just done. With several copiers, each reports only its own steps.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Milestone {
+    /// The source holds its history.
+    Begun,
+    /// The targets have reported their cursors, so the copy starts or resumes.
+    Receiving,
+    /// The targets have applied some pages.
+    Copied,
+    /// The source is sealed.
+    Sealed,
+    /// All targets are open.
+    Opened,
+    /// Group 0 has applied the switch.
+    Switched {
+        /// The events that this copier has copied.
+        events: u64,
+        /// From its start until the seal.
+        copy: Duration,
+        /// From the proposal of the seal, or from when it found the source sealed, until the switch.
+        pause: Duration,
+    },
+    /// Group 0 has applied the abort, with this reason.
+    Aborted(String),
+    /// The source serves clients again after an abort.
+    Reopened,
+    /// The source has given up its keys after the switch.
+    Retired,
+    /// A step failed with this error, and is retried.
+    Retrying(String),
+}

@@ -1,0 +1,75 @@
+//! Reads one round of pages from the source, and turns them into steps for the targets.
+//!
+//! Invariant: each step for a target begins where the one before it ends, so they can all be in flight together.
+
+use std::collections::BTreeMap;
+
+use base::limits::IMPORT_BATCH_BYTES;
+use base::{Fault, GroupId};
+use mvcc::{Command, EventBudget, ImportCursor, SourcePage, SourceReader, SplitStep, View};
+use placement::Divider;
+
+use super::pace::Round;
+
+/// A command for the log of a group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Proposal {
+    /// The group.
+    pub group: GroupId,
+    /// The command.
+    pub command: Command,
+}
+
+impl Proposal {
+    pub(super) fn step(group: GroupId, step: SplitStep) -> Self {
+        Self { group, command: Command::Split(Box::new(step)) }
+    }
+}
+
+/// A read of the source, which may be slow.
+#[derive(Debug)]
+pub struct PageRequest {
+    pub(super) reader: SourceReader,
+    /// The cursors of the targets that are not open yet.
+    pub(super) cursors: BTreeMap<GroupId, ImportCursor>,
+    pub(super) divider: Divider,
+    pub(super) pages_max: usize,
+}
+
+/// The result of a [`PageRequest`], for [`super::Copier::on_pages`].
+#[derive(Debug)]
+pub struct Pages {
+    pub(super) reader: SourceReader,
+    pub(super) round: Round,
+    /// The cursors once the proposals are applied.
+    pub(super) cursors: BTreeMap<GroupId, ImportCursor>,
+    pub(super) proposals: Vec<Proposal>,
+}
+
+impl PageRequest {
+    /// Reads pages of up to `events_max` events from the view of the source on which the copier has decided.
+    ///
+    /// # Errors
+    /// The store is corrupt.
+    pub fn read(self, view: &dyn View, events_max: usize) -> Result<Pages, Fault> {
+        let Self { mut reader, mut cursors, divider, pages_max } = self;
+        let place = |key: &[u8]| divider.target_of(key).group();
+        let budget = EventBudget { events_max, bytes_max: IMPORT_BATCH_BYTES };
+        let (mut round, mut proposals) = (Round { pages: 0, has_reached_end: false }, Vec::new());
+        while round.pages < pages_max && !round.has_reached_end {
+            let SourcePage { changes, is_last, opening } = reader
+                .read(view, &cursors, &place, budget)?
+                .ok_or_else(|| Fault::Refused("the partition is not the source of this attempt".to_owned()))?;
+            round = Round { pages: round.pages + 1, has_reached_end: is_last };
+            for (target, changes) in changes {
+                cursors.insert(target, changes.to);
+                proposals.push(Proposal::step(target, SplitStep::Copy(changes)));
+            }
+            if let Some(opening) = opening {
+                proposals
+                    .extend(cursors.keys().map(|target| Proposal::step(*target, SplitStep::Open(opening.clone()))));
+            }
+        }
+        Ok(Pages { reader, round, cursors, proposals })
+    }
+}

@@ -1,0 +1,30 @@
+//! Runs a copier for each group that this member leads and that has a step of a split to take; see [`node::split`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::GroupId;
+use node::split;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::request::SplitHost;
+use crate::store::Stores;
+
+/// Starts copiers until `stop` changes. They run concurrently, so that a long copy does not keep another source sealed.
+pub(super) async fn run(host: Arc<SplitHost>, stores: Arc<Stores>, mut stop: watch::Receiver<bool>) {
+    let mut replicas_changed = stores.held_changed();
+    let mut copiers = BTreeMap::<GroupId, JoinHandle<()>>::new();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(split::POLL_INTERVAL) => {}
+            Ok(()) = replicas_changed.changed() => {}
+            _ = stop.changed() => return copiers.values().for_each(JoinHandle::abort),
+        }
+        copiers.retain(|_, copier| !copier.is_finished());
+        for source in split::pending(&*host) {
+            let host = Arc::clone(&host);
+            copiers.entry(source).or_insert_with(|| tokio::spawn(async move { split::run(&*host, source).await }));
+        }
+    }
+}
