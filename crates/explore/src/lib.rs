@@ -1,6 +1,7 @@
 //! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
 //! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]),
-//! cross-partition transactions ([`txn`]), and the moves of a partition between nodes ([`moves`]).
+//! cross-partition transactions ([`txn`]), the moves of a partition between nodes ([`moves`]), and its split
+//! ([`split`]).
 //!
 //! Invariant: the checked code is the production code. Only the disk and the network are models, and their
 //! simplifications are listed here.
@@ -51,6 +52,7 @@ pub mod revision_oracle;
 mod search;
 pub mod sets;
 mod shared;
+pub mod split;
 mod trace;
 mod transitions;
 pub mod txn;

@@ -321,6 +321,7 @@ impl State {
                     None
                 }
                 ReplicaChange::Recover { .. } => unreachable!("no partition is recovered"),
+                ReplicaChange::Found(_) => unreachable!("no partition is split"),
             };
             self.nodes.entry(node).and_modify(|node| node.host = host);
         }

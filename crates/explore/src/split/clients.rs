@@ -1,0 +1,338 @@
+//! The stores and their clients: writes, transactions, compactions and the end of a lease.
+//!
+//! A gateway may have an outdated map for ever, so the source gets requests after the switch too. The history of the
+//! keys is recorded from the outcomes alone, and shares no code with the stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::{GroupId, LeaseId, NodeId, Revision};
+use bytes::Bytes;
+use mvcc::cross_partition::{self, Evaluation};
+use mvcc::{
+    Command, Compact, DeleteRange, Lease, LeaseExpire, LeaseGrant, LeaseInstance, LeaseStep, Op, OutcomeResult, Put,
+    Reject, SplitState, Stamped,
+};
+use txn::{CommitProtocol, Entry, Prepare, Txn, TxnId};
+
+use super::store::{Store, fault};
+use super::{Budget, Config, Covered, Situation};
+use crate::shared::Shared;
+
+/// Key `n` belongs to target `n % 2`. Keys from [`FIRST_LEASED`] on are attached to the lease.
+pub(super) const KEYS: usize = 4;
+const FIRST_LEASED: usize = 2;
+pub(super) const LEASE: LeaseId = LeaseId(7);
+
+/// Something that a client, or the lease logic of group 0, does.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Request {
+    Put(GroupId, usize),
+    Delete(GroupId, usize),
+    /// A transaction that puts the key prepares in the source.
+    Prepare(usize),
+    /// The oldest open transaction commits; at a later revision if another participant has voted later.
+    Commit {
+        is_later: bool,
+    },
+    Abort,
+    Compact,
+    Sweep(GroupId),
+    Expire,
+    End(GroupId, u64),
+    RemoveLease,
+}
+
+/// A transaction that has prepared in the source.
+#[derive(Clone, Hash)]
+struct Open {
+    txn: Txn,
+    key: usize,
+    revision: Revision,
+    /// What it writes; `None` if the vote refuses it.
+    branch: Option<Bytes>,
+}
+
+/// The stores of all groups, and what their clients know.
+#[derive(Clone, Hash)]
+pub(super) struct Cluster {
+    pub(super) source: GroupId,
+    pub(super) names: Shared<[Bytes; KEYS]>,
+    pub(super) stores: BTreeMap<GroupId, Shared<Store>>,
+    /// The targets that have replaced the source.
+    pub(super) successors: Option<[GroupId; 2]>,
+    /// For each key: whether it exists after each revision that has changed it.
+    pub(super) history: Shared<[BTreeMap<Revision, bool>; KEYS]>,
+    /// The last revision that was issued.
+    pub(super) revision: Revision,
+    pub(super) compacted: Revision,
+    open: Vec<Open>,
+    /// The groups that have applied the end of the lease since its notes last changed.
+    ended: BTreeSet<GroupId>,
+    /// An end for the source, by the notes from before the switch.
+    outdated_end: Option<u64>,
+    pub(super) covered: Covered,
+}
+
+pub(super) const fn lease_of(key: usize) -> LeaseId {
+    if key >= FIRST_LEASED { LEASE } else { LeaseId(0) }
+}
+
+impl Cluster {
+    /// A source with the initial keys, and the lease if it is ever used.
+    pub(super) fn new(config: &Config, source: GroupId, names: [Bytes; KEYS]) -> Result<Self, String> {
+        let mut cluster = Self {
+            source,
+            names: Shared::new(names),
+            stores: [GroupId::META, source].map(|group| (group, Shared::new(Store::new(group)))).into(),
+            successors: None,
+            history: Shared::new(Default::default()),
+            revision: Revision(1),
+            compacted: Revision(-1),
+            open: Vec::new(),
+            ended: BTreeSet::new(),
+            outdated_end: None,
+            covered: Covered::default(),
+        };
+        cluster.apply(GroupId::META, Command::LeaseGrant(LeaseGrant { id: LEASE, ttl_s: 10 }))?;
+        if source != GroupId::META {
+            let copy =
+                |cluster: &Self| cluster.lease().map(|it| LeaseInstance { id: LEASE, instance: it.highest_number() });
+            let notes = copy(&cluster).map(|lease| (lease, source)).into_iter().collect();
+            cluster.apply(GroupId::META, Command::LeaseStep(LeaseStep::Note(notes)))?;
+            cluster.apply(source, Command::LeaseStep(LeaseStep::Copy(copy(&cluster).into_iter().collect())))?;
+        }
+        config.initial_keys.iter().try_for_each(|key| cluster.write(source, *key, true))?;
+        Ok(cluster)
+    }
+
+    pub(super) fn store(&self, group: GroupId) -> &Shared<Store> {
+        &self.stores[&group]
+    }
+
+    pub(super) fn store_mut(&mut self, group: GroupId) -> &mut Store {
+        self.stores.get_mut(&group).expect("no store is ever deleted")
+    }
+
+    /// The group to which the current map routes a key.
+    pub(super) fn owner(&self, key: usize) -> GroupId {
+        self.successors.map_or(self.source, |targets| targets[key % 2])
+    }
+
+    /// The groups to which some gateway routes a key.
+    pub(super) fn routes(&self, key: usize) -> BTreeSet<GroupId> {
+        [self.source, self.owner(key)].into()
+    }
+
+    /// The lease as group 0 has it.
+    pub(super) fn lease(&self) -> Option<Lease> {
+        mvcc::lease(&*self.store(GroupId::META).view(), LEASE).expect("the machine has written the row")
+    }
+
+    pub(super) fn exists(&self, key: usize) -> bool {
+        self.history[key].values().next_back() == Some(&true)
+    }
+
+    /// Whether a transaction has locked a key in a group, so that other requests for it wait.
+    pub(super) fn is_locked(&self, group: GroupId, key: usize) -> bool {
+        group == self.source && self.open.iter().any(|open| open.key == key)
+    }
+
+    /// Whether the lease and all transactions that have begun to end have done so.
+    pub(super) fn is_settled(&self) -> bool {
+        self.open.is_empty() && self.lease().is_none_or(|lease| !lease.is_closing)
+    }
+
+    /// Records the switch. `lease` is the lease as it was before.
+    pub(super) fn on_switched(&mut self, targets: [GroupId; 2], lease: Option<Lease>) -> Result<(), String> {
+        self.successors = Some(targets);
+        self.ended.clear();
+        self.outdated_end = lease.filter(|lease| lease.is_closing).map(|lease| lease.highest_number());
+        if self.source == GroupId::META {
+            // The revision oracle starts.
+            let reserved = mvcc::reserved_revisions(&*self.store(GroupId::META).view()).map_err(fault)?;
+            self.revision = reserved.unwrap_or(Revision(1));
+        }
+        Ok(())
+    }
+
+    pub(super) fn requests(&self, config: &Config, left: &Budget) -> Vec<Request> {
+        let mut requests = Vec::new();
+        for &key in config.written_keys {
+            for group in self.routes(key).into_iter().filter(|group| left.writes > 0 && !self.is_locked(*group, key)) {
+                requests.push(Request::Put(group, key));
+                requests.extend(self.exists(key).then_some(Request::Delete(group, key)));
+            }
+            let can_prepare = left.transactions > 0 && self.source != GroupId::META && key < FIRST_LEASED;
+            requests.extend((can_prepare && !self.is_locked(self.source, key)).then_some(Request::Prepare(key)));
+        }
+        if let Some(open) = self.open.first() {
+            requests.push(Request::Abort);
+            requests
+                .extend(open.branch.iter().flat_map(|_| [false, true].map(|is_later| Request::Commit { is_later })));
+        } else if left.compactions > 0 && self.compacted < self.revision {
+            requests.push(Request::Compact);
+        }
+        let can_sweep = |(_, store): &(&GroupId, &Shared<Store>)| self.compacted.0 > 0 && store.can_sweep();
+        requests.extend(self.stores.iter().filter(can_sweep).map(|(group, _)| Request::Sweep(*group)));
+        requests.extend(self.lease_requests(left));
+        requests
+    }
+
+    fn lease_requests(&self, left: &Budget) -> Vec<Request> {
+        let mut ends: Vec<_> = self.outdated_end.map(|number| (self.source, number)).into_iter().collect();
+        let mut requests = Vec::new();
+        match self.lease() {
+            Some(lease) if lease.is_closing => {
+                let missing: Vec<_> = lease.noted.into_iter().filter(|(it, _)| !self.ended.contains(it)).collect();
+                requests.extend(missing.is_empty().then_some(Request::RemoveLease));
+                ends.extend(missing);
+            }
+            Some(_) if left.expiries > 0 => requests.push(Request::Expire),
+            Some(_) | None => {}
+        }
+        // An end locks all keys of its group.
+        ends.retain(|(group, _)| *group != self.source || self.open.is_empty());
+        requests.extend(ends.into_iter().map(|(group, number)| Request::End(group, number)));
+        requests
+    }
+
+    pub(super) fn take(&mut self, request: Request, left: &mut Budget) -> Result<(), String> {
+        match request {
+            Request::Put(group, key) | Request::Delete(group, key) => {
+                left.writes -= 1;
+                self.write(group, key, matches!(request, Request::Put(..)))
+            }
+            Request::Prepare(key) => {
+                left.transactions -= 1;
+                self.prepare(key)
+            }
+            Request::Commit { is_later } => self.finish(Some(is_later)),
+            Request::Abort => self.finish(None),
+            Request::Compact => {
+                left.compactions -= 1;
+                self.compact()
+            }
+            Request::Sweep(group) => self.store_mut(group).sweep(),
+            Request::Expire => self.expire(),
+            Request::End(group, number) => self.end(group, number),
+            Request::RemoveLease => {
+                let leases = self.lease_instances();
+                self.apply(GroupId::META, Command::LeaseStep(LeaseStep::Remove(leases))).map(drop)
+            }
+        }
+    }
+
+    /// Applies a command, at the next revision if it needs one. Returns `None` if it is rejected.
+    fn apply(&mut self, group: GroupId, command: Command) -> Result<Option<OutcomeResult>, String> {
+        let is_stamped = group != GroupId::META && command.needs_revision();
+        let revision = Revision(self.revision.0 + i64::from(is_stamped));
+        let command =
+            if is_stamped { Command::Stamped(Box::new(Stamped { revision, rules: 0, command })) } else { command };
+        let outcome = self.store_mut(group).apply(&command)?;
+        self.revision = if group == GroupId::META { revision.max(outcome.revision) } else { revision };
+        self.covered.add_if(outcome.result == OutcomeResult::Rejected(Reject::Moved), Situation::RequestMoved);
+        match outcome.result {
+            OutcomeResult::Rejected(Reject::Moved) if group == self.source => Ok(None),
+            OutcomeResult::Rejected(Reject::LeaseNotFound) => Ok(None),
+            OutcomeResult::Rejected(reject) => Err(format!("P4: group {} rejects {command:?}: {reject}", group.0)),
+            result => Ok(Some(result)),
+        }
+    }
+
+    fn put(&self, key: usize) -> Put {
+        Put { key: self.names[key].clone(), value: Bytes::from_static(b"v"), lease: lease_of(key), ..Put::default() }
+    }
+
+    fn write(&mut self, group: GroupId, key: usize, is_put: bool) -> Result<(), String> {
+        let delete = || Command::DeleteRange(DeleteRange { key: self.names[key].clone(), ..DeleteRange::default() });
+        let command = if is_put { Command::Put(self.put(key)) } else { delete() };
+        if self.apply(group, command)?.is_some() {
+            self.history[key].insert(self.revision, is_put);
+        }
+        Ok(())
+    }
+
+    fn prepare(&mut self, key: usize) -> Result<(), String> {
+        let source = self.source;
+        let whole = Command::Txn(mvcc::Txn { success: vec![Op::Put(self.put(key))], ..mvcc::Txn::default() });
+        let part = cross_partition::split(&whole, &|_, _| vec![source]).remove(&source).expect("the only part");
+        let id = TxnId { node: NodeId(1), number: self.revision.0.unsigned_abs() };
+        let txn = Txn::new(id, self.revision, [source], CommitProtocol::Parallel, &[source]).map_err(fault)?;
+        let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+        self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
+
+        let records = mvcc::txn_records(&*self.store(source).view()).map_err(fault)?.records;
+        let vote = records.into_iter().find(|record| record.txn.id == id).and_then(|record| record.vote);
+        let evaluation = Evaluation::decode(vote.ok_or("P4: a prepare gets no vote")?.evaluation).map_err(fault)?;
+        let branch = cross_partition::choose_branches([&evaluation]).ok().map(|chosen| chosen.encode());
+        self.covered.add_if(branch.is_none(), Situation::PrepareRefused);
+        self.open.push(Open { txn, key, revision: self.revision, branch });
+        Ok(())
+    }
+
+    fn finish(&mut self, commits_later: Option<bool>) -> Result<(), String> {
+        let Open { txn, key, revision, branch } = self.open.remove(0);
+        let outcome = match commits_later.zip(branch) {
+            None => txn::Outcome::Aborted,
+            Some((is_later, branch)) => {
+                self.revision.0 += i64::from(is_later);
+                let revision = if is_later { self.revision } else { revision };
+                self.history[key].insert(revision, true);
+                let is_sealed = matches!(self.store(self.source).state().split, SplitState::Sealed(..));
+                self.covered.add_if(is_sealed, Situation::CommitAfterSeal);
+                txn::Outcome::Committed { revision, branch }
+            }
+        };
+        self.apply(self.source, Command::Transaction(Box::new(Entry::Finish(txn, outcome)))).map(drop)
+    }
+
+    fn compact(&mut self) -> Result<(), String> {
+        let revision = self.revision;
+        for group in BTreeSet::from([self.owner(0), self.owner(1)]) {
+            if self.apply(group, Command::Compact(Compact { revision }))?.is_some() {
+                self.compacted = revision;
+                self.covered.add_if(self.store(group).state().split.source().is_some(), Situation::CompactedDuringCopy);
+            }
+        }
+        Ok(())
+    }
+
+    fn lease_instances(&self) -> Vec<LeaseInstance> {
+        self.lease().map(|lease| LeaseInstance { id: LEASE, instance: lease.instance }).into_iter().collect()
+    }
+
+    /// The leader repeats an expiry that is rejected, so it uses no budget.
+    fn expire(&mut self) -> Result<(), String> {
+        let leases = self.lease_instances();
+        if self.apply(GroupId::META, Command::LeaseExpire(LeaseExpire { leases }))?.is_some() && self.lease().is_none()
+        {
+            self.on_ended(GroupId::META);
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, group: GroupId, number: u64) -> Result<(), String> {
+        if group == self.source {
+            self.outdated_end = None;
+        }
+        let command = Command::LeaseStep(LeaseStep::End(vec![LeaseInstance { id: LEASE, instance: number }]));
+        // A rejected end is repeated without limit. It must leave no trace, or the search would not end.
+        let mut next = self.clone();
+        if next.apply(group, command)?.is_some() {
+            *self = next;
+            self.ended.insert(group);
+            self.covered.add_if(group != self.source, Situation::LeaseEndedInTarget);
+            self.on_ended(group);
+        }
+        Ok(())
+    }
+
+    /// Records that a group has reported the deletion of its keys of the lease.
+    fn on_ended(&mut self, group: GroupId) {
+        for key in FIRST_LEASED..KEYS {
+            if self.exists(key) && self.owner(key) == group {
+                self.history[key].insert(self.revision, false);
+            }
+        }
+    }
+}

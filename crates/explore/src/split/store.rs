@@ -1,0 +1,81 @@
+//! The store of one group: the production state machine on an engine in memory.
+
+use std::hash::{Hash, Hasher};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use base::{Fault, GroupId};
+use bytes::Bytes;
+use mvcc::{Batch, Command, Engine, Machine, MemEngine, Outcome, Space, State, View};
+
+/// The rows of one group. A clone has its own.
+#[derive(Clone)]
+struct Rows {
+    engine: MemEngine,
+    space: Space,
+}
+
+impl Engine for Rows {
+    fn view(&self) -> Box<dyn View> {
+        self.engine.view()
+    }
+
+    fn write(&self, batch: Batch) -> Result<(), Fault> {
+        self.engine.write(batch)
+    }
+
+    fn space(&self) -> Space {
+        self.space
+    }
+}
+
+/// One group.
+#[derive(Clone)]
+pub(super) struct Store {
+    rows: Rows,
+    machine: Machine,
+}
+
+impl Hash for Store {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.rows.engine.rows().hash(state);
+    }
+}
+
+impl Store {
+    pub(super) fn new(group: GroupId) -> Self {
+        let rows = Rows { engine: MemEngine::new(), space: Space::of(group).expect("a small group number") };
+        Self { machine: Machine::open(&rows).expect("an empty engine is valid"), rows }
+    }
+
+    pub(super) fn state(&self) -> State {
+        self.machine.state()
+    }
+
+    pub(super) fn view(&self) -> Box<dyn View> {
+        self.rows.view()
+    }
+
+    pub(super) fn apply(&mut self, command: &Command) -> Result<Outcome, String> {
+        let mut apply = self.machine.begin(self.rows.view()).map_err(fault)?;
+        let result = catch_unwind(AssertUnwindSafe(|| apply.execute(command, true)));
+        let result = result.map_err(|panic| fault(panic.downcast_ref::<String>().map_or("a panic", String::as_str)))?;
+        let outcome = result.map_err(fault)?.expect("an outcome was requested");
+        self.rows.write(apply.finish(Bytes::new()).0).map_err(fault)?;
+        Ok(outcome)
+    }
+
+    /// Whether the sweep has anything to do.
+    pub(super) fn can_sweep(&self) -> bool {
+        // The sweep itself reports the fault.
+        mvcc::sweep(&*self.view(), usize::MAX).ok().is_none_or(|sweep| !sweep.batch.rows.is_empty())
+    }
+
+    pub(super) fn sweep(&mut self) -> Result<(), String> {
+        self.rows.write(mvcc::sweep(&*self.view(), usize::MAX).map_err(fault)?.batch).map_err(fault)
+    }
+}
+
+/// The violation for an error of a store.
+pub(super) fn fault(error: impl std::fmt::Display) -> String {
+    format!("P5: a store has failed: {error}")
+}

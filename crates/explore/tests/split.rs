@@ -1,0 +1,111 @@
+//! Model checks of splits: the design holds for a partition and for group 0, and each planted defect is found.
+
+use base::planted::{Defect, plant};
+use explore::split::{Situation, Source, for_defect, run, small, walk};
+
+/// The walks of each source, unless `SINEW_SPLIT_WALKS` sets another number.
+const WALKS: u64 = 1000;
+/// A defect must be found within this many walks.
+const DEFECT_WALKS_MAX: u64 = 20_000;
+
+#[expect(clippy::print_stdout, reason = "test output")]
+fn exhaust(source: Source) {
+    for config in small(source) {
+        let start = std::time::Instant::now();
+        let report = run(&config);
+        if let Some(counterexample) = &report.counterexample {
+            panic!("{}:\n{counterexample}", config.name);
+        }
+        println!("{source:?} {} {} {:?}", config.name, report.states, start.elapsed());
+        assert!(report.is_exhausted && report.missed.is_empty(), "{}: {report:?}", config.name);
+    }
+}
+
+/// Returns the situations that no walk has covered.
+fn missed_by_walks(source: Source) -> Vec<Situation> {
+    let count = std::env::var("SINEW_SPLIT_WALKS").map_or(WALKS, |count| count.parse().expect("a number"));
+    let mut missed = Situation::ALL.to_vec();
+    for seed in 0..count {
+        let covered = walk(source, seed).unwrap_or_else(|counterexample| panic!("{counterexample}"));
+        missed.retain(|situation| !covered.contains(situation));
+    }
+    missed
+}
+
+/// Asserts that the defect violates the invariant, in its search or else in a walk.
+#[track_caller]
+fn must_find(defect: Defect, invariant: &str) {
+    plant(Some(defect));
+    let found = match for_defect(defect) {
+        Some(config) => run(&config).counterexample,
+        None => (0..DEFECT_WALKS_MAX).find_map(|seed| walk(Source::Partition, seed).err()),
+    };
+    plant(None);
+    let Some(found) = found else { panic!("{} is not found", defect.id()) };
+    assert!(found.violation.starts_with(invariant), "{} violates another invariant:\n{found}", defect.id());
+}
+
+#[test]
+fn a_partition_is_split_safely_in_every_order() {
+    exhaust(Source::Partition);
+}
+
+#[test]
+fn group_0_is_split_safely_in_every_order() {
+    exhaust(Source::FirstGroup);
+}
+
+#[test]
+fn walks_complete_the_split_of_a_partition() {
+    assert_eq!(missed_by_walks(Source::Partition), []);
+}
+
+#[test]
+fn walks_complete_the_split_of_group_0() {
+    assert_eq!(missed_by_walks(Source::FirstGroup), [Situation::CommitAfterSeal, Situation::PrepareRefused]);
+}
+
+#[test]
+fn g1_opening_before_the_drain_is_found() {
+    must_find(Defect::OpenedBeforeDrained, "P1:");
+}
+
+#[test]
+fn g2_copy_past_an_open_transaction_is_found() {
+    must_find(Defect::CopiedPastPrepared, "P4:");
+}
+
+#[test]
+fn g3_read_of_a_sealed_source_is_found() {
+    must_find(Defect::SealedReads, "P1:");
+}
+
+#[test]
+fn g4_prepare_in_a_sealed_source_is_found() {
+    must_find(Defect::SealedPrepares, "P1:");
+}
+
+#[test]
+fn g5_end_of_a_lease_in_a_sealed_source_is_found() {
+    must_find(Defect::SealedEndsLeases, "P1:");
+}
+
+#[test]
+fn g6_copy_at_another_cursor_is_found() {
+    must_find(Defect::ImportAtAnyCursor, "P5:");
+}
+
+#[test]
+fn g7_reopening_before_the_abort_is_found() {
+    must_find(Defect::ReopenedEarly, "P1:");
+}
+
+#[test]
+fn g8_reopening_of_another_attempt_is_found() {
+    must_find(Defect::ReopenOfAnyAttempt, "P1:");
+}
+
+#[test]
+fn g9_lease_that_is_not_noted_for_the_targets_is_found() {
+    must_find(Defect::NotesNotInherited, "P3:");
+}
