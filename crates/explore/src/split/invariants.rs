@@ -3,7 +3,7 @@
 //! | | invariant |
 //! |---|---|
 //! | P1 | a group that serves a read of a key returns what the history has, at any revision from the floor |
-//! | P2 | the owner of a key has exactly its events from the floor on, and the floor itself; a target has no other keys |
+//! | P2 | each target has exactly the events of its keys, and the compaction floor of the source |
 //! | P3 | no key outlives its lease |
 //! | P4 | no request is rejected, except by the source with `Moved`; no step of a copier is rejected or goes back |
 //! | P5 | no store fails or panics |

@@ -198,8 +198,8 @@ impl Copier {
             }
             (_, Ok(OutcomeResult::Rejected(Reject::NoSpace))) => {
                 self.failure = Some(format!(
-                    "a node of the new partition {group} has too little quota or disk space: compact the history, raise \
-                     --quota-backend-bytes or add nodes"
+                    "a node of the new partition {group} has too little quota or disk space: compact the history, \
+                     raise --quota-backend-bytes or add nodes"
                 ));
                 None
             }
