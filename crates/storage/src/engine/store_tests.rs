@@ -117,7 +117,7 @@ fn views_stay_the_same(cache_bytes: u64) {
         }
     }
     drop(views);
-    store.settle_versions(Vec::new()).expect("settle");
+    store.settle_versions(()).expect("settle");
     assert!(store.stats().memtable_bytes < 10_000, "buffers stay: {:?}", store.stats());
 }
 
@@ -248,7 +248,7 @@ fn resident_rows_that_outlive_a_replacement_are_noticed() {
     assert!(store.flush().expect("flush"));
     let tables = store.tables_with_changes(Space::FIRST, None).expect("tables");
     store.register("install", &tables).expect("registered");
-    store.settle_versions(Vec::new()).expect("published");
+    store.settle_versions(()).expect("published");
     view(&store, &MemEngine::new(), &mut views);
     assert_eq!(check(&views), Some(0));
 }
