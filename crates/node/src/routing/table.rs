@@ -1,7 +1,7 @@
 //! The routing table of a member: the cluster's founding map, and the splits and added rules that it has applied.
 //!
 //! Invariant: no key existed under a prefix when its rule took effect. A read at an earlier revision scans every
-//! partition, and a read at a later one follows the rule. A split copies the history, so reads at any revision follow it.
+//! partition, and a read at a later one follows the rule. A split copies the history, so it applies to all revisions.
 
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
