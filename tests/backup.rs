@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::client::revision;
+use crate::client::{prefix_request, revision};
 use crate::cluster::{Cluster, binary, has_partitions, is_reference};
 use crate::snapshot::sinew;
 use crate::{eventually, run};
@@ -22,6 +22,14 @@ fn done(words: &[&str]) -> String {
 fn refused(words: &[&str], expected: &str) {
     let ended = sinew(words);
     assert!(ended.status.code() == Some(1) && ended.output.contains(expected), "{words:?}: {}", ended.output);
+}
+
+async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
+    eventually("the last member knows no leader", || async {
+        let status = cluster.client(at).status().await.map_err(|status| status.to_string())?;
+        if status.leader == 0 { Ok(()) } else { Err(format!("{:x} leads", status.leader)) }
+    })
+    .await;
 }
 
 #[test]
@@ -43,16 +51,37 @@ fn a_snapshot_spares_the_leader_and_needs_no_member_in_particular() {
         assert!(said.contains(&format!("from {alone} (not the leader) and ends at revision {last}")), "{said}");
 
         cluster.kill(leader);
-        eventually("the last member knows no leader", || async {
-            let status = cluster.client(left).status().await.map_err(|status| status.to_string())?;
-            if status.leader == 0 { Ok(()) } else { Err(format!("{:x} leads", status.leader)) }
-        })
-        .await;
+        wait_until_leaderless(&cluster, left).await;
         refused(&["snapshot", "save", &path("one"), "--endpoints", &all], &format!("--endpoints {alone}"));
         let said = done(&["snapshot", "save", &path("one"), "--endpoints", &alone]);
         assert!(said.contains("may be out of date") && said.contains(&format!("revision {last}")), "{said}");
         assert!(done(&["snapshot", "status", &path("one")]).contains(&format!(", {last}, ")));
         assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 2, "something was left behind");
+    });
+}
+
+#[test]
+fn a_member_without_a_leader_saves_although_the_oracle_is_ahead_of_the_last_write() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let file = folder.path().join("snapshot").to_str().expect("a path in UTF-8").to_owned();
+        let mut cluster = Cluster::start_with(3, &["--partitions=4"]).await;
+        let leader = cluster.leader().await;
+        let (dead, left) = ((leader + 1) % 3, (leader + 2) % 3);
+        let last = revision(cluster.client(left).put("k", "v").await.expect("a put").header.as_ref());
+        cluster.kill(leader);
+        eventually("a new leader skips revisions", || async {
+            let read = cluster.client(left).range(prefix_request("k")).await.map_err(|status| status.to_string())?;
+            if revision(read.header.as_ref()) > last { Ok(()) } else { Err(format!("{read:?}")) }
+        })
+        .await;
+        cluster.kill(dead);
+        wait_until_leaderless(&cluster, left).await;
+        let said = done(&["snapshot", "save", &file, "--endpoints", &cluster.nodes[left].endpoint()]);
+        assert!(said.contains("may be out of date"), "{said}");
     });
 }
 

@@ -481,6 +481,12 @@ impl Stores {
     pub(crate) fn salvaged(&self) -> Result<Parts, StoreError> {
         let (shared, spaces) = self.open(Reach::All)?;
         let (shared, groups): (Arc<dyn View>, Vec<_>) = (shared.into(), spaces.into_iter().map(Space::group).collect());
+        for group in &groups {
+            // Its replica has applied the end of a split, and that of group 0 has not.
+            if mvcc::state(&*Space::of(*group)?.part_of(&shared))?.is_retired() {
+                return Err(StoreError::Moved);
+            }
+        }
         let topology = self.topology();
         let retired: Vec<_> = self.each().into_keys().filter(|group| topology.role(*group) == Role::Retired).collect();
         Ok((Space::FIRST.part_of(&shared), mvcc::cross_partition::salvage(&shared, &groups, &retired)?))

@@ -210,11 +210,14 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result
     for from in plan.choices {
         let Choice { endpoint, member } = &from;
         let summary = match receive(&client.only(endpoint), &part.0).await {
-            // One address may be a load balancer for several members.
-            Ok(summary) if summary.revision < member.revision => Err(DownloadError::Remote(format!(
-                "its snapshot ends at revision {}, although it had already reported revision {}",
-                summary.revision, member.revision
-            ))),
+            // One address may be a load balancer for several members. A member without a leader may have reported a
+            // revision of the oracle that no write has.
+            Ok(summary) if summary.revision < member.revision && member.stale_reason.is_none() => {
+                Err(DownloadError::Remote(format!(
+                    "its snapshot ends at revision {}, although it had already reported revision {}",
+                    summary.revision, member.revision
+                )))
+            }
             other => other,
         };
         match (summary, &member.stale_reason) {
