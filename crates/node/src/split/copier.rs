@@ -232,7 +232,11 @@ impl Copier {
     /// Returns a milestone if this was the slowest target.
     fn on_target(&mut self, now: Instant, group: GroupId, step: &SplitStep, reported: Target) -> Option<Milestone> {
         let before = self.slowest();
-        *self.targets.get_mut(&group).filter(|known| **known < reported)? = reported;
+        let known = self.targets.get_mut(&group).filter(|known| **known < reported)?;
+        if std::mem::replace(known, reported) == Target::Unknown {
+            // Nodes create replicas one at a time, so the slowest of many targets may take long to appear.
+            self.advanced_at = now;
+        }
         if let SplitStep::Copy(changes) = step {
             self.events += changes.events.len() as u64;
         }
