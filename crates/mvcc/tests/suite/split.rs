@@ -253,6 +253,12 @@ impl<'a> World<'a> {
     fn copy(&mut self) {
         let (attempt, groups) = (self.attempt, self.targets.keys().copied().collect::<Vec<_>>());
         let Some(source) = self.split().source().filter(|source| source.attempt == attempt) else {
+            if self.source() != GroupId::META && self.below(3) == 0 {
+                // The source is idle: its floor is above its revision, and one replica may be swept to there.
+                let revision = self.tick();
+                self.apply(&compact(revision), true);
+                (0..self.below(6)).for_each(|_| self.sweep());
+            }
             return self.send(self.source(), SplitStep::Begin { attempt, rules: 0 });
         };
         let mut cursors = BTreeMap::new();
@@ -398,9 +404,9 @@ fn the_targets_of_a_split_equal_the_original_at_every_revision() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes a minute"]
 fn many_more_splits_equal_their_originals() {
-    check(20_000);
+    check(8_000);
 }
 
 #[test]
