@@ -176,6 +176,32 @@ async fn check_catching_up(missed_megabytes: usize) -> (Cluster, usize) {
 }
 
 #[test]
+fn the_disk_space_of_a_retired_partition_is_freed() {
+    if is_skipped() {
+        return;
+    }
+    run(async {
+        const STORED_BYTES: i64 = 4_000_000;
+        let (mut prng, cluster) = (seed(302), Cluster::start(1).await);
+        let client = cluster.client(0);
+        for number in 0..KEYS {
+            let words = 0..STORED_BYTES as usize / KEYS / 8;
+            let value: Vec<u8> = words.flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+            put(&client, &format!("kept{number}/key"), value).await;
+        }
+        // Without a compaction, the deleted rows would remain in the file that this writes.
+        cluster.succeeds(0, &["defrag"]).await;
+        grow(&cluster, 0, "2").await;
+        logged(&cluster, 0, "freeing the disk space of retired partitions", 1).await;
+        eventually("the old copy is gone", || async {
+            let size = client.status().await.expect("a status").db_size;
+            if size < STORED_BYTES * 3 / 2 { Ok(()) } else { Err(format!("{size} bytes")) }
+        })
+        .await;
+    });
+}
+
+#[test]
 fn a_member_that_missed_a_growth_catches_up_by_log_and_a_new_one_joins() {
     if is_skipped() {
         return;
@@ -195,7 +221,7 @@ fn a_member_that_missed_a_growth_catches_up_by_snapshot() {
         return;
     }
     run(async {
-        let (cluster, behind) = check_catching_up(150).await;
+        let (cluster, behind) = check_catching_up(100).await;
         assert!(cluster.output(behind).contains("installing a snapshot"));
     });
 }

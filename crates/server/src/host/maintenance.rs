@@ -8,7 +8,6 @@ use base::{Fault, GroupId, Index, Revision};
 use mvcc::Space;
 use node::Event;
 use parking_lot::{Condvar, Mutex};
-use placement::Role;
 use storage::disk::is_full;
 use storage::{LsmEngine, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
@@ -255,12 +254,11 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 /// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
 /// of those that are served. `has_retired_rows` records that such rows were deleted and still occupy disk space.
 fn sweep(maintenance: &Maintenance, stores: &Stores, has_retired_rows: &mut bool) -> Result<(), Fault> {
-    let (topology, skips_meta) = (stores.topology(), stores.partitioning().map.has_several());
+    let skips_meta = stores.partitioning().map.has_several();
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
     for group in stores.each().into_keys().skip(skips_meta.into()) {
-        let floor =
-            sweep_one(maintenance, stores, group, || *has_retired_rows |= topology.role(group) == Role::Retired)?;
+        let floor = sweep_one(maintenance, stores, group, has_retired_rows)?;
         if held.binary_search(&group).is_ok() {
             lowest = lowest.min(floor);
         }
@@ -272,8 +270,8 @@ fn sweep(maintenance: &Maintenance, stores: &Stores, has_retired_rows: &mut bool
         maintenance.swept.send_replace(lowest);
     }
     // A full compaction rewrites all groups, so consecutive splits share one, unless the next one waits for space.
-    let is_growing = topology.attempt().is_some();
-    if !is_growing && std::mem::take(has_retired_rows) {
+    if stores.topology().attempt().is_none() && std::mem::take(has_retired_rows) {
+        tracing::info!("freeing the disk space of retired partitions");
         maintenance.make_room();
     }
     Ok(())
@@ -285,22 +283,23 @@ fn sweep_one(
     maintenance: &Maintenance,
     stores: &Stores,
     group: GroupId,
-    mut on_deleted: impl FnMut(),
+    has_retired_rows: &mut bool,
 ) -> Result<Option<Revision>, Fault> {
     let engine = stores.engine();
     loop {
         let Some(step) = maintenance.sweep_lock.begin_step(group) else { return Ok(None) };
         // The replica may have been deleted since the last step.
         let Ok(store) = stores.of(group) else { return Ok(None) };
-        let floor = mvcc::state(&*store.view())?.compacted;
-        let piece = mvcc::sweep(&*store.view(), SWEEP_EVENTS)?;
+        let view = store.view();
+        let (state, piece) = (mvcc::state(&*view)?, mvcc::sweep(&*view, SWEEP_EVENTS)?);
+        drop(view);
         if !piece.batch.rows.is_empty() {
             store.write(piece.batch)?;
-            on_deleted();
+            *has_retired_rows |= state.is_retired();
         }
         drop(step);
         if piece.done {
-            return Ok(Some(floor));
+            return Ok(Some(state.compacted));
         }
         if maintenance.requests.lock().stop {
             return Ok(None);
