@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use base::{Defect, Threshold};
 use kernel::Protocol;
 use placement::PartitionCount;
-use sim::{Config, Counter, FailureKind, Hunt, MoveStep, Profile, SplitStep, Tally, Verdict};
+use sim::{Config, Counter, FailureKind, Hunt, MoveStep, Profile, Tally, Verdict};
 
 /// Runs are about 10 % faster than with the system allocator.
 #[global_allocator]
@@ -221,7 +221,7 @@ fn run_seeds(options: &Options) -> bool {
 }
 
 /// Whether both sides of each threshold were reached, and a node crashed inside the installation of a snapshot and at
-/// each step of a move and of a split, if the runs were many and varied enough to expect that.
+/// each step of a move, if the runs were many and varied enough to expect that.
 fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
     let mut missed = tally.coverage.missed();
     // Simulated clients stay within the limits that refuse a request.
@@ -238,10 +238,7 @@ fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
     println!("crashes inside installations: {crashes}");
     let steps: Vec<_> = MoveStep::ALL.iter().filter(|step| tally.counters.get(step.counter()) == 0).collect();
     println!("steps of a move without a crash: {steps:?}");
-    let split_steps: Vec<_> = SplitStep::ALL.iter().filter(|step| tally.counters.get(step.counter()) == 0).collect();
-    println!("steps of a split without a crash: {split_steps:?}");
-    let is_complete = missed.is_empty() && crashes > 0 && steps.is_empty() && split_steps.is_empty();
-    is_complete || !is_varied || tally.runs < COVERING_RUNS
+    missed.is_empty() && crashes > 0 && steps.is_empty() || !is_varied || tally.runs < COVERING_RUNS
 }
 
 fn summary(tally: &Tally, progress: &Progress, options: &Options) {

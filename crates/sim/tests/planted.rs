@@ -59,6 +59,12 @@ fn too_many_snapshots_at_a_time_are_found() {
 }
 
 #[test]
+fn a_target_that_differs_from_its_source_is_found_at_the_switch() {
+    hunted(Defect::CopiedPastPrepared, &[FailureKind::Split]);
+    hunted(Defect::SealedPrepares, &[FailureKind::Split]);
+}
+
+#[test]
 fn a_leader_that_waits_for_its_disk_is_found() {
     found(Defect::TicksWaitForDisk, Profile::Disk, &[FailureKind::Availability]);
 }
