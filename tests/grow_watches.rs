@@ -143,7 +143,7 @@ async fn check(cluster: &Cluster, commands: &[&[&str]]) {
     let successor = tokio::spawn(async move { successor.campaign("second").await });
 
     // A feed loses changes that are compacted before it has fetched them. The second pair of writes is in one
-    // partition, so the compaction leaves the cursors of the other partitions below the floor.
+    // partition, so the compaction finds the cursors of the other partitions below its floor.
     let mut recorders = watch_on_all(&clients, 0).await;
     write_and_deliver(&clients, prefix("other")).await;
     let floor = write_and_deliver(&clients, key("other")).await;

@@ -367,6 +367,9 @@ impl Applier {
         }
         let (batch, changes) = apply.finish(encoded.into());
         store.write(batch)?;
+        if let Some(first_stamp) = revisions.first().filter(|_| revisions.len() == count) {
+            self.dependencies.publisher.stamped(group, &machine.state(), *first_stamp);
+        }
         stores.applied(group, &revisions, &machine.state());
         match waited_for {
             true => self.dependencies.key_waits.changed(&changes),

@@ -391,8 +391,8 @@ fn is_single_partition(partitions: &dyn Partitions) -> bool {
     partitions.groups() == [GroupId(0)]
 }
 
-/// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin. If a partition has been
-/// split, the hub asks about its targets at once.
+/// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin. If a partition has
+/// been split, the hub asks about its targets at once.
 async fn send_query(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
     let groups = question.groups(&partitions.groups());
     let settled = partitions.read_barrier(groups.clone()).await.ok();

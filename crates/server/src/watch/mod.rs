@@ -8,8 +8,8 @@
 //! Invariant: watches never slow down the apply thread. The queues are bounded, and a hub whose queue dropped steps
 //! reads history instead.
 //!
-//! On a member where partitions can be remote or have been split, the steps of all partitions come from its feed instead
-//! of the apply thread; see [`node::remote::feed`].
+//! On a member where partitions can be remote or have been split, the steps of all partitions come from its feed
+//! instead of the apply thread; see [`node::remote::feed`].
 
 mod count_limit;
 mod local_hub;

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
-use mvcc::{Change, Machine};
+use mvcc::{Change, Machine, State};
 use node::remote::feed::{Feed, Holder};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use watch_hub::{Counts, HeldSteps, Hub, Source, Step, sealed_step_end};
+use watch_hub::{Counts, HeldSteps, Hub, Step, sealed_step_end};
 
 use super::local_hub::LocalHub;
 use crate::shared::clients::ConnectionId;
@@ -82,10 +82,6 @@ impl Publisher {
         let mut locked: Vec<_> = self.hubs.iter().map(|hub| hub.lock_for_handover()).collect();
         let result = shared.change(|feed| {
             let was_idle = shared.enable();
-            if was_idle {
-                let idle = self.holder.lock().idle_steps(feed.partitions_of(Source::All));
-                idle.into_iter().for_each(|step| self.publish_step(&Arc::new(step)));
-            }
             let mut hubs: Vec<_> = locked.iter_mut().map(|hub| hub.catch_up()).collect();
             if was_idle {
                 hubs.iter_mut().for_each(|(number, hub)| feed.adopt_hub(*number, hub));
@@ -104,12 +100,17 @@ impl Publisher {
         self.holder.lock().forget(group);
     }
 
+    /// Records a batch of a partition in which every command was stamped. Call this before [`Self::applied`].
+    pub(crate) fn stamped(&self, partition: GroupId, state: &State, first_stamp: Revision) {
+        self.holder.lock().applied(partition, state, Some(first_stamp));
+    }
+
     /// Publishes the state of any group after it was opened, or after a batch or a snapshot that took it from revision
     /// `before`. The rules of [`Self::publish`] apply.
     pub(crate) fn applied(&self, group: GroupId, before: Revision, machine: &Machine, changes: Option<Vec<Change>>) {
         let (state, is_partition) = (machine.state(), group != GroupId::META);
         if is_partition {
-            self.holder.lock().applied(group, &state);
+            self.holder.lock().applied(group, &state, None);
         }
         if !self.is_direct(group) {
             return;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mvcc::EventBudget;
-use watch_hub::{Config, Hub, Source, Step, StepQueue, StreamId};
+use watch_hub::{Config, Hub, Step, StepQueue, StreamId};
 
 use super::{LocalFeed, WatchRequest};
 use crate::random::{between, pick, stream};
@@ -113,10 +113,6 @@ impl LocalHub {
 
     /// Makes the feed the source of all steps. Open watches continue.
     pub(crate) fn enable_feed(&mut self) {
-        let idle = self.feed.holder.borrow().idle_steps(self.feed.feed.borrow().partitions_of(Source::All));
-        for step in idle {
-            self.queue(Arc::new(step));
-        }
         self.take_steps();
         self.feed.feed.borrow_mut().adopt_hub(0, &mut self.hub);
         self.feed.is_enabled = true;

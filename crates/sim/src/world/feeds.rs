@@ -236,7 +236,7 @@ impl World<'_> {
     pub(super) fn feed_applied(&mut self, machine: usize, group: GroupId) {
         let Some(process) = &self.machines[machine].process else { return };
         if group != GroupId::META {
-            process.watches.feed.holder.borrow_mut().applied(group, &process.groups[group].state.state());
+            process.watches.feed.holder.borrow_mut().applied(group, &process.groups[group].state.state(), None);
         }
         self.poll_soon(machine);
     }

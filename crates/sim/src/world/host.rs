@@ -508,7 +508,7 @@ impl World<'_> {
         let (index, now) = (mark.position.index, self.schedule.now());
         let before = mvcc::mark(&*store.view())?.map(decode_mark).transpose()?.unwrap_or_default();
         let mut number = settled.number_after(before.position.index);
-        let running = &mut process.groups[group];
+        let (running, count) = (&mut process.groups[group], commands.len());
         let (state_before, level_before) = (running.state.state(), running.state.level());
         let is_standby = group == GroupId::META && running.state.import().is_some();
         let mut apply = running.state.begin(store.view())?;
@@ -555,6 +555,8 @@ impl World<'_> {
         store.write(batch)?;
         if group != GroupId::META {
             process.freshness.applied(group, &revisions, &running.state.state());
+            let first_stamp = revisions.first().copied().filter(|_| revisions.len() == count);
+            process.watches.feed.holder.borrow_mut().applied(group, &state_after, first_stamp);
             self.leases.saw(group, &changes, now);
         }
         let mut ends = BTreeMap::new();

@@ -131,7 +131,7 @@ impl World<'_> {
     pub(super) fn last_revision(&self) -> Option<Revision> {
         let all = self.running().filter_map(|machine| machine.process.as_ref());
         if self.clients.are_idle() {
-            // Rejected commands raise the revision of a retired partition, and targets may be those of an aborted split.
+            // Rejected commands raise the revision of a retired partition, and targets may belong to an abort.
             let is_live = |group: GroupId| group == GroupId::META || self.routes.partitions().any(|live| live == group);
             let live = all.flat_map(|process| process.groups.iter()).filter(|(group, _)| is_live(*group));
             live.map(|(_, group)| group.state.state().revision).max()

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId, Revision};
 use mvcc::{State, View};
-use watch_hub::Step;
 
 /// The member that serves a feed call.
 pub trait Replicas {
@@ -33,7 +32,7 @@ pub trait Replicas {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Compaction {
     pub(super) floor: Revision,
-    /// The replica's newest write at that time. The compaction has removed no event above it.
+    /// The replica's newest revision before it, or a later one. The compaction has removed no event above it.
     pub(super) newest: Revision,
 }
 
@@ -46,29 +45,29 @@ pub struct Holder {
     /// The partitions with a read barrier in progress.
     pub(super) settling: BTreeSet<GroupId>,
     compactions: BTreeMap<GroupId, Compaction>,
+    /// The last state of each replica.
+    states: BTreeMap<GroupId, State>,
 }
 
 impl Holder {
-    /// Records the state of a replica. Call this after a batch that has raised its compaction floor or has opened it as
-    /// the target of a split, before the next.
-    pub fn applied(&mut self, partition: GroupId, state: &State) {
+    /// Records the state of a replica after each batch or snapshot, before the next. If every command of the batch was
+    /// stamped, `first_stamp` is the revision of the first.
+    pub fn applied(&mut self, partition: GroupId, state: &State, first_stamp: Option<Revision>) {
+        let before = self.states.insert(partition, *state);
         // A target has the floor of its source before it has the revision of the source's newest write.
-        if state.compacted > self.compaction(partition).floor && !state.is_unopened() {
-            self.compactions.insert(partition, Compaction { floor: state.compacted, newest: state.newest() });
+        if state.compacted <= self.compaction(partition).floor || state.is_unopened() {
+            return;
         }
-    }
-
-    /// Empty steps that take the idle ones among these replicas up to their compaction floors. A host that has published
-    /// their steps directly publishes these last, so that its feed does not start below a floor.
-    pub fn idle_steps(&self, partitions: Vec<GroupId>) -> Vec<Step> {
-        let compactions = partitions.into_iter().map(|partition| (partition, self.compaction(partition)));
-        let idle = compactions.filter(|(_, compaction)| compaction.newest < compaction.floor);
-        idle.map(|(partition, idle)| Step::of(partition, idle.newest, idle.floor, Some(Vec::new()))).collect()
+        // The compaction itself has a revision above the floor, which must not count as a write.
+        let has_no_earlier_event = |before: &State| before.ahead == 0 && first_stamp > Some(state.compacted);
+        let newest = before.filter(has_no_earlier_event).unwrap_or(*state).newest();
+        self.compactions.insert(partition, Compaction { floor: state.compacted, newest });
     }
 
     /// Forgets a replica that was deleted. Its successor may be at another floor.
     pub fn forget(&mut self, partition: GroupId) {
         self.compactions.remove(&partition);
+        self.states.remove(&partition);
     }
 
     /// Records that a read barrier from [`Poll::take_barriers`](super::Poll::take_barriers) has passed or failed.

@@ -72,6 +72,9 @@ impl Walk {
             2 if self.below(8) == 0 => {
                 self.cluster.compact(Revision(self.cluster.oracle.get().0 - self.prng.below(3) as i64))
             }
+            2 if self.cluster.sealed.get().is_none() && self.below(16) == 0 => {
+                self.cluster.compact_stamped(self.cluster.oracle.get());
+            }
             2 if self.below(16) == 0 => {
                 let holder = HOLDERS[self.below(3)];
                 self.cluster.move_to(holder);

@@ -78,12 +78,15 @@ impl Replica {
         Self { engine, machine, applied: 0, complete_to: Revision(0) }
     }
 
-    fn apply(&mut self, command: &Bytes) {
+    /// Returns the stamp of the command.
+    fn apply(&mut self, command: &Bytes) -> Option<Revision> {
         let mut apply = self.machine.begin(self.engine.view()).unwrap();
         apply.command(command, false).unwrap();
+        let stamp = apply.take_revisions().pop();
         self.engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
         self.applied += 1;
         self.complete_to = self.complete_to.max(self.machine.state().revision);
+        stamp
     }
 }
 
@@ -169,6 +172,14 @@ impl Cluster {
         self.logs.borrow_mut().values_mut().for_each(|log| log.push(Command::Compact(Compact { revision }).encode()));
     }
 
+    /// Compacts as a cluster that is not a standby does: the command gets a revision of its own in each partition.
+    pub(super) fn compact_stamped(&self, revision: Revision) {
+        for (partition, log) in &mut *self.logs.borrow_mut() {
+            log.push(mvcc::stamp(&Command::Compact(Compact { revision }).encode(), self.write(&[])));
+            self.newest.borrow_mut().insert(*partition, self.oracle.get());
+        }
+    }
+
     pub(super) fn seal(&self, source: GroupId) {
         let sealed_at = self.write(&[]);
         self.sealed.set(Some((source, sealed_at)));
@@ -185,7 +196,9 @@ impl Cluster {
     pub(super) fn switch(&self) {
         let (source, sealed_at) = self.sealed.take().unwrap();
         let mut copied = Replica::new(source);
-        self.logs.borrow()[&source].iter().for_each(|command| copied.apply(command));
+        for command in &self.logs.borrow()[&source] {
+            copied.apply(command);
+        }
         let split = copied.machine.state().split;
         let first = self.logs.borrow().len() as u64 + 1;
         let (targets, mut cursors) = ([first, first + 1].map(GroupId), BTreeMap::new());
@@ -240,9 +253,11 @@ impl Cluster {
         let member = &self.members[&holder];
         let mut replicas = member.replicas.borrow_mut();
         let replica = replicas.get_mut(&partition).unwrap();
+        // A host records the state in which it has opened a replica.
+        member.holder.borrow_mut().applied(partition, &replica.machine.state(), None);
         for command in self.logs.borrow()[&partition].iter().skip(replica.applied).take(count) {
-            replica.apply(command);
-            member.holder.borrow_mut().applied(partition, &replica.machine.state());
+            let stamp = replica.apply(command);
+            member.holder.borrow_mut().applied(partition, &replica.machine.state(), stamp);
         }
     }
 

@@ -93,12 +93,14 @@ fn holders_without_a_leader_are_tried_in_turn_and_then_after_a_backoff() {
 
 #[test]
 fn a_write_after_the_compaction_of_an_idle_partition_is_no_gap() {
-    let cluster = following();
-    cluster.write(&["c"]);
-    cluster.compact(cluster.write(&["c"]));
-    let revision = cluster.write(&["a"]);
-    apply_all(&cluster);
-    assert_eq!(revisions(&exchange(&cluster)), [revision]);
+    for compact in [Cluster::compact, Cluster::compact_stamped] {
+        let cluster = following();
+        cluster.write(&["c"]);
+        compact(&cluster, cluster.write(&["c"]));
+        let revision = cluster.write(&["a"]);
+        apply_all(&cluster);
+        assert_eq!(revisions(&exchange(&cluster)), [revision]);
+    }
 }
 
 #[test]
