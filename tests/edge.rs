@@ -137,6 +137,25 @@ fn a_chain_of_two_edges_survives_cuts_restarts_and_compactions() {
     });
 }
 
+/// Deletes large values outside the prefix and a key within it at once, while one stream watches both.
+async fn assert_fragments_are_contiguous(client: &Client, direct: &Client) {
+    for number in 0..4 {
+        put(direct, &format!("c/{number}"), vec![7; 1_200_000]).await;
+    }
+    let mut stream = Stream::open(client).await;
+    stream.created(pb::WatchCreateRequest { prev_kv: true, fragment: true, ..prefix("c/") }).await;
+    stream.created(key("a/busy")).await;
+    let pb::RangeRequest { key, range_end, .. } = prefix_request("c/");
+    direct.kv().delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await.expect("deleted");
+    // The client has not read, so flow control holds the stream within the fragments.
+    put(client, "a/busy", "1").await;
+    let mut ids = Vec::new();
+    for _ in 0..5 {
+        ids.push(stream.next().await.watch_id);
+    }
+    assert!(ids == [0, 0, 0, 0, 1] || ids == [1, 0, 0, 0, 0], "{ids:?}");
+}
+
 #[test]
 fn what_the_copy_cannot_serve_is_forwarded() {
     if is_reference() {
@@ -193,10 +212,11 @@ fn what_the_copy_cannot_serve_is_forwarded() {
             put(&client, key, "changed").await;
             assert_eq!(stream.next().await.watch_id, id);
         }
+        assert_fragments_are_contiguous(&client, &direct).await;
         stream.ask_progress();
         let notified = [stream.next().await.watch_id, stream.next().await.watch_id];
         assert!(notified.contains(&0) && notified.contains(&1), "{notified:?}");
-        assert_eq!(edge.metric("etcd_debugging_mvcc_watcher_total").await, 1.0);
+        edge.wait_metric("etcd_debugging_mvcc_watcher_total", |watchers| watchers == 1.0).await;
 
         let mut http = Http::connect(&edge.endpoint()).await;
         let pair = json!({ "key": base64("a/json"), "value": base64("1") });
@@ -256,13 +276,18 @@ fn an_edge_bounds_its_history_and_reloads_from_a_cluster_with_another_history() 
     }
     run(async {
         let mut cluster = Cluster::start(1).await;
-        let edge = Edge::start(&cluster.nodes[0].endpoint(), &["--auto-compaction-retention=1s"]).await;
+        let edge = Edge::start(&cluster.nodes[0].endpoint(), &["--auto-compaction-retention=1s", "--prefix=k"]).await;
         let client = edge.client();
-        let (first, last) = (put(&client, "k", "first").await, put(&client, "k", "old cluster").await);
+        let first = put(&client, "k", "first").await;
+        put(&client, "k", "old cluster").await;
+        let last = put(&client, "k2", "same").await;
         edge.wait_metric("etcd_debugging_mvcc_compact_revision", |floor| floor == last as f64).await;
         assert_eq!(read_at(&client, "snapshot", "k", first).await.expect("forwarded").value, "first");
 
-        // The same flags give the new cluster the same id, and it passes the edge's revision out of its sight.
+        // The same flags give the new cluster the same id. It has the same keys and the same last change, and
+        // passes the edge's revision out of its sight.
+        put(&client, "outside", "old cluster").await;
+        client.get("k").await.expect("the cursor passes the last change");
         let mut stream = Stream::open(&client).await;
         stream.created(key("k")).await;
         edge.signal(Signal::STOP);
@@ -270,8 +295,9 @@ fn an_edge_bounds_its_history_and_reloads_from_a_cluster_with_another_history() 
         std::fs::remove_dir_all(&cluster.nodes[0].data_dir).expect("removed");
         cluster.restart(0);
         cluster.wait_ready().await;
-        for key in ["k", "k", "later"] {
-            put(&cluster.client(0), key, "new cluster").await;
+        for (key, value) in [("k", "first"), ("k", "old cluster"), ("k2", "same"), ("k", "new cluster"), ("later", "")]
+        {
+            put(&cluster.client(0), key, value).await;
         }
         edge.signal(Signal::CONT);
         assert!(stream.next().await.compact_revision > 0);

@@ -8,9 +8,9 @@ use tonic::Code;
 use crate::auth::{Admin, DENIED, ctl, says, sign_in, with};
 use crate::client::{get_request, put_request};
 use crate::cluster::{Cluster, free_port, is_reference, run_to_end};
-use crate::edge_support::{Edge, Mode, Relay, metric, read};
+use crate::edge_support::{Edge, Mode, Relay, metric, read, read_at};
 use crate::tls::{CLIENT_URLS, Certificates, with_tls};
-use crate::watch::{Stream, prefix, put};
+use crate::watch::{Stream, from, prefix, put};
 use crate::{eventually, run};
 
 const NO_USER: &str = "etcdserver: user name is empty";
@@ -56,6 +56,13 @@ fn authentication_that_is_enabled_later_closes_a_chain_unless_it_is_waived() {
         }
         assert_eq!(streams[0].events(3).await[0].kv.as_ref().expect("a pair").value, "secret");
         assert_eq!(read(&waived.client(), "strong", "a/1").await.expect("the waiver").value, "secret");
+        // The upstream would refuse these for the missing token.
+        let older = read_at(&waived.client(), "snapshot", "a/1", 1).await.expect_err("below the floor");
+        assert_eq!(older.code(), Code::OutOfRange, "{older}");
+        streams[0].created(from(1, prefix("a/"))).await;
+        let resume_at = streams[0].next().await.compact_revision;
+        streams[0].created(from(resume_at, prefix("a/"))).await;
+        assert_eq!(streams[0].events(3).await[0].kv.as_ref().expect("a pair").value, "secret");
         assert_eq!(waived.client().put("a/1", "x").await.expect_err("not the edge's user").message(), NO_USER);
 
         // The edge remembers it while it is cut off.

@@ -36,7 +36,7 @@ pub(crate) struct Caller {
 }
 
 /// The headers that may carry a token; the second is standard HTTP.
-const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
+pub(crate) const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 /// The header set by a JSON-to-gRPC proxy, and by edges. The proxy's certificate does not identify the caller.
 pub(crate) const PROXY_HEADER: &str = "grpcgateway-accept";
 

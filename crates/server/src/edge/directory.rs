@@ -116,10 +116,15 @@ impl Directory {
 
     fn remove_abandoned(&self) -> Result<(), Fault> {
         let current = self.current().map(|copy| self.path_of(copy));
-        let copies = self.disk.list("")?.into_iter().filter(|name| name.starts_with(COPY));
+        let copies = self.disk.list("")?.into_iter().filter(|name| is_copy(name));
         let mut abandoned = copies.map(|name| self.path.join(name)).filter(|path| Some(path) != current.as_ref());
         abandoned.try_for_each(|path| std::fs::remove_dir_all(&path).map_err(|error| io_fault("remove", &path, &error)))
     }
+}
+
+/// Whether an edge could have given a directory this name.
+fn is_copy(name: &str) -> bool {
+    name.strip_prefix(COPY).is_some_and(|text| text.parse::<u64>().is_ok_and(|number| number.to_string() == text))
 }
 
 fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
@@ -157,11 +162,14 @@ mod tests {
         directory.set_current(first).expect("stored");
         directory.set_auth(true).expect("stored");
         drop(directory);
+        let notes = folder.path().join("copy-of-notes");
+        std::fs::create_dir(&notes).expect("created");
         let golden = r#"{"format":1,"prefix":"a\\xff","authentication":true,"copy":{"number":1,"cluster":7}}"#;
         assert_eq!(std::fs::read_to_string(folder.path().join(FILE)).expect("read").trim_end(), golden);
 
         let directory = Directory::open(folder.path(), b"a\xff").expect("opened");
         assert_eq!((directory.current(), directory.has_auth()), (Some(first), true));
         assert_eq!([first, second].map(|copy| directory.path_of(copy).exists()), [true, false]);
+        assert!(notes.exists());
     }
 }

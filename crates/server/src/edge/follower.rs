@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use base::{Fault, Instant, Revision};
-use bytes::Bytes;
 use connect::Client;
 use connect::server_error::ServerError;
-use mvcc::{Engine as _, EventBudget, EventQuery, ImportBatcher, ImportChanges, ReadError, Span, View};
+use mvcc::{Engine as _, EventBudget, EventQuery, ImportBatcher, ImportChanges, KeyValue, ReadError, Span, View};
 use tokio::time::sleep;
 use tonic::Status;
 use tracing::{info, warn};
@@ -224,7 +223,8 @@ impl Follower {
 }
 
 /// Why the upstream cannot continue the copy, if it cannot. A cluster that was restored from a snapshot may have the
-/// same id and a higher revision, so the number of keys and the last change are compared too.
+/// same id and a higher revision, so the number of keys and the last change are compared too, and no key may have
+/// been written between that change and the cursor.
 async fn divergence(
     edge: &EdgeState,
     link: &Link<'_>,
@@ -243,12 +243,16 @@ async fn divergence(
         return Ok(Some("the link was lost within a large revision"));
     }
     let (key, range_end) = edge.prefix.range();
-    let count = pb::RangeRequest { key, range_end, revision: cursor.0, count_only: true, ..Default::default() };
-    let last =
-        last_changed(&*view, cursor)?.map(|key| pb::RangeRequest { key, revision: cursor.0, ..Default::default() });
-    for request in std::iter::once(count).chain(last) {
+    let all = pb::RangeRequest { key, range_end, revision: cursor.0, ..Default::default() };
+    let last = last_change(&*view, cursor)?;
+    let last_revision = last.as_ref().map_or(copy.store.state().compacted, |pair| pair.mod_revision);
+    let count = pb::RangeRequest { count_only: true, ..all.clone() };
+    let changed = last.map(|pair| pb::RangeRequest { key: pair.key, revision: cursor.0, ..Default::default() });
+    // Only this request visits every key.
+    let later = pb::RangeRequest { min_mod_revision: last_revision.0 + 1, keys_only: true, limit: 1, ..all };
+    for request in [Some(count), changed, (last_revision < cursor).then_some(later)].into_iter().flatten() {
         let ours = mvcc::range(&*view, &convert::range_request(request.clone()))?.result;
-        match link.call(request).await {
+        match link.call_within(STALL_TIMEOUT, request).await {
             Ok(theirs) if theirs == convert::range_response(theirs.header, ours) => {}
             Ok(_) => return Ok(Some("the cluster has another history")),
             Err(status) if ServerError::of(&status) == Some(ServerError::Compacted) => return Ok(Some(COMPACTED)),
@@ -258,12 +262,12 @@ async fn divergence(
     Ok(None)
 }
 
-/// A key of the last change in the history of `view`.
-fn last_changed(view: &dyn View, cursor: Revision) -> Result<Option<Bytes>, ReadError> {
+/// A pair of the last change in the history of `view`.
+fn last_change(view: &dyn View, cursor: Revision) -> Result<Option<KeyValue>, ReadError> {
     let Some(from) = mvcc::read::history::newest_revisions(view, cursor, 1)?.pop() else { return Ok(None) };
     let query = EventQuery { span: Span::all(), from, prev_kv: false };
     let page = mvcc::events(view, &query, EventBudget { events_max: 1, bytes_max: 1 })?;
-    Ok(page.changes.into_iter().flat_map(|change| change.events).next().map(|event| event.kv.key))
+    Ok(page.changes.into_iter().flat_map(|change| change.events).next().map(|event| event.kv))
 }
 
 /// Imports the pairs at `revision` into a new store.

@@ -85,10 +85,18 @@ impl<'a> Link<'a> {
         Ok(Confirmation { sent, revision, cluster, raft_term })
     }
 
+    async fn call<M: UnaryRequest + Clone>(&self, message: M) -> Result<M::Response, Status> {
+        self.call_within(self.edge.config.following.command_timeout, message).await
+    }
+
     /// Sends a read, and repeats it once if the token has expired.
-    pub(super) async fn call<M: UnaryRequest + Clone>(&self, message: M) -> Result<M::Response, Status> {
+    pub(super) async fn call_within<M: UnaryRequest + Clone>(
+        &self,
+        limit: Duration,
+        message: M,
+    ) -> Result<M::Response, Status> {
         let send =
-            async |message| self.in_time(unary(self.channel.clone(), self.request(message)?, MESSAGE_BYTES_MAX)).await;
+            async |message| within(limit, unary(self.channel.clone(), self.request(message)?, MESSAGE_BYTES_MAX)).await;
         let response = match send(message.clone()).await {
             Err(status) if self.client.can_reauthenticate(&status) => {
                 self.renew_token().await?;

@@ -3,7 +3,7 @@
 use http::{Extensions, HeaderMap, HeaderName};
 
 use super::standing::Caller;
-use crate::access::caller::{CertificateName, PROXY_HEADER};
+use crate::access::caller::{CertificateName, PROXY_HEADER, TOKEN_HEADERS};
 use crate::client_port::call_options;
 
 /// In a response from a copy: see [`Standing::staleness_ms`](super::standing::Standing::staleness_ms).
@@ -19,6 +19,7 @@ pub(super) static PROXIED: HeaderName = HeaderName::from_static(PROXY_HEADER);
 pub(super) fn caller(headers: &HeaderMap, extensions: &Extensions) -> Caller {
     Caller {
         has_certificate: extensions.get::<CertificateName>().is_some(),
+        has_token: TOKEN_HEADERS.iter().any(|name| headers.contains_key(*name)),
         is_proxied: headers.contains_key(&PROXIED),
         needs_leader: call_options::needs_leader(headers),
         is_follower: headers.contains_key(&FOLLOWER),

@@ -232,10 +232,9 @@ async fn run<M: Message + 'static>(
     Box::pin(large).await
 }
 
-/// The upstream may have history that the copy lacks. An edge that follows this one reloads instead, so that its watch
-/// does not burden the cluster.
+/// The upstream may have history that the copy lacks.
 fn served<T>(edge: &EdgeState, caller: Caller, result: Result<T, Error>) -> Result<Option<T>, Error> {
-    if matches!(result, Err(Error::Rejected(Reject::Compacted))) && !caller.is_follower {
+    if matches!(result, Err(Error::Rejected(Reject::Compacted))) && edge.standing().forwards_history(caller) {
         return Ok(None);
     }
     edge.local_reads.add(1);

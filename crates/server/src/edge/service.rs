@@ -1,4 +1,4 @@
-//! Dispatches the calls of an edge's clients: reads and watches to the copy if it can serve them, and all else upstream.
+//! Dispatches the calls of an edge's clients: reads and watches to the copy if it can serve them, all else upstream.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

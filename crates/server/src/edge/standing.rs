@@ -33,6 +33,8 @@ pub(super) enum LinkState {
 pub(super) struct Caller {
     /// The connection has a verified client certificate.
     pub(super) has_certificate: bool,
+    /// The request has a token.
+    pub(super) has_token: bool,
     /// The request is another client's, so the connection says nothing about its sender.
     pub(super) is_proxied: bool,
     /// The client prefers an error to a response from an edge that is cut off.
@@ -44,7 +46,7 @@ pub(super) struct Caller {
 impl Caller {
     /// The edge itself, as in health checks.
     pub(super) const EDGE: Self =
-        Self { has_certificate: true, is_proxied: false, needs_leader: false, is_follower: false };
+        Self { has_certificate: true, has_token: false, is_proxied: false, needs_leader: false, is_follower: false };
 }
 
 /// How a read within the prefix is served.
@@ -85,6 +87,12 @@ impl Standing {
     /// Whether the caller may read the copy, which knows no users.
     pub(super) const fn admits(&self, caller: Caller) -> bool {
         !self.has_auth || !caller.is_proxied && (caller.has_certificate || self.allows_unauthenticated_reads)
+    }
+
+    /// Whether history that the copy lacks is requested upstream for an admitted caller, or reported as compacted. The
+    /// upstream would refuse a caller without a token, and the watch of a following edge would burden the cluster.
+    pub(super) const fn forwards_history(&self, caller: Caller) -> bool {
+        !caller.is_follower && (caller.has_token || !self.has_auth)
     }
 
     /// How to serve a read that began at `begun`.

@@ -120,7 +120,11 @@ impl WatchStream {
             if let Some(response) = self.table.ready.pop_front() {
                 return Poll::Ready(Ok(response));
             }
-            let has_worked = self.poll_request(task)? | self.poll_local(task)? | self.poll_upstream(task)?;
+            // Local fragments are queued all at once, so only those of the upstream could be interrupted.
+            let has_worked = match self.table.is_within_fragments() {
+                true => self.poll_upstream(task)?,
+                false => self.poll_request(task)? | self.poll_local(task)? | self.poll_upstream(task)?,
+            };
             if !has_worked {
                 ready!(self.stop.poll_unpin(task));
                 return Poll::Ready(Err(errors::stopped().into()));
@@ -184,12 +188,12 @@ impl WatchStream {
     }
 
     fn try_create(&mut self, create: &pb::WatchCreateRequest, task: &mut Context<'_>) -> Result<bool, Status> {
-        let local = self.local_start(create)?;
+        let local = self.copy_for(create)?;
         let side = if local.is_some() { Side::Local } else { Side::Upstream };
         if !self.table.may_add(side) {
             return Ok(false);
         }
-        let Some((copy, start_revision)) = local else {
+        let Some((copy, floor)) = local else {
             let upstream = self.upstream.get_or_insert_with(|| Upstream::open(&self.origin));
             if upstream.requests.poll_reserve(task).is_pending() {
                 return Ok(false);
@@ -198,6 +202,16 @@ impl WatchStream {
             self.send_upstream(RequestUnion::CreateRequest(pb::WatchCreateRequest { watch_id, ..create.clone() }));
             return Ok(true);
         };
+        if (1..=floor.0).contains(&create.start_revision) {
+            if !self.table.is_settled() {
+                return Ok(false);
+            }
+            // Reported as the first revision from which the client can resume.
+            let (last, header) = (self.response(ResponseKind::Compacted(Revision(floor.0 + 1))), self.header());
+            let number = self.table.add(create.watch_id, side);
+            self.table.end(number, header, last);
+            return Ok(true);
+        }
         if self.local.as_ref().is_some_and(|local| !Arc::ptr_eq(&local.copy, &copy)) {
             self.end_replaced()?;
         }
@@ -205,14 +219,13 @@ impl WatchStream {
             Some(local) => local,
             absent => absent.insert(Local::open(&self.origin, copy)?),
         };
-        let (id, start) = (self.table.add(create.watch_id, side), Revision(start_revision));
-        let create = watch_hub::Create { id, start, ..convert::watch_create(create) };
+        let create = watch_hub::Create { id: self.table.add(create.watch_id, side), ..convert::watch_create(create) };
         local.hub.create(local.stream, &create, None).map_err(Error::from)?;
         Ok(true)
     }
 
-    /// The copy that serves a watch, and the watch's start revision there; `None` if it must be forwarded.
-    fn local_start(&self, create: &pb::WatchCreateRequest) -> Result<Option<(Arc<LocalCopy>, i64)>, Error> {
+    /// The copy that serves a watch, and its compaction floor; `None` if it must be forwarded.
+    fn copy_for(&self, create: &pb::WatchCreateRequest) -> Result<Option<(Arc<LocalCopy>, Revision)>, Error> {
         let Origin { edge, caller, .. } = &self.origin;
         if !edge.prefix.covers(&Span::new(&create.key, &create.range_end)) || !edge.standing().admits(*caller) {
             return Ok(None);
@@ -223,13 +236,9 @@ impl WatchStream {
             return Err(errors::no_leader());
         }
         // A copy lacks the deletions of the revision at which it was loaded, so the floor itself cannot be watched.
-        let floor = copy.state()?.compacted.0;
-        Ok(match create.start_revision {
-            start if start == 0 || start > floor => Some((copy, start)),
-            // The hub cancels this as compacted, and the following edge reloads.
-            start if caller.is_follower && start > 1 => Some((copy, start - 1)),
-            _ => None,
-        })
+        let floor = copy.state()?.compacted;
+        let is_forwarded = (1..=floor.0).contains(&create.start_revision) && edge.standing().forwards_history(*caller);
+        Ok((!is_forwarded).then_some((copy, floor)))
     }
 
     /// Takes the next action of the hub. Returns whether there was one.

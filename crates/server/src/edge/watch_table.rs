@@ -32,6 +32,7 @@ pub(super) struct WatchTable {
     unconfirmed: VecDeque<i64>,
     last_number: i64,
     next_id: i64,
+    is_within_fragments: bool,
     pub(super) ready: VecDeque<pb::WatchResponse>,
 }
 
@@ -44,6 +45,12 @@ impl WatchTable {
     /// Whether every request so far has its response, so that one from the edge itself may follow.
     pub(super) fn is_settled(&self) -> bool {
         self.unconfirmed.is_empty()
+    }
+
+    /// Whether the last response was a fragment, so that only its continuation may follow. Clients reassemble
+    /// fragments per stream.
+    pub(super) const fn is_within_fragments(&self) -> bool {
+        self.is_within_fragments
     }
 
     /// Whether the client has a watch with this id. 0 requests a free one.
@@ -84,13 +91,18 @@ impl WatchTable {
     /// Ends all local watches with the response `last`.
     pub(super) fn end_local(&mut self, header: pb::ResponseHeader, last: &pb::WatchResponse) {
         for number in self.ids[Side::Local as usize].keys().copied().collect::<Vec<_>>() {
-            if self.unconfirmed.front() == Some(&number) {
-                let created =
-                    pb::WatchResponse { header: Some(header), watch_id: number, created: true, ..Default::default() };
-                self.on_response(Side::Local, created);
-            }
-            self.on_response(Side::Local, pb::WatchResponse { watch_id: number, ..last.clone() });
+            self.end(number, header, last.clone());
         }
+    }
+
+    /// Ends one local watch with the response `last`, after confirming its creation.
+    pub(super) fn end(&mut self, number: i64, header: pb::ResponseHeader, last: pb::WatchResponse) {
+        if self.unconfirmed.front() == Some(&number) {
+            let created =
+                pb::WatchResponse { header: Some(header), watch_id: number, created: true, ..Default::default() };
+            self.on_response(Side::Local, created);
+        }
+        self.on_response(Side::Local, pb::WatchResponse { watch_id: number, ..last });
     }
 
     /// Translates a response of one side.
@@ -102,6 +114,7 @@ impl WatchTable {
             if response.canceled {
                 self.remove(side, response.watch_id);
             }
+            self.is_within_fragments = response.fragment;
             self.ready.push_back(pb::WatchResponse { watch_id, ..response });
         } else if let Some(refused) = confirmed {
             self.remove(side, refused);
@@ -174,6 +187,17 @@ mod tests {
         table.on_response(Upstream, response(old, false, true));
         assert_eq!(sent(&mut table), [(5, true, false), (5, false, true), (5, true, false)]);
         assert!(table.uses(Local) && !table.uses(Upstream));
+    }
+
+    #[test]
+    fn only_delivered_fragments_reserve_the_stream() {
+        let mut table = WatchTable::default();
+        let number = open(&mut table, 1, Upstream);
+        let mut receive = |number, fragment| {
+            table.on_response(Upstream, pb::WatchResponse { fragment, ..response(number, false, false) });
+            table.is_within_fragments()
+        };
+        assert_eq!([receive(99, true), receive(number, true), receive(number, false)], [false, true, false]);
     }
 
     #[test]
