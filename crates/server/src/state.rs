@@ -36,8 +36,7 @@ pub(crate) struct MemberState {
     pub(crate) disk: Arc<DiskSpace>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) access: Arc<Access>,
-    /// Present if there are several partitions.
-    pub(crate) feed: Option<Arc<SharedFeed>>,
+    pub(crate) feed: Arc<SharedFeed>,
     pub(crate) key_waits: Arc<KeyWaits>,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) clients: Arc<Clients>,

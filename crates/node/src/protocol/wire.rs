@@ -561,9 +561,10 @@ mod tests {
             topology_version: 7,
             quota_bytes: 90,
             used_bytes: 40,
+            free_bytes: Some(50),
             replicas: vec![ReplicaReport { partition, id, bytes: 30, last, leadership: Some(leadership) }],
         };
-        let node = [19, 1, b'a', 1, 100, 7, 90, 40];
+        let node = [19, 1, b'a', 1, 100, 7, 90, 40, 1, 50];
         let (replica, leader) = ([1, 5, 0xac, 0x02, 30, 2, 9], [1, 1, 8, 1, 0xac, 0x02, 3, 1, 1, 4, 6]);
         check(PeerMessage::Report(Box::new(report)), &[&node[..], &replica, &leader].concat());
     }

@@ -5,7 +5,7 @@ pub(crate) mod calls;
 pub(crate) mod disks;
 pub(crate) mod line_limit;
 pub(crate) mod peers;
-mod process;
+pub(crate) mod process;
 pub(crate) mod refusals;
 mod remote_calls;
 mod snapshots;
@@ -323,7 +323,7 @@ pub(crate) fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
-fn counter(out: &mut String, name: &str, help: &str, counter: &Counter) {
+pub(crate) fn counter(out: &mut String, name: &str, help: &str, counter: &Counter) {
     header(out, name, "counter", help);
     line(out, format_args!("{name} {}", counter.get()));
 }

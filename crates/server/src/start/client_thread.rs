@@ -90,7 +90,6 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                     Err(fault) => return warn!(%fault, "cannot serve health and metrics"),
                 }
                 let services = Arc::new(Services::new(&config, &state, &path, &hub));
-                services.report_health(state.readiness.subscribe()).await;
                 let mut serving = tokio::task::JoinSet::new();
                 for (listeners, role) in [(thread.listeners, Role::Clients), (thread.gateway_listeners, Role::HttpOnly)]
                 {
@@ -102,7 +101,7 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                         serving.spawn(listener::serve(
                             Arc::clone(&services),
                             listener,
-                            Arc::new(Admission::new(&config, port, role)),
+                            Arc::new(Admission::new(&config.http, &config.advertise_client_urls, port, role)),
                             thread.connections.clone(),
                             config.max_concurrent_streams,
                             stop.clone(),

@@ -16,7 +16,7 @@ pub(crate) mod saved_keys;
 pub(crate) mod saved_users;
 mod seed_data;
 mod shutdown;
-mod sockets;
+pub(crate) mod sockets;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -119,7 +119,7 @@ impl Server {
         let metrics = Arc::new(Metrics::default());
         let maintenance = Maintenance::new();
         let (node_sender, events) = mpsc::unbounded_channel();
-        let (mailboxes, deliveries): (Vec<_>, Vec<_>) = (0..client_threads(&config))
+        let (mailboxes, deliveries): (Vec<_>, Vec<_>) = (0..client_threads(config.client_threads))
             .map(|number| {
                 let (sender, batches) = mpsc::unbounded_channel::<AnswerBatch>();
                 ((Mailbox::new(number), sender), batches)
@@ -127,10 +127,10 @@ impl Server {
             .unzip();
         let senders: Vec<_> = mailboxes.iter().map(|(_, sender)| sender.clone()).collect();
         let (watches, streams) = (CountLimit::new(limits::WATCHES_MAX), CountLimit::new(limits::WATCH_STREAMS_MAX));
-        let feed = SharedFeed::for_partitions(&opened.stores);
+        let feed = SharedFeed::new(&opened.stores);
         let new_hub = |mailbox: &Arc<Mailbox>| {
             let partitions =
-                Arc::new(ClusterPartitions::new(Arc::clone(&opened.stores), Arc::clone(mailbox), feed.clone()));
+                Arc::new(ClusterPartitions::new(Arc::clone(&opened.stores), Arc::clone(mailbox), Arc::clone(&feed)));
             let (watches, streams) = (Arc::clone(&watches), Arc::clone(&streams));
             LocalHub::new(partitions, config.watch_progress_interval, random(), watches, streams)
         };
@@ -150,8 +150,8 @@ impl Server {
             )),
             disk,
             access: Arc::new(Access::new(&config.access)),
-            key_waits: Arc::new(KeyWaits::new(feed.clone())),
-            publisher: Publisher::new(hubs.clone(), feed.clone()),
+            key_waits: Arc::new(KeyWaits::new(&feed)),
+            publisher: Publisher::new(hubs.clone(), Some(Arc::clone(&feed))),
             feed,
             maintenance: Arc::clone(&maintenance),
             clients: Arc::default(),
@@ -159,7 +159,7 @@ impl Server {
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
         });
-        if config.spread_partitions {
+        if config.spread_partitions || state.stores.routing().epoch() > 0 {
             state.publisher.enable_feed();
         }
         let (questions, calls) = mpsc::channel(QUESTIONS_MAX);
@@ -250,14 +250,14 @@ impl Server {
     }
 }
 
-fn client_threads(config: &Config) -> usize {
-    match config.client_threads {
+pub(crate) fn client_threads(configured: usize) -> usize {
+    match configured {
         0 => (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, 64),
         threads => threads.min(256),
     }
 }
 
-fn runtime(name: &'static str, blocking_threads: usize) -> tokio::runtime::Builder {
+pub(crate) fn runtime(name: &'static str, blocking_threads: usize) -> tokio::runtime::Builder {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_all().max_blocking_threads(blocking_threads).thread_name(format!("sinew-{name}-blocking"));
     runtime
