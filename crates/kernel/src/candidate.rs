@@ -76,8 +76,20 @@ impl Replica {
     /// removal is in its log but not known to be committed still campaigns, without a vote of its own: those that
     /// stay may all lack entries that only it has (thesis 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
-        let votes = self.timeline.all().any(|membership| membership.is_voter(self.id()));
-        self.removed.is_none() && votes && !self.is_disk_stalled()
+        self.removed.is_none() && self.votes_in_own_log() && !self.is_disk_stalled()
+    }
+
+    fn votes_in_own_log(&self) -> bool {
+        self.timeline.all().any(|membership| membership.is_voter(self.id()))
+    }
+
+    /// Whether to campaign in place of a candidate whose pre-vote this replica had to refuse. A learner is asked only
+    /// by a candidate whose newer `membership` promotes it. If the entries that the candidate lacks are no longer in
+    /// memory here, the group may have no other way to a quorum. The votes then bring the promotion.
+    fn may_replace(&self, candidate: ReplicaId, membership: Index) -> bool {
+        let is_promoted = !self.votes_in_own_log() && membership > self.timeline.effective().index;
+        let is_idle = !self.is_sticky(candidate) && !matches!(self.role, RoleState::Candidate(_));
+        is_promoted && is_idle && self.config.protocol.elects_laggards() && !self.is_disk_stalled()
     }
 
     /// Starts a pre-vote.
@@ -146,6 +158,10 @@ impl Replica {
         let granted = ballot > self.promised && !self.is_sticky(from) && willing;
         let promised = self.promised;
         self.send_promise(from, ballot, Body::PreVoteReply { granted, promised });
+        if !willing && self.may_replace(from, membership) {
+            self.become_follower(promised, None);
+            self.pre_campaign();
+        }
     }
 
     /// Counts a pre-vote.
@@ -288,6 +304,10 @@ impl Replica {
             };
             let voted = |replica: ReplicaId| replica == own || votes.contains_key(&replica);
             let Some(unwilling) = electorate.iter().find(|membership| !has_quorum(membership, voted)) else {
+                // A learner that campaigns may lead only once a vote has brought its promotion.
+                if !self.votes_in_own_log() && !electorate.iter().any(|membership| membership.is_voter(own)) {
+                    break;
+                }
                 return match plan.fetch_from {
                     Some((better, _)) if self.deferred_to.contains(&better) => self.fetch_history(better),
                     Some((better, last)) => self.hand_candidacy_to(better, last),

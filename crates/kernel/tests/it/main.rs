@@ -2,6 +2,7 @@
 
 mod disk;
 mod invariants;
+mod promotion;
 mod script;
 mod trace;
 mod walk;
