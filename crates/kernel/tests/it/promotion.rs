@@ -15,15 +15,16 @@ fn interrupted_promotion(protocol: Protocol) -> World {
     world.add(4, Membership::default());
     world.timeout(3);
     world.run(ELECTION);
-    let (added, _) =
-        world.input(3, |leader, now| leader.change_membership(now, Index(0), &founders, &[member(4)])).unwrap();
+    let (added, _) = world
+        .input(3, |leader, now| leader.change_membership(now, Index(0), &founders, &[member(4)]))
+        .expect("a leader");
     world.run(ELECTION);
     world.flush(3);
     world.cuts.insert((3, 2));
-    world.input(3, |leader, now| leader.propose(now, Bytes::from_static(b"x"))).unwrap();
+    world.input(3, |leader, now| leader.propose(now, Bytes::from_static(b"x"))).expect("a leader");
     world.run(ELECTION / 2);
     world.flush(4);
-    world.input(3, |leader, now| leader.change_membership(now, added, &[1, 3, 4].map(member), &[])).unwrap();
+    world.input(3, |leader, now| leader.change_membership(now, added, &[1, 3, 4].map(member), &[])).expect("a leader");
     world.net.clear();
     world.cuts.clear();
     [1, 3, 4].into_iter().for_each(|number| world.crash(number, 0));

@@ -49,6 +49,7 @@ pub struct Input {
 }
 
 /// The program that wrote an [`Input`], with what was read so far.
+#[expect(clippy::large_enum_variant, reason = "a process has one")]
 pub(super) enum Format {
     Sinew(Summary),
     Etcd(Box<Source>),
