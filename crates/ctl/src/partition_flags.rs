@@ -11,7 +11,7 @@ use txn::CommitProtocol;
 #[derive(Debug, Clone, Args, Default)]
 pub struct PartitionFlags {
     /// Number of partitions (shards) that the keys are divided into: 1, 2, 4, ... 256. Must be the same on all members
-    /// and is fixed when the cluster is created [default: 1, or the cluster's existing number]
+    /// of a new cluster; `sinew partition grow` adds more later [default: 1, or the cluster's existing number]
     #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
     partitions: Option<PartitionCount>,
     /// Set how the keys under PREFIX are assigned to partitions. Keys that share their first N path components are

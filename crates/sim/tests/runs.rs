@@ -228,9 +228,13 @@ fn clients_do_not_notice_that_a_cluster_grows_and_shrinks() {
 #[test]
 fn a_cluster_that_grows_and_shrinks_survives_crashes_and_the_loss_of_a_zone() {
     let mut counters = Counters::default();
-    for (seed, protocol) in (0..).zip(kernel::Protocol::ALL) {
+    for (seed, protocol) in (0..16).zip(kernel::Protocol::ALL.iter().cycle()) {
         let config = Config { protocol: *protocol, ..config(seed, Profile::Crash, 0) }.with_partitions(4);
         counters.merge(&passes(&config.elastic_in_turn(Duration::from_secs(50))).counters);
+        // Every protocol runs once. Only some seeds move a partition back to a node that had it.
+        if seed + 1 >= kernel::Protocol::ALL.len() as u64 && counters.get(Counter::ReplicasReturned) > 0 {
+            break;
+        }
     }
     met(&counters, &[Counter::ZonesLost, Counter::NodesDeclaredDead, Counter::ReplicasReturned, Counter::DoneByJoined]);
     met(&counters, &[Counter::RequestsWithoutReplicas]);
