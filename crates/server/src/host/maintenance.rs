@@ -17,7 +17,7 @@ use crate::host::sweep_lock::SweepLock;
 use crate::metrics::Metrics;
 use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
 use crate::shared::quota::Sizes;
-use crate::store::{Layout, Stores};
+use crate::store::Stores;
 
 /// Without a wake-up, the maintenance thread checks for work this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,6 +143,7 @@ pub(crate) fn run(
     (metrics, paths): &(Arc<Metrics>, DiskPaths),
 ) -> Result<(), Fault> {
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
+    let mut has_retired_rows = false;
     // Measure before the first write, so that the quota holds for it, too.
     let engine = stores.engine();
     measure(maintenance, engine);
@@ -164,7 +165,7 @@ pub(crate) fn run(
             }
             Ok::<(), Fault>(())
         })?;
-        sweep(maintenance, stores)?;
+        sweep(maintenance, stores, &mut has_retired_rows)?;
         measure(maintenance, engine);
         metrics.disks.measure(paths);
     }
@@ -250,13 +251,14 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
     Ok(())
 }
 
-/// Removes history below each partition's compaction floor, and publishes the lowest floor of those that are served.
-fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
-    let is_partitioned = matches!(stores.layout(), Layout::Partitioned(_));
+/// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
+/// of those that are served. `has_retired_rows` records that such rows were deleted and still occupy disk space.
+fn sweep(maintenance: &Maintenance, stores: &Stores, has_retired_rows: &mut bool) -> Result<(), Fault> {
+    let skips_meta = stores.partitioning().map.has_several();
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
-    for group in stores.each().into_keys().skip(is_partitioned.into()) {
-        let floor = sweep_one(maintenance, stores, group)?;
+    for group in stores.each().into_keys().skip(skips_meta.into()) {
+        let floor = sweep_one(maintenance, stores, group, has_retired_rows)?;
         if held.binary_search(&group).is_ok() {
             lowest = lowest.min(floor);
         }
@@ -267,25 +269,37 @@ fn sweep(maintenance: &Maintenance, stores: &Stores) -> Result<(), Fault> {
     if let Some(lowest) = lowest {
         maintenance.swept.send_replace(lowest);
     }
+    // A full compaction rewrites all groups, so consecutive splits share one, unless the next one waits for space.
+    if stores.topology().attempt().is_none() && std::mem::take(has_retired_rows) {
+        tracing::info!("freeing the disk space of retired partitions");
+        maintenance.make_room();
+    }
     Ok(())
 }
 
 /// Sweeps one partition. Returns the floor below which all history is removed, or `None` if the sweep must continue
 /// later.
-fn sweep_one(maintenance: &Maintenance, stores: &Stores, group: GroupId) -> Result<Option<Revision>, Fault> {
+fn sweep_one(
+    maintenance: &Maintenance,
+    stores: &Stores,
+    group: GroupId,
+    has_retired_rows: &mut bool,
+) -> Result<Option<Revision>, Fault> {
     let engine = stores.engine();
     loop {
         let Some(step) = maintenance.sweep_lock.begin_step(group) else { return Ok(None) };
         // The replica may have been deleted since the last step.
         let Ok(store) = stores.of(group) else { return Ok(None) };
-        let floor = mvcc::state(&*store.view())?.compacted;
-        let piece = mvcc::sweep(&*store.view(), SWEEP_EVENTS)?;
+        let view = store.view();
+        let (state, piece) = (mvcc::state(&*view)?, mvcc::sweep(&*view, SWEEP_EVENTS)?);
+        drop(view);
         if !piece.batch.rows.is_empty() {
             store.write(piece.batch)?;
+            *has_retired_rows |= state.is_retired();
         }
         drop(step);
         if piece.done {
-            return Ok(Some(floor));
+            return Ok(Some(state.compacted));
         }
         if maintenance.requests.lock().stop {
             return Ok(None);
