@@ -319,6 +319,7 @@ fn wrong_directories_flags_and_loops_are_reported() {
         for (flag, problem) in [
             ("--prefix=b/", "has the keys of --prefix \"a/\""),
             ("--upstream=nowhere", "expected host:port"),
+            ("--upstream=ftp://127.0.0.1:1", "the scheme must be"),
             ("--upstream-user=edge", "needs a password"),
         ] {
             let mut command = edge.command(&edge.data_dir());

@@ -70,7 +70,8 @@ fn authentication_that_is_enabled_later_closes_a_chain_unless_it_is_waived() {
         relay.set(Mode::Cut);
         closed.kill();
         closed.restart();
-        closed.wait_status("/readyz?consistency=eventual", 200).await;
+        closed.wait_metric("etcd_debugging_mvcc_keys_total", |keys| keys > 0.0).await;
+        closed.wait_status("/readyz?consistency=eventual", 503).await;
         assert_eq!(read(&closed.client(), "eventual", "a/1").await.expect_err("no user").code(), Code::Unavailable);
 
         relay.set(Mode::Open);

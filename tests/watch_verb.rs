@@ -3,10 +3,11 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::client::revision;
 use crate::cluster::{Cluster, binary, is_reference};
+use crate::edge_support::Edge;
 use crate::{TIMEOUT, run};
 
 /// A running `watch`, killed with the test.
@@ -171,5 +172,22 @@ fn the_verb_goes_on_at_another_endpoint_without_a_gap_or_a_repetition() {
         assert_eq!(found, expected);
         let said: Vec<String> = verb.err.try_iter().collect();
         assert!(said.iter().any(|line| line.starts_with("resumed at")), "{said:?}");
+    });
+}
+
+#[test]
+fn a_watch_backs_off_while_an_edge_refuses_it() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        let edge = Edge::start(&cluster.nodes[0].endpoint(), &[]).await;
+        cluster.kill(0);
+        edge.wait_metric("sinew_edge_following", |is_following| is_following == 0.0).await;
+        let (started, watch) = (Instant::now(), Verb::start(&edge.endpoint(), &["key"]));
+        let errors = std::iter::repeat_with(|| watch.err.recv_timeout(TIMEOUT).expect("another attempt"));
+        assert!(errors.filter(|line| line.starts_with("lost")).nth(2).is_some_and(|line| line.contains("no leader")));
+        assert!(started.elapsed() >= Duration::from_secs(1), "three attempts without a pause");
     });
 }

@@ -64,7 +64,7 @@ pub(crate) struct SplitArgs {
     #[arg(long, value_name = "RULE")]
     rule: Rule,
     /// Number of partitions for the keys under the prefix
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(2..i64::from(PARTITIONS_MAX)))]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(2..=i64::from(PARTITIONS_MAX - 1)))]
     into: u32,
     #[command(flatten)]
     flags: GrowthFlags,
@@ -129,7 +129,7 @@ async fn request(
         wait(Goal::Grown(plan.goal), plan.version, &before, settings, streams.err).await?;
     }
     if settings.style.format != Format::Json {
-        return Ok(write!(streams.out, "{}", describe(&plan, stage))?);
+        return Ok(write!(streams.out, "{}", describe(&plan, &before.settings().replication_factor, stage))?);
     }
     let split = |it: &PlannedSplit| json!({ "partition": it.partition, "into": it.targets, "size_bytes": it.bytes });
     let json = json!({
@@ -167,11 +167,15 @@ fn warning(plan: &GrowResponse) -> &'static str {
     }
 }
 
-fn describe(plan: &GrowResponse, stage: Stage) -> String {
+fn describe(plan: &GrowResponse, old_factor: &str, stage: Stage) -> String {
     let factor = plan.settings.clone().unwrap_or_default().replication_factor;
     let result = format!("{}, replication factor {factor}", partitions(plan.goal));
     let Some(largest) = plan.splits.iter().map(|split| split.bytes).max() else {
         let note = if stage == Stage::Checked { "dry run, nothing was changed: " } else { "" };
+        if factor != old_factor {
+            let kept = partitions(plan.goal);
+            return format!("{note}the cluster already has {kept}; its factor changes from {old_factor} to {factor}\n");
+        }
         return format!("{note}the cluster already has {result}\n");
     };
     match stage {

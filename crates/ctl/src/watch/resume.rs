@@ -21,8 +21,9 @@ use tonic::{Code, Status, Streaming};
 const REQUESTS_AHEAD: usize = 1024;
 /// The delay after all endpoints have failed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-/// The delay after a new token was rejected. Each attempt makes a member verify the password.
-const NEW_TOKEN_BACKOFF: Duration = Duration::from_secs(1);
+/// The delay after a stream has ended before any watch was created, as on an edge that is cut off. An attempt may also
+/// make a member verify the password.
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A set of watches that fails over between endpoints.
 pub(crate) struct Watcher {
@@ -122,8 +123,8 @@ impl Watcher {
                 return Err(Failure::Request(describe(&lost)));
             }
             writeln!(err, "lost {endpoint} ({}), reconnecting", describe(&lost))?;
-            if is_token_rejected && self.unconfirmed.len() == self.watches.iter().flatten().count() {
-                sleep(NEW_TOKEN_BACKOFF).await;
+            if self.unconfirmed.len() == self.watches.iter().flatten().count() {
+                sleep(REFUSAL_BACKOFF).await;
             }
         }
     }

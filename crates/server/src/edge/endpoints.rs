@@ -18,10 +18,14 @@ use crate::metrics::{counter, gauge, process};
 pub(super) struct EdgeEndpoints(pub(super) Arc<EdgeState>);
 
 impl EdgeEndpoints {
-    /// Whether the copy serves a read at this level now, or else why not.
+    /// Whether the edge serves a read at this level now, or else why not.
     async fn check(&self, level: Consistency) -> Result<(), String> {
         // A snapshot read must name a revision; it is served whenever an eventual read is.
         let level = if level == Consistency::Snapshot { Consistency::Eventual } else { level };
+        // If no client may read the copy, all reads are forwarded, and need the cluster as a strong read does.
+        let has_certificate = self.0.config.client_tls.as_ref().is_some_and(|tls| tls.trusted.is_some());
+        let is_readable = self.0.standing().admits(Caller { has_certificate, ..Caller::EDGE });
+        let level = if is_readable { level } else { Consistency::Strong };
         match reads::open(&self.0, Caller::EDGE, Recency::at(level)).await {
             Ok(Some(_)) => Ok(()),
             Ok(None) if self.has_started() => Err("the edge is not following an upstream".to_owned()),

@@ -203,6 +203,10 @@ fn upstreams(flags: &EdgeFlags, defaults: Settings) -> Result<(Settings, Vec<Tar
     if endpoints.is_empty() {
         return Err("--upstream is empty; use for example 10.0.0.1:2379".to_owned());
     }
+    let is_unknown = |(scheme, _): (&str, _)| !["http", "https", "unix", "unixs"].contains(&scheme);
+    if let Some(url) = endpoints.iter().find(|endpoint| endpoint.split_once("://").is_some_and(is_unknown)) {
+        return Err(format!("--upstream: '{url}': the scheme must be http, https, unix or unixs"));
+    }
     if flags.upstream_timeout.is_zero() {
         return Err("--upstream-timeout: 0 would fail every request; use 3s or omit the flag".to_owned());
     }
