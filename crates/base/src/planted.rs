@@ -295,6 +295,10 @@ defects! {
     RetryKeepsReads = "X18",
     /// A transaction keeps its locks while its coordinator sends messages, although it receives none.
     DeafCoordinatorTrusted = "X19",
+    /// A leader refuses a finished transaction whose vote it does not have in memory.
+    FinishedVoteRefused = "X20",
+    /// A new leader does not lock the keys of the transactions that prepared before its election.
+    LocksNotRebuilt = "X21",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.

@@ -209,3 +209,13 @@ fn x15_read_past_prepared_writes_is_found() {
 fn x16_watch_past_prepared_writes_is_found() {
     must_find(Defect::WatchPastPrepared, CommitProtocol::Parallel, &["W1:"]);
 }
+
+#[test]
+fn x20_refusal_of_a_finished_transaction_is_found() {
+    must_find(Defect::FinishedVoteRefused, CommitProtocol::Parallel, &["A1:"]);
+}
+
+#[test]
+fn x21_new_leader_without_locks_is_found() {
+    must_find(Defect::LocksNotRebuilt, CommitProtocol::Parallel, &["O"]);
+}

@@ -21,30 +21,25 @@ pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result
         Entry::Veto(txn) => veto(store, txn).map(Some),
         Entry::Promise(txn, attempt) => promise(store, txn, *attempt).map(Some),
         Entry::Accept(txn, attempt, outcome, is_late) => accept(store, txn, *attempt, outcome, *is_late).map(Some),
-        Entry::Forget(ids) => forget(store, ids).map(|()| None),
+        Entry::Forget(ids) => {
+            forget(store, ids);
+            Ok(None)
+        }
     }
 }
 
 /// The vote that the state already implies, if any. A group that has forgotten transactions of this age refuses,
 /// because it may have forgotten this one too.
-pub(crate) fn known_vote(store: &dyn Store, txn: &Txn) -> Result<Option<Answer>, Fault> {
+fn known_vote(store: &dyn Store, txn: &Txn) -> Result<Option<Answer>, Fault> {
     if let Some(record) = store.record(txn.id)? {
-        return Ok(Some(record.vote.map_or(Answer::Refused { is_late: false }, Answer::Prepared)));
+        return Ok(Some(record.vote.clone().map_or(Answer::Refused { is_late: false }, Answer::Prepared)));
     }
-    Ok(is_late(store, txn)?.then_some(Answer::Refused { is_late: true }))
+    Ok(is_late(store.floor(), txn).then_some(Answer::Refused { is_late: true }))
 }
 
-/// The outcome that the state already implies, if the transaction has ended.
-pub(crate) fn known_end(store: &dyn Store, txn: &Txn) -> Result<Option<Answer>, Fault> {
-    Ok(match store.record(txn.id)? {
-        Some(Record { progress: Progress::Closed(outcome), .. }) => Some(Answer::Closed(Some(outcome))),
-        Some(_) => None,
-        None => is_late(store, txn)?.then_some(Answer::Closed(None)),
-    })
-}
-
-fn is_late(store: &dyn Store, txn: &Txn) -> Result<bool, Fault> {
-    Ok(txn.begin <= store.floor()? && !planted(Defect::NoFloor))
+/// Whether a group with this floor may have forgotten the transaction.
+pub(crate) fn is_late(floor: Revision, txn: &Txn) -> bool {
+    txn.begin <= floor && !planted(Defect::NoFloor)
 }
 
 fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<Answer, Fault> {
@@ -57,24 +52,24 @@ fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<
     }
     let progress = Progress::Open { footprint: part.footprint.clone(), operations: part.operations.clone() };
     let record = Record { txn: part.txn.clone(), vote: Some(vote.clone()), progress };
-    store.set_record(part.txn.id, Some(record));
+    store.set_record(record);
     Ok(Answer::Prepared(vote))
 }
 
 fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Answer, Fault> {
     match (store.record(txn.id)?, outcome) {
-        (Some(mut record), _) => match &record.progress {
+        (Some(record), _) => match &record.progress {
             Progress::Open { operations, .. } => {
                 if let Outcome::Committed { revision, branch } = outcome {
                     store.write(operations, branch, *revision)?;
                 }
-                record.progress = Progress::Closed(outcome.clone());
-                store.set_record(txn.id, Some(record));
+                let progress = Progress::Closed(outcome.clone());
+                store.set_record(Record { txn: record.txn.clone(), vote: record.vote.clone(), progress });
             }
             // An outcome that was decided after the decision records were forgotten may be wrong, and is ignored.
             Progress::Closed(ended) => return Ok(Answer::Closed(Some(ended.clone()))),
         },
-        (None, _) if is_late(store, txn)? => return Ok(Answer::Closed(None)),
+        (None, _) if is_late(store.floor(), txn) => return Ok(Answer::Closed(None)),
         (None, Outcome::Aborted) => keep_out(store, txn),
         (None, Outcome::Committed { .. }) => {
             let detail = format!("{} is to be committed, and has not prepared here", txn.id);
@@ -87,7 +82,7 @@ fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Answer,
 /// Writes an aborted record, so that a late [`Entry::Prepare`] is refused.
 fn keep_out(store: &mut dyn Store, txn: &Txn) {
     let record = Record { txn: txn.clone(), vote: None, progress: Progress::Closed(Outcome::Aborted) };
-    store.set_record(txn.id, Some(record));
+    store.set_record(record);
 }
 
 fn veto(store: &mut dyn Store, txn: &Txn) -> Result<Answer, Fault> {
@@ -106,7 +101,7 @@ fn decision(store: &dyn Store, txn: &Txn) -> Result<Decision, Fault> {
     if let Some(decision) = store.decision(txn.id)? {
         return Ok(decision);
     }
-    let is_late = is_late(store, txn)?;
+    let is_late = is_late(store.floor(), txn);
     let promised = if is_late { Attempt::SECOND } else { Attempt::FIRST };
     Ok(Decision { txn: txn.clone(), promised, accepted: None, is_late })
 }
@@ -118,7 +113,7 @@ fn promise(store: &mut dyn Store, txn: &Txn, attempt: Attempt) -> Result<Answer,
     }
     decision.promised = attempt;
     let answer = Answer::Promised { attempt, accepted: decision.accepted.clone(), is_late: decision.is_late };
-    store.set_decision(txn.id, Some(decision));
+    store.set_decision(decision);
     Ok(answer)
 }
 
@@ -136,24 +131,14 @@ fn accept(
     decision.promised = attempt;
     decision.accepted = Some((attempt, outcome.clone()));
     decision.is_late |= is_late;
-    store.set_decision(txn.id, Some(decision));
+    store.set_decision(decision);
     Ok(Answer::Accepted(attempt))
 }
 
-fn forget(store: &mut dyn Store, ids: &[TxnId]) -> Result<(), Fault> {
-    for id in ids {
-        let record = store.record(*id)?;
-        // An open transaction holds locks, and must not be forgotten.
-        if matches!(record, Some(Record { progress: Progress::Open { .. }, .. })) {
-            continue;
-        }
-        let decision = store.decision(*id)?;
-        let begins = [record.map(|record| record.txn.begin), decision.map(|decision| decision.txn.begin)];
-        for begin in begins.into_iter().flatten() {
-            store.set_floor(begin.max(store.floor()?));
-        }
-        store.set_record(*id, None);
-        store.set_decision(*id, None);
+fn forget(store: &mut dyn Store, ids: &[TxnId]) {
+    // An open transaction holds locks, and must not be forgotten.
+    let begins = ids.iter().filter_map(|id| if store.is_open(*id) { None } else { store.remove(*id) });
+    if let Some(begin) = begins.max() {
+        store.set_floor(begin.max(store.floor()));
     }
-    Ok(())
 }

@@ -10,13 +10,15 @@ use bytes::Bytes;
 use crate::entry::{Answer, Entry, Message, Prepare};
 use crate::footprint::{Footprint, Span};
 use crate::record::{Attempt, Decision, Outcome, Progress, Record, Vote};
-use crate::transaction::{Age, Txn, TxnId};
+use crate::transaction::{Age, Groups, Txn, TxnId};
 
 /// The first byte of every top-level value.
 const VERSION: u8 = 1;
+/// The initial capacity for an encoded value. Growing it from nothing would cost more than the encoding.
+const USUAL_BYTES: usize = 512;
 
 /// A type with a binary encoding.
-trait Code: Sized {
+pub(crate) trait Code: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn read(from: &mut Reader) -> Result<Self, DecodeError>;
 }
@@ -28,7 +30,8 @@ macro_rules! whole {
             /// Encodes the value.
             #[must_use]
             pub fn encode(&self) -> Vec<u8> {
-                let mut out = vec![VERSION];
+                let mut out = Vec::with_capacity(USUAL_BYTES);
+out.push(VERSION);
                 self.put(&mut out);
                 out
             }
@@ -228,7 +231,7 @@ impl<T: Code> Code for Option<T> {
     }
 }
 
-fn put_list<T: Code>(list: &[T], out: &mut Vec<u8>) {
+pub(crate) fn put_list<T: Code>(list: &[T], out: &mut Vec<u8>) {
     (list.len() as u64).put(out);
     list.iter().for_each(|value| value.put(out));
 }
@@ -242,6 +245,17 @@ impl<T: Code> Code for Vec<T> {
     fn read(from: &mut Reader) -> Result<Self, DecodeError> {
         let count = u64::read(from)?;
         (0..count).map(|_| T::read(from)).collect()
+    }
+}
+
+impl Code for Groups {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_list(self, out);
+    }
+
+    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
+        let count = u64::read(from)?;
+        (0..count).map(|_| GroupId::read(from)).collect()
     }
 }
 

@@ -156,12 +156,12 @@ impl Coordinator {
 
     fn send(&self, effects: &mut Vec<Effect>) {
         let txn = || self.txn.clone();
-        let to_all = |groups: &mut dyn Iterator<Item = GroupId>, entry: &dyn Fn(GroupId) -> Entry| {
-            groups.map(|group| (group, Message::Propose(group, entry(group)))).collect::<Vec<_>>()
+        let mut to_all = |groups: &mut dyn Iterator<Item = GroupId>, entry: &dyn Fn(GroupId) -> Entry| {
+            effects.extend(groups.map(|group| Effect::Send(To::Leader(group), Message::Propose(group, entry(group)))));
         };
         let participants = &mut self.txn.participants().iter().copied().filter(|group| !self.votes.contains_key(group));
         let acceptors = self.txn.acceptors().iter().copied();
-        let messages = match &self.phase {
+        match &self.phase {
             Phase::Preparing(parts) => to_all(participants, &|group| Entry::Prepare(parts[&group].clone())),
             Phase::Vetoing => to_all(participants, &|_| Entry::Veto(txn())),
             Phase::Promising { attempt, accepted, .. } => {
@@ -172,15 +172,15 @@ impl Coordinator {
                 let silent = &mut acceptors.filter(|group| !accepted.contains(group));
                 to_all(silent, &|_| Entry::Accept(txn(), *attempt, outcome.clone(), *is_late))
             }
-            Phase::Outbid(_) => Vec::new(),
+            Phase::Outbid(_) => {}
             Phase::Finishing { outcome: Some(outcome), open } => {
                 to_all(&mut open.iter().copied(), &|_| Entry::Finish(txn(), outcome.clone()))
             }
             Phase::Finishing { outcome: None, open } => {
-                open.iter().map(|group| (*group, Message::Inquire(*group, txn()))).collect()
+                effects
+                    .extend(open.iter().map(|group| Effect::Send(To::Leader(*group), Message::Inquire(*group, txn()))));
             }
-        };
-        effects.extend(messages.into_iter().map(|(group, message)| Effect::Send(To::Leader(group), message)));
+        }
     }
 
     /// Handles a response from a group.

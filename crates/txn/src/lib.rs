@@ -16,6 +16,7 @@
 //! - `apply` and `record`: what a group keeps, as a function of its log; `memory`: that state without an engine.
 //! - `entry`, `codec`: log entries and messages, and their encoding.
 //! - `footprint`, `locks`: sets of keys, and who holds them.
+//! - `summary`, `id_map`: finished transactions in little memory.
 //!
 //! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from the
 //! revision oracle, through the host. The crate is in layer 1 of ARCHITECTURE.md. Not handled here: deadlines, which
@@ -26,11 +27,13 @@ mod codec;
 pub mod coordinator;
 mod entry;
 mod footprint;
+mod id_map;
 mod locks;
 mod memory;
 pub mod participant;
 mod planted;
 mod record;
+mod summary;
 mod transaction;
 mod visibility;
 
@@ -38,8 +41,10 @@ pub use apply::apply;
 pub use coordinator::{BranchRule, Coordinator, Verdict};
 pub use entry::{Answer, Entry, Message, Prepare, To};
 pub use footprint::{Footprint, Span};
+pub use id_map::IdMap;
 pub use memory::{Data, Memory};
 pub use participant::{OPEN_MAX, Participant, Role, Work};
-pub use record::{Attempt, Decision, Outcome, Progress, Record, Store, Vote};
+pub use record::{Attempt, Decision, Lookup, Outcome, Progress, Record, Status, Store, Vote};
+pub use summary::Summary;
 pub use transaction::{Age, CommitProtocol, NotATxn, PARTICIPANTS_MAX, Txn, TxnId, UnknownProtocol};
 pub use visibility::{complete_to, is_readable};

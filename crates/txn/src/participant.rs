@@ -11,23 +11,24 @@
 //! forces it to end (wound-wait, Rosenkrantz et al. 1978), so deadlocks cannot persist. This includes single-partition
 //! requests: they hold no locks, but others queue behind them.
 //!
-//! Only the leader's volatile state is lost with its node. The locks of prepared transactions are derived from the
-//! replicated state, so every replica knows them and reads wait for them; see [`crate::is_readable`].
+//! Only the leader's volatile state is lost with its node. Every replica has the records of the prepared transactions,
+//! and reads wait for them; see [`crate::is_readable`]. A replica builds the lock table from them when it is elected.
 
 mod planted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use base::limits::REQUESTS_IN_FLIGHT_MAX;
 use base::planted::{Defect, DefectState, planted};
 use base::{Ballot, Fault, GroupId, NodeId, Revision};
 
-use crate::apply::{known_end, known_vote};
+use crate::apply::is_late;
 use crate::entry::{Answer, Entry, Message, Prepare, To};
 use crate::footprint::Footprint;
 use crate::locks::Locks;
-use crate::record::{Attempt, Progress, Record, Store};
+use crate::record::{Attempt, Lookup, Progress, Record, Status, Store};
 use crate::transaction::{Age, Txn, TxnId};
 
 /// Maximum transactions that hold locks in one partition. Further ones wait.
@@ -97,10 +98,20 @@ enum Question {
 
 /// A transaction that holds locks.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Holder {
-    txn: Txn,
-    /// Set once it has prepared.
-    revision: Option<Revision>,
+enum Holder {
+    /// Its prepare is not applied yet. Only a leader has such holders.
+    Admitted(Box<Txn>),
+    /// It has prepared at this revision, and has this open record.
+    Prepared(Revision, Arc<Record>),
+}
+
+impl Holder {
+    fn txn(&self) -> &Txn {
+        match self {
+            Self::Admitted(txn) => txn,
+            Self::Prepared(_, record) => &record.txn,
+        }
+    }
 }
 
 /// A request that waits for locks.
@@ -134,13 +145,14 @@ type QueuePosition = (Age, TxnId);
 pub struct Participant<W> {
     group: GroupId,
     role: Role,
+    /// Empty on a follower.
     locks: Locks<TxnId>,
     holders: BTreeMap<TxnId, Holder>,
     /// The holders that have prepared, by revision.
     prepared: BTreeSet<(Revision, TxnId)>,
     /// The oldest comes first.
     waiting: BTreeMap<QueuePosition, Waiting<W>>,
-    /// What they will lock.
+    /// What they will lock, once they have had to wait. Most requests are admitted without entering this table.
     queue: Locks<QueuePosition>,
     /// Requests that have just arrived, or whose predecessor has just left. No others can be admitted.
     due: BTreeSet<QueuePosition>,
@@ -152,7 +164,7 @@ pub struct Participant<W> {
 impl<W> Participant<W> {
     /// The partition of `group`, with the records that are open in its state.
     #[must_use]
-    pub fn new(group: GroupId, open: impl IntoIterator<Item = Record>) -> Self {
+    pub fn new(group: GroupId, open: impl IntoIterator<Item = Arc<Record>>) -> Self {
         let mut participant = Self {
             group,
             role: Role::Follower,
@@ -165,7 +177,7 @@ impl<W> Participant<W> {
             ends: Vec::new(),
             asked: BTreeSet::new(),
         };
-        open.into_iter().for_each(|record| participant.follow(&record));
+        open.into_iter().for_each(|record| participant.on_prepared(&record));
         participant
     }
 
@@ -176,9 +188,13 @@ impl<W> Participant<W> {
         if is_same_ballot {
             return Vec::new();
         }
-        let admitted = self.holders.iter().filter(|(_, holder)| holder.revision.is_none());
+        let admitted = self.holders.iter().filter(|(_, holder)| matches!(holder, Holder::Admitted(_)));
         for id in admitted.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.release(id);
+        }
+        self.locks = Locks::new();
+        if !planted(Defect::LocksNotRebuilt) {
+            self.prepared.clone().into_iter().for_each(|(_, id)| self.lock_prepared(id));
         }
         self.ends.clear();
         self.asked.clear();
@@ -198,41 +214,36 @@ impl<W> Participant<W> {
     }
 
     /// Handles a message to the partition's leader.
-    ///
-    /// # Errors
-    /// The state cannot be read.
-    pub fn receive(
-        &mut self,
-        from: NodeId,
-        message: Message,
-        store: &dyn Store,
-        effects: &mut Vec<Effect<W>>,
-    ) -> Result<(), Fault> {
+    pub fn receive(&mut self, from: NodeId, message: Message, known: &dyn Lookup, effects: &mut Vec<Effect<W>>) {
         if !matches!(self.role, Role::Leader(_)) {
-            return Ok(());
+            return;
         }
-        let (txn, question, entry) = match message {
+        let (txn, question) = match &message {
             Message::Propose(_, entry) => {
-                let Some((txn, question)) = question(&entry) else { return Ok(()) };
-                (txn.clone(), question, Some(entry))
+                let Some(asked) = question(entry) else { return };
+                asked
             }
-            Message::Inquire(_, txn) => (txn, Question::End, None),
-            Message::Answer(..) => return Ok(()),
+            Message::Inquire(_, txn) => (txn, Question::End),
+            Message::Answer(..) => return,
         };
-        let known = match question {
-            Question::Vote => known_vote(store, &txn)?.filter(|_| !planted(Defect::SilentAboutKnown)),
-            Question::End => known_end(store, &txn)?,
+        let (id, status) = (txn.id, known.status(txn.id));
+        let answer = match question {
+            Question::Vote => known_vote(known, status, txn).filter(|_| !planted(Defect::SilentAboutKnown)),
+            Question::End => known_end(known, status, txn),
             Question::Promise(_) | Question::Accept(_) => None,
         };
-        if let Some(answer) = known {
-            effects.push(Effect::Send(To::Node(from), Message::Answer(self.group, txn.id, answer)));
-        } else if let Some(entry) = entry
+        if let Some(answer) = answer {
+            effects.push(Effect::Send(To::Node(from), Message::Answer(self.group, id, answer)));
+        } else if question == Question::Vote && matches!(status, Status::Closed { .. }) {
+            // Only the state machine still has the vote. A veto returns it, changes nothing, and needs no locks.
+            self.asked.insert((id, question, from));
+            effects.push(Effect::Append(Entry::Veto(txn.clone())));
+        } else if let Message::Propose(_, entry) = message
             && (question != Question::Vote || self.waiting.len() < WAITING_MAX)
         {
-            self.asked.insert((txn.id, question, from));
+            self.asked.insert((id, question, from));
             self.take(entry, effects);
         }
-        Ok(())
     }
 
     fn take(&mut self, entry: Entry, effects: &mut Vec<Effect<W>>) {
@@ -274,75 +285,80 @@ impl<W> Participant<W> {
     /// Releases the locks of an admitted transaction that cannot prepare because the log is full. Its coordinator
     /// retries.
     pub fn withdraw(&mut self, part: &Prepare) {
-        if self.holders.get(&part.txn.id).is_some_and(|holder| holder.revision.is_none()) {
+        if matches!(self.holders.get(&part.txn.id), Some(Holder::Admitted(_))) {
             self.release(part.txn.id);
         }
     }
 
-    /// Handles an applied entry and its result. `store` is the state after it. Called on every replica, not only on the
+    /// Handles an applied entry and its result. `known` is the state after it. Called on every replica, not only on the
     /// leader.
-    ///
-    /// # Errors
-    /// The state cannot be read.
     pub fn applied(
         &mut self,
         entry: &Entry,
         answer: Option<&Answer>,
-        store: &dyn Store,
+        known: &dyn Lookup,
         effects: &mut Vec<Effect<W>>,
-    ) -> Result<(), Fault> {
-        let (Some((txn, question)), Some(answer)) = (question(entry), answer) else { return Ok(()) };
-        if let Some(record) = store.record(txn.id)? {
-            self.follow(&record);
-        } else if matches!(entry, Entry::Prepare(_)) {
-            self.release(txn.id);
+    ) {
+        let (Some((txn, question)), Some(answer)) = (question(entry), answer) else { return };
+        let status = known.status(txn.id);
+        match status {
+            Status::Open(record) => self.on_prepared(record),
+            Status::Closed { .. } => self.on_closed(txn),
+            Status::Absent if matches!(entry, Entry::Prepare(_)) => self.release(txn.id),
+            Status::Absent => {}
         }
         self.answer(txn.id, question, answer, effects);
         if question != Question::Vote
-            && let Some(vote) = known_vote(store, txn)?
+            && let Some(vote) = known_vote(known, status, txn)
         {
             // It was ended while it waited here.
             self.answer(txn.id, Question::Vote, &vote, effects);
         }
-        Ok(())
     }
 
     /// Sends a response to every node that is waiting for it.
     fn answer(&mut self, id: TxnId, question: Question, answer: &Answer, effects: &mut Vec<Effect<W>>) {
         let all = (id, question, NodeId(0))..=(id, question, NodeId(u64::MAX));
-        let askers: Vec<_> = self.asked.range(all).copied().collect();
-        for asker in askers {
-            self.asked.remove(&asker);
+        for asker in self.asked.extract_if(all, |_| true) {
             effects.push(Effect::Send(To::Node(asker.2), Message::Answer(self.group, id, answer.clone())));
         }
     }
 
-    /// Acquires or releases locks to match a record.
-    fn follow(&mut self, record: &Record) {
+    /// Makes the transaction of an open record a holder.
+    fn on_prepared(&mut self, record: &Arc<Record>) {
         let id = record.txn.id;
-        let revision = record.vote.as_ref().map(|vote| vote.revision);
-        match (&record.progress, revision) {
-            (Progress::Open { footprint, .. }, Some(revision)) => {
-                if self.prepared.insert((revision, id)) {
-                    self.locks.hold(id, footprint.clone());
-                    self.holders.insert(id, Holder { txn: record.txn.clone(), revision: Some(revision) });
-                    if planted(Defect::ReadLocksUntilVote) {
-                        self.release_read_locks(id);
-                    }
-                }
-            }
-            (Progress::Open { .. } | Progress::Closed(_), _) => {
-                self.release(id);
-                self.leave((record.txn.age, id));
-                if planted(Defect::EndOfAnotherTry) {
-                    self.release_other_attempt(record.txn.age);
-                }
-            }
+        if let Some(vote) = &record.vote
+            && self.prepared.insert((vote.revision, id))
+        {
+            self.holders.insert(id, Holder::Prepared(vote.revision, Arc::clone(record)));
+            self.lock_prepared(id);
+        }
+    }
+
+    /// Enters a prepared transaction in the leader's lock table, unless its admission has done so.
+    fn lock_prepared(&mut self, id: TxnId) {
+        if self.role != Role::Follower
+            && self.locks.held_by(id).is_none()
+            && let Some(Holder::Prepared(_, record)) = self.holders.get(&id)
+            && let Progress::Open { footprint, .. } = &record.progress
+        {
+            self.locks.hold(id, footprint.clone());
+        }
+        if planted(Defect::ReadLocksUntilVote) {
+            self.release_read_locks(id);
+        }
+    }
+
+    fn on_closed(&mut self, txn: &Txn) {
+        self.release(txn.id);
+        self.leave((txn.age, txn.id));
+        if planted(Defect::EndOfAnotherTry) {
+            self.release_other_attempt(txn.age);
         }
     }
 
     fn release(&mut self, id: TxnId) {
-        if let Some(Holder { revision: Some(revision), .. }) = self.holders.remove(&id) {
+        if let Some(Holder::Prepared(revision, _)) = self.holders.remove(&id) {
             self.prepared.remove(&(revision, id));
         }
         let footprint = self.locks.release(id);
@@ -354,7 +370,6 @@ impl<W> Participant<W> {
 
     /// Puts a request into the queue.
     fn wait(&mut self, position: QueuePosition, waiting: Waiting<W>) {
-        self.queue.hold(position, waiting.work.footprint().clone());
         self.due.insert(position);
         self.waiting.insert(position, waiting);
     }
@@ -373,7 +388,6 @@ impl<W> Participant<W> {
             return 0;
         }
         assert!(self.locks.len() <= self.holders.len(), "{}: a lock has no holder", self.group);
-        assert!(self.queue.len() == self.waiting.len(), "{}: the queue and the waiting requests differ", self.group);
         if !is_asking || planted(Defect::EndOvertakesRevisions) {
             for end in std::mem::take(&mut self.ends) {
                 if planted(Defect::UnlockedAtAppend) {
@@ -385,9 +399,14 @@ impl<W> Participant<W> {
         let mut begun = 0;
         while let Some(position) = self.due.pop_first() {
             self.maybe_admit(position, effects);
-            let is_new = |waiting: &mut Waiting<W>| !std::mem::replace(&mut waiting.has_waited, true);
-            begun += usize::from(self.waiting.get_mut(&position).is_some_and(is_new));
+            // Requests are examined oldest first, so this one is in the table before any that it could block.
+            if let Some(waiting) = self.waiting.get_mut(&position).filter(|waiting| !waiting.has_waited) {
+                waiting.has_waited = true;
+                self.queue.hold(position, waiting.work.footprint().clone());
+                begun += 1;
+            }
         }
+        assert!(self.queue.len() == self.waiting.len(), "{}: the queue and the waiting requests differ", self.group);
         begun
     }
 
@@ -424,7 +443,7 @@ impl<W> Participant<W> {
 
     fn admit_transaction(&mut self, part: &Prepare) {
         self.locks.hold(part.txn.id, part.footprint.clone());
-        self.holders.insert(part.txn.id, Holder { txn: part.txn.clone(), revision: None });
+        self.holders.insert(part.txn.id, Holder::Admitted(Box::new(part.txn.clone())));
     }
 
     /// The transactions that block older requests. The host ends them by recovery after a timeout, since most conflicts
@@ -440,10 +459,10 @@ impl<W> Participant<W> {
                 continue;
             }
             let in_the_way = self.locks.conflicts(waiting.work.footprint(), Bound::Unbounded);
-            wounded.extend(in_the_way.map(|id| &self.holders[&id].txn).filter(|txn| txn.age > *age));
+            wounded.extend(in_the_way.map(|id| self.holders[&id].txn()).filter(|txn| txn.age > *age));
         }
         // A request that waits because of `OPEN_MAX` is blocked by every holder.
-        let youngest = self.holders.values().map(|holder| &holder.txn).max_by_key(|txn| txn.age);
+        let youngest = self.holders.values().map(Holder::txn).max_by_key(|txn| txn.age);
         if let (Some(youngest), Some(((oldest, _), _))) = (youngest, self.waiting.first_key_value())
             && self.holders.len() >= OPEN_MAX
             && youngest.age > *oldest
@@ -513,7 +532,26 @@ impl<W> Participant<W> {
 
     /// The transactions that have prepared here and not finished.
     pub fn open(&self) -> impl Iterator<Item = &Txn> {
-        self.prepared.iter().map(|(_, id)| &self.holders[id].txn)
+        self.prepared.iter().map(|(_, id)| self.holders[id].txn())
+    }
+}
+
+/// The response to a request for a vote, if the state implies one and it is in memory.
+fn known_vote(known: &dyn Lookup, status: Status<'_>, txn: &Txn) -> Option<Answer> {
+    match status {
+        Status::Open(record) => record.vote.clone().map(Answer::Prepared),
+        Status::Closed { has_voted: true } if !planted(Defect::FinishedVoteRefused) => None,
+        Status::Closed { .. } => Some(Answer::Refused { is_late: false }),
+        Status::Absent => is_late(known.forgotten_to(), txn).then_some(Answer::Refused { is_late: true }),
+    }
+}
+
+/// The response to a request about the outcome, if the transaction has ended.
+fn known_end(known: &dyn Lookup, status: Status<'_>, txn: &Txn) -> Option<Answer> {
+    match status {
+        Status::Open(_) => None,
+        Status::Closed { .. } => Some(Answer::Closed(known.outcome(txn.id))),
+        Status::Absent => is_late(known.forgotten_to(), txn).then_some(Answer::Closed(None)),
     }
 }
 

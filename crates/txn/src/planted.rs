@@ -3,12 +3,12 @@
 use base::Fault;
 
 use crate::footprint::{Footprint, Span};
-use crate::record::{Record, Store, Vote};
+use crate::record::{Store, Vote};
 use crate::transaction::Txn;
 
 /// `RetryKeepsReads`: votes with what the transaction's first attempt read here.
 pub(crate) fn reuse_first_reads(store: &dyn Store, txn: &Txn, vote: &mut Vote) -> Result<(), Fault> {
-    if let Some(Record { vote: Some(first), .. }) = store.record(txn.age.id)? {
+    if let Some(first) = store.record(txn.age.id)?.and_then(|record| record.vote.clone()) {
         vote.evaluation = first.evaluation;
     }
     Ok(())

@@ -2,6 +2,8 @@
 //!
 //! Invariant: votes and outcomes never change, so any replica may report them at any later time.
 
+use std::sync::Arc;
+
 use base::{Fault, Revision};
 use bytes::Bytes;
 
@@ -56,6 +58,17 @@ pub struct Record {
     pub progress: Progress,
 }
 
+impl Record {
+    /// How the transaction ended; `None` while it is open.
+    #[must_use]
+    pub const fn outcome(&self) -> Option<&Outcome> {
+        match &self.progress {
+            Progress::Open { .. } => None,
+            Progress::Closed(outcome) => Some(outcome),
+        }
+    }
+}
+
 /// One attempt to decide a transaction: a Paxos ballot. The original coordinator uses the lowest one. Recovery uses a
 /// higher one, after learning what was accepted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -88,16 +101,42 @@ pub struct Decision {
     pub is_late: bool,
 }
 
+/// The record of a transaction, as far as a node keeps it in memory.
+#[derive(Clone, Copy, Debug)]
+pub enum Status<'a> {
+    /// There is none yet, or it was forgotten.
+    Absent,
+    /// The transaction holds locks.
+    Open(&'a Arc<Record>),
+    /// The transaction has finished. Its vote is only in the [`Store`].
+    Closed {
+        /// Whether it had prepared.
+        has_voted: bool,
+    },
+}
+
+/// What a [`Participant`](crate::Participant) needs of its group's applied state, all of which is in memory.
+pub trait Lookup {
+    /// The state of a transaction's record.
+    fn status(&self, id: TxnId) -> Status<'_>;
+
+    /// The outcome of a transaction whose record is closed.
+    fn outcome(&self, id: TxnId) -> Option<Outcome>;
+
+    /// The [`Store::floor`].
+    fn forgotten_to(&self) -> Revision;
+}
+
 /// The state of a group, as far as transactions need it.
 pub trait Store {
     /// The record of a transaction.
     ///
     /// # Errors
     /// The state cannot be read.
-    fn record(&self, id: TxnId) -> Result<Option<Record>, Fault>;
+    fn record(&self, id: TxnId) -> Result<Option<Arc<Record>>, Fault>;
 
-    /// Replaces or removes the record of a transaction.
-    fn set_record(&mut self, id: TxnId, record: Option<Record>);
+    /// Adds or replaces the record of a transaction.
+    fn set_record(&mut self, record: Record);
 
     /// The decision record of a transaction.
     ///
@@ -105,14 +144,17 @@ pub trait Store {
     /// The state cannot be read.
     fn decision(&self, id: TxnId) -> Result<Option<Decision>, Fault>;
 
-    /// Replaces or removes the decision record of a transaction.
-    fn set_decision(&mut self, id: TxnId, decision: Option<Decision>);
+    /// Adds or replaces the decision record of a transaction.
+    fn set_decision(&mut self, decision: Decision);
+
+    /// Whether a transaction has an open record.
+    fn is_open(&self, id: TxnId) -> bool;
+
+    /// Removes the record and the decision record of a transaction. Returns its [`Txn::begin`] if it had either.
+    fn remove(&mut self, id: TxnId) -> Option<Revision>;
 
     /// The highest [`Txn::begin`] of what was forgotten.
-    ///
-    /// # Errors
-    /// The state cannot be read.
-    fn floor(&self) -> Result<Revision, Fault>;
+    fn floor(&self) -> Revision;
 
     /// Raises the floor.
     fn set_floor(&mut self, floor: Revision);

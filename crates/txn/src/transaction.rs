@@ -7,12 +7,16 @@ use std::fmt;
 use std::str::FromStr;
 
 use base::{GroupId, NodeId, Revision};
+use smallvec::SmallVec;
 use thiserror::Error;
 
 /// Maximum partitions per transaction. A range may span all partitions of the largest cluster.
 pub const PARTICIPANTS_MAX: usize = 256;
 /// Groups that keep the decision under three-phase commit.
 const ACCEPTORS: usize = 3;
+
+/// A list of groups. Most transactions have two participants, and are copied without an allocation.
+pub(crate) type Groups = SmallVec<[GroupId; 2]>;
 
 /// A transaction's identifier, never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -69,13 +73,13 @@ impl CommitProtocol {
 
     /// The groups that keep the decision records. `partitions` are those of the cluster; with fewer than three of them
     /// three-phase commit has nothing to gain, and is two-phase commit.
-    fn acceptors(self, participants: &[GroupId], partitions: &[GroupId]) -> Vec<GroupId> {
+    fn acceptors(self, participants: &[GroupId], partitions: &[GroupId]) -> Groups {
         let others = partitions.iter().filter(|group| !participants.contains(group));
-        let three: Vec<GroupId> = participants.iter().chain(others).copied().take(ACCEPTORS).collect();
+        let three = participants.iter().chain(others).copied().take(ACCEPTORS);
         match self {
-            Self::Parallel => Vec::new(),
-            Self::ThreePhase if three.len() == ACCEPTORS => three,
-            Self::TwoPhase | Self::ThreePhase => participants[..1].to_vec(),
+            Self::Parallel => Groups::new(),
+            Self::ThreePhase if three.clone().count() == ACCEPTORS => three.collect(),
+            Self::TwoPhase | Self::ThreePhase => participants[..1].into(),
         }
     }
 }
@@ -109,8 +113,8 @@ pub struct Txn {
     pub begin: Revision,
     /// Its priority in lock conflicts.
     pub age: Age,
-    participants: Vec<GroupId>,
-    acceptors: Vec<GroupId>,
+    participants: Groups,
+    acceptors: Groups,
 }
 
 /// An invalid set of participants.
@@ -136,7 +140,7 @@ impl Txn {
         protocol: CommitProtocol,
         partitions: &[GroupId],
     ) -> Result<Self, NotATxn> {
-        let mut participants: Vec<GroupId> = participants.into_iter().collect();
+        let mut participants: Groups = participants.into_iter().collect();
         participants.sort_unstable();
         participants.dedup();
         match participants.len() {
@@ -153,8 +157,8 @@ impl Txn {
         id: TxnId,
         begin: Revision,
         age: Age,
-        participants: Vec<GroupId>,
-        acceptors: Vec<GroupId>,
+        participants: Groups,
+        acceptors: Groups,
     ) -> Option<Self> {
         let ascends = participants.is_sorted_by(|a, b| a < b);
         let is_one = ascends && (1..=PARTICIPANTS_MAX).contains(&participants.len());

@@ -114,8 +114,7 @@ impl State {
         match &entry.what {
             What::Command(command) if has_effect(&entry, top) => {
                 if let Command::Txn(entry, _) = &**command {
-                    let applied = replica.participant.applied(entry, answer.as_ref(), &*after, &mut effects);
-                    applied.map_err(|fault| fault.to_string())?;
+                    replica.participant.applied(entry, answer.as_ref(), &*after, &mut effects);
                 }
                 check_watch(group, replica.watched, &partition_state, &after)?;
             }

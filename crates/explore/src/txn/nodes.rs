@@ -167,9 +167,7 @@ impl State {
         let partition_state = Arc::clone(self.partition_state(node, group));
         let participant = &mut self.nodes[node].replicas[group].participant;
         let mut effects = Vec::new();
-        let received =
-            participant.receive(id_of(packet.from), (*packet.message).clone(), &*partition_state, &mut effects);
-        received.map_err(|fault| fault.to_string())?;
+        participant.receive(id_of(packet.from), (*packet.message).clone(), &*partition_state, &mut effects);
         self.react(node, group, effects);
         Ok(())
     }
@@ -203,7 +201,7 @@ impl State {
         for group in 0..self.groups.len() {
             self.step_down(node, group);
             let partition_state = Arc::clone(self.partition_state(node, group));
-            let is_open = |record: &&::txn::Record| matches!(record.progress, Progress::Open { .. });
+            let is_open = |record: &&Arc<::txn::Record>| matches!(record.progress, Progress::Open { .. });
             let open = partition_state.records.values().filter(is_open).cloned();
             self.nodes[node].replicas[group].participant = Participant::new(group_id(group), open);
         }

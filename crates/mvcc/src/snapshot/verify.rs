@@ -5,7 +5,7 @@
 use base::Fault;
 use bytes::Bytes;
 
-use crate::apply::machine::{Machine, txn_records};
+use crate::apply::machine::Machine;
 use crate::metadata::lease::leases;
 use crate::metadata::member::members;
 use crate::model::split::SplitState;
@@ -71,8 +71,7 @@ impl Verifier {
         Machine::open(&engine)?;
         let view = engine.view();
         leases(&*view)?;
-        members(&*view)?;
-        txn_records(&*view).map(drop)
+        members(&*view).map(drop)
     }
 }
 

@@ -409,10 +409,7 @@ pub(crate) fn member_bounds() -> (Bound<Bytes>, Bound<Bytes>) {
 }
 
 fn txn(tag: u8, id: TxnId) -> Vec<u8> {
-    let mut out = vec![TRANSACTION, tag];
-    out.extend_from_slice(&id.node.0.to_be_bytes());
-    out.extend_from_slice(&id.number.to_be_bytes());
-    out
+    [&[TRANSACTION, tag][..], &id.node.0.to_be_bytes(), &id.number.to_be_bytes()].concat()
 }
 
 /// The row of a transaction's record.

@@ -32,3 +32,5 @@ mod snapshots;
 mod split;
 #[cfg(test)]
 mod store;
+#[cfg(test)]
+mod txn_cost;

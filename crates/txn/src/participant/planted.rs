@@ -19,7 +19,7 @@ impl<W> Participant<W> {
     }
 
     /// `RevisionBeforeLocks`: takes the locks after the revision has arrived, or waits for them and keeps it.
-    pub(super) fn lock_after_revision(&mut self, revision: Revision, work: Work<W>, effects: &mut Vec<Effect<W>>) {
+    pub fn lock_after_revision(&mut self, revision: Revision, work: Work<W>, effects: &mut Vec<Effect<W>>) {
         if self.is_locked(work.footprint()) {
             let position = position_of(&work, revision);
             let early_revision = DefectState::new(Some(revision));
@@ -56,8 +56,8 @@ impl<W> Participant<W> {
 
     /// `EndOfAnotherTry`: also releases another attempt of the transaction that has ended.
     pub(super) fn release_other_attempt(&mut self, age: Age) {
-        if let Some(other) = self.holders.values().find(|holder| holder.txn.age == age) {
-            self.release(other.txn.id);
+        if let Some(other) = self.holders.values().find(|holder| holder.txn().age == age) {
+            self.release(other.txn().id);
         }
     }
 

@@ -38,7 +38,7 @@ impl Leader {
     fn propose(&mut self, entry: Entry) -> Vec<Effect<&'static str>> {
         let mut effects = Vec::new();
         let message = Message::Propose(GroupId(1), entry);
-        self.participant.receive(NodeId(3), message, &self.store, &mut effects).expect("a message that can be taken");
+        self.participant.receive(NodeId(3), message, &self.store, &mut effects);
         effects
     }
 
@@ -60,9 +60,7 @@ impl Leader {
     fn apply(&mut self, entry: &Entry, revision: i64) -> Vec<Effect<&'static str>> {
         let answer = apply(&mut self.store, entry, Revision(revision)).expect("an entry that can be applied");
         let mut effects = Vec::new();
-        self.participant
-            .applied(entry, answer.as_ref(), &self.store, &mut effects)
-            .expect("an entry that can be applied");
+        self.participant.applied(entry, answer.as_ref(), &self.store, &mut effects);
         effects
     }
 
@@ -193,6 +191,18 @@ fn a_transaction_that_is_known_gets_its_answer_at_once() {
     let told = leader.apply(&Entry::Veto(late), 0);
     assert!(matches!(&told[..], [Effect::Send(_, Message::Answer(_, _, Answer::Refused { .. }))]), "{told:?}");
     assert_eq!(leader.participant.waiting(), 0);
+}
+
+#[test]
+fn the_vote_of_a_finished_transaction_comes_from_the_state_machine() {
+    let finished = txn(5, CommitProtocol::Parallel);
+    let mut leader = Leader::with_prepared(&finished, "a", 7);
+    let (prepare, veto) = (Entry::Prepare(part(&finished, "a")), Entry::Veto(finished.clone()));
+    let vote = leader.propose(prepare.clone());
+    leader.apply(&commit(&finished, 7), 0);
+    assert_eq!(leader.propose(prepare), [Effect::Append(veto.clone())]);
+    assert_eq!(leader.apply(&veto, 0), vote);
+    assert!(leader.participant.is_at_rest());
 }
 
 #[test]

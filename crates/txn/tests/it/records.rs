@@ -59,7 +59,7 @@ fn what_is_forgotten_is_known_to_be_late() {
     assert_eq!(store.record(old.id).unwrap(), None);
     assert_eq!(store.decision(old.id).unwrap(), None);
     assert!(store.record(open.id).unwrap().is_some(), "an open transaction is not forgotten");
-    assert_eq!(store.floor().unwrap(), Revision(5));
+    assert_eq!(store.floor(), Revision(5));
 
     let late = Some(Answer::Refused { is_late: true });
     assert_eq!(at(&mut store, &Entry::Prepare(part(&old, "a")), 9), late);

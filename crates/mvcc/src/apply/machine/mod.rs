@@ -19,6 +19,7 @@ mod planted;
 mod refound;
 mod split;
 mod txn_participant;
+mod txn_table;
 
 use std::sync::Arc;
 
@@ -52,8 +53,10 @@ use crate::store::group_prefix::Space;
 use crate::store::keys;
 use crate::store::staged::Staged;
 use crate::store::state::{State, mark, state};
+pub use txn_participant::TxnStep;
 use txn_participant::{HeldBack, Prepared};
-pub use txn_participant::{TxnRecords, TxnStep, txn_records};
+use txn_table::{TxnChanges, TxnTable};
+pub use txn_table::{TxnRecords, txn_records};
 
 /// Higher than any revision that the oracle allocates, and far from integer overflow.
 const REVISION_MAX: i64 = 1 << 62;
@@ -70,6 +73,7 @@ pub struct Machine {
     auth: Arc<Auth>,
     rules: Arc<AddedRules>,
     buckets: Buckets,
+    txns: TxnTable,
     prepared: Prepared,
     held_back: HeldBack,
     import: Option<ImportState>,
@@ -87,9 +91,24 @@ impl Machine {
         let (alarms, reserve) = (alarms(view)?, Reserve::load(view)?);
         let (versions, auth) = (VersionHistory::load(view)?, Arc::new(Auth::load(view)?));
         let rules = Arc::new(AddedRules::load(view)?);
-        let (prepared, held_back) = (Prepared::load(view, &state)?, HeldBack::load(view, &state)?);
+        let txns = TxnTable::load(view)?;
+        let (prepared, held_back) = (Prepared::load(&txns, &state), HeldBack::load(view, &state)?);
         let (mark, import) = (mark(view)?, import_state(view)?);
-        Ok(Self { space, state, mark, alarms, reserve, versions, auth, rules, buckets, prepared, held_back, import })
+        Ok(Self {
+            space,
+            state,
+            mark,
+            alarms,
+            reserve,
+            versions,
+            auth,
+            rules,
+            buckets,
+            txns,
+            prepared,
+            held_back,
+            import,
+        })
     }
 
     /// The group that owns the store.
@@ -163,6 +182,7 @@ impl Machine {
             prepared,
             revisions: Vec::new(),
             txn_steps: Vec::new(),
+            txn_changes: TxnChanges::default(),
             lease_changes,
             alarms,
             reserve,
@@ -189,6 +209,7 @@ pub struct Apply<'a> {
     prepared: Prepared,
     revisions: Vec<Revision>,
     txn_steps: Vec<TxnStep>,
+    txn_changes: TxnChanges,
     lease_changes: Vec<LeaseChange>,
     /// Sorted.
     alarms: Vec<Alarm>,
@@ -498,6 +519,7 @@ impl Apply<'_> {
             changes = self.machine.held_back.release(changes, self.state.revision);
         }
         self.machine.prepared = self.prepared;
+        self.machine.txns.write(self.txn_changes);
         if self.state.is_retired() {
             (self.machine.buckets, self.machine.held_back) = Default::default();
         }

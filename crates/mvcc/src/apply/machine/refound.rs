@@ -65,6 +65,7 @@ impl Apply<'_> {
             self.raise_counter(keys::LEASES_ENDED, lease::granted(cluster)?)?;
         }
         // Transactions whose records are lost count as forgotten, so a request to commit one is not a fault.
+        self.txn_changes.floor = self.txn_changes.floor.max(revision);
         self.raise_counter(keys::TXN_FLOOR, revision.0.unsigned_abs())
     }
 

@@ -6,12 +6,14 @@
 //! earlier changes have been.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use base::{Fault, Revision};
 use bytes::Bytes;
 use txn::{Decision, Entry, Progress, Record, Store, TxnId};
 
 use super::Apply;
+use super::txn_table::{Location, TxnTable, decoded};
 use crate::apply::cross_partition::{self, Chosen, Part};
 use crate::metadata::lease;
 use crate::model::command::Op;
@@ -23,17 +25,6 @@ use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::state::State;
 
-/// What a group keeps about transactions over several partitions.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct TxnRecords {
-    /// The records, sorted by transaction ID.
-    pub records: Vec<Record>,
-    /// The decision records, sorted by transaction ID.
-    pub decisions: Vec<Decision>,
-    /// See [`Store::floor`].
-    pub floor: Revision,
-}
-
 /// What one entry did about a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnStep {
@@ -42,7 +33,9 @@ pub struct TxnStep {
     /// The group's response to it.
     pub answer: Option<txn::Answer>,
     /// The record of the transaction after it.
-    pub record: Option<Record>,
+    pub record: Option<Arc<Record>>,
+    /// The [`Store::floor`] after it.
+    pub floor: Revision,
 }
 
 /// The transactions that have prepared and are not over, by the revision that they prepared at.
@@ -53,41 +46,14 @@ pub(super) struct Prepared(BTreeSet<(Revision, TxnId)>);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct HeldBack(BTreeMap<Revision, Change>);
 
-/// Everything that a store keeps about transactions over several partitions.
-///
-/// # Errors
-/// The store is corrupt.
-pub fn txn_records(view: &dyn View) -> Result<TxnRecords, Fault> {
-    let mut kept = TxnRecords { floor: floor(view)?, ..TxnRecords::default() };
-    let (from, to) = keys::transaction_bounds();
-    for row in view.scan(from, to) {
-        let (row_key, row) = row?;
-        match keys::is_decision(&row_key) {
-            false => kept.records.push(decoded(&row_key, row, Record::decode)?),
-            true => kept.decisions.push(decoded(&row_key, row, Decision::decode)?),
-        }
-    }
-    Ok(kept)
-}
-
-fn decoded<T>(row_key: &[u8], row: Bytes, decode: fn(Bytes) -> Result<T, base::DecodeError>) -> Result<T, Fault> {
-    let place = || format!("row {}", row_key.escape_ascii());
-    decode(row).map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
-}
-
-fn floor(view: &dyn View) -> Result<Revision, Fault> {
-    let floor = lease::counter(view, keys::TXN_FLOOR)?;
-    Ok(Revision(i64::try_from(floor).unwrap_or(i64::MAX)))
-}
-
 impl Prepared {
-    pub(super) fn load(view: &dyn View, state: &State) -> Result<Self, Fault> {
+    pub(super) fn load(table: &TxnTable, state: &State) -> Self {
         let mut prepared = Self::default();
         // The revision is below that of everything that has prepared.
         if state.ahead > 0 {
-            txn_records(view)?.records.iter().for_each(|record| prepared.follow(record));
+            table.open().for_each(|record| prepared.follow(record));
         }
-        Ok(prepared)
+        prepared
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -147,7 +113,8 @@ impl Apply<'_> {
         let revision = Revision(self.stamp.map_or(0, |(revision, _)| revision));
         let answer = txn::apply(&mut Records(self), entry, revision)?;
         let record = entry.txn().map(|txn| Records(self).record(txn.id)).transpose()?.flatten();
-        self.txn_steps.push(TxnStep { entry: entry.clone(), answer, record });
+        let floor = Records(self).floor();
+        self.txn_steps.push(TxnStep { entry: entry.clone(), answer, record, floor });
         self.drain(None);
         if self.stamp.is_none() {
             self.place(self.state.newest());
@@ -205,43 +172,76 @@ impl Apply<'_> {
 struct Records<'a, 'b>(&'a mut Apply<'b>);
 
 impl Records<'_, '_> {
-    fn set(&mut self, row_key: Vec<u8>, row: Option<Vec<u8>>) {
-        match row {
-            Some(row) => self.0.staged.put(row_key.into(), row.into()),
-            None => self.0.staged.delete(row_key.into()),
-        }
+    fn locate(&self, id: TxnId) -> Option<Location<'_>> {
+        self.0.machine.txns.locate(&self.0.txn_changes, id)
+    }
+
+    fn decision_begin(&self, id: TxnId) -> Option<Revision> {
+        self.0.machine.txns.decision_begin(&self.0.txn_changes, id)
+    }
+
+    /// Reads a row that the table lists.
+    fn read<T>(&self, row_key: &[u8], decode: fn(Bytes) -> Result<T, base::DecodeError>) -> Result<T, Fault> {
+        let missing = || Fault::Corrupt { place: format!("row {}", row_key.escape_ascii()), detail: "missing".into() };
+        decoded(row_key, self.0.staged.get(row_key)?.ok_or_else(missing)?, decode)
     }
 }
 
 impl Store for Records<'_, '_> {
-    fn record(&self, id: TxnId) -> Result<Option<Record>, Fault> {
-        let row_key = keys::txn_record(id);
-        self.0.staged.get(&row_key)?.map(|row| decoded(&row_key, row, Record::decode)).transpose()
+    fn record(&self, id: TxnId) -> Result<Option<Arc<Record>>, Fault> {
+        Ok(match self.locate(id) {
+            None => None,
+            Some(Location::Memory(record)) => Some(Arc::clone(record)),
+            Some(Location::Row { .. }) => Some(Arc::new(self.read(&keys::txn_record(id), Record::decode)?)),
+        })
     }
 
-    fn set_record(&mut self, id: TxnId, record: Option<Record>) {
-        record.iter().for_each(|record| self.0.prepared.follow(record));
+    fn set_record(&mut self, record: Record) {
+        self.0.prepared.follow(&record);
         if !self.0.prepared.is_empty() {
             // Later changes are reported when this transaction finishes.
             self.0.changes.get_or_insert_default();
         }
-        self.set(keys::txn_record(id), record.map(|record| record.encode()));
+        self.0.staged.put(keys::txn_record(record.txn.id).into(), record.encode().into());
+        self.0.txn_changes.records.insert(record.txn.id, Some(Arc::new(record)));
     }
 
     fn decision(&self, id: TxnId) -> Result<Option<Decision>, Fault> {
-        let row_key = keys::txn_decision(id);
-        self.0.staged.get(&row_key)?.map(|row| decoded(&row_key, row, Decision::decode)).transpose()
+        self.decision_begin(id).map(|_| self.read(&keys::txn_decision(id), Decision::decode)).transpose()
     }
 
-    fn set_decision(&mut self, id: TxnId, decision: Option<Decision>) {
-        self.set(keys::txn_decision(id), decision.map(|decision| decision.encode()));
+    fn set_decision(&mut self, decision: Decision) {
+        self.0.staged.put(keys::txn_decision(decision.txn.id).into(), decision.encode().into());
+        self.0.txn_changes.decisions.insert(decision.txn.id, Some(decision.txn.begin));
     }
 
-    fn floor(&self) -> Result<Revision, Fault> {
-        floor(&self.0.staged)
+    fn is_open(&self, id: TxnId) -> bool {
+        matches!(self.locate(id), Some(Location::Memory(record)) if record.outcome().is_none())
+    }
+
+    fn remove(&mut self, id: TxnId) -> Option<Revision> {
+        let recorded = self.locate(id).map(|location| match location {
+            Location::Memory(record) => record.txn.begin,
+            Location::Row { begin } => begin,
+        });
+        if recorded.is_some() {
+            self.0.staged.delete(keys::txn_record(id).into());
+            self.0.txn_changes.records.insert(id, None);
+        }
+        let decided = self.decision_begin(id);
+        if decided.is_some() {
+            self.0.staged.delete(keys::txn_decision(id).into());
+            self.0.txn_changes.decisions.insert(id, None);
+        }
+        recorded.max(decided)
+    }
+
+    fn floor(&self) -> Revision {
+        self.0.machine.txns.floor(&self.0.txn_changes)
     }
 
     fn set_floor(&mut self, floor: Revision) {
+        self.0.txn_changes.floor = floor;
         let row = lease::encode_counter(floor.0.unsigned_abs());
         self.0.staged.put(Bytes::from_static(keys::TXN_FLOOR), row);
     }

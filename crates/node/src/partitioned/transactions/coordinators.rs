@@ -74,7 +74,7 @@ pub(super) enum Action {
 /// The running coordinators, by transaction id.
 #[derive(Debug, Default)]
 pub(super) struct Coordinators {
-    running: BTreeMap<TxnId, Running>,
+    running: BTreeMap<TxnId, Box<Running>>,
     /// The most recent client transactions, with their timings and commit revisions.
     courses: BTreeMap<TxnId, (Txn, TxnCourse, Option<Revision>)>,
     pub(super) counts: TxnCounts,
@@ -158,7 +158,7 @@ impl Coordinators {
         let (id, resend_at) = (coordinator.txn().id, now + RESEND_TIMEOUT);
         let running =
             Running { coordinator, client, is_ending: false, since: now, resend_timeout: RESEND_TIMEOUT, resend_at };
-        self.running.insert(id, running);
+        self.running.insert(id, Box::new(running));
         self.collect(now, id, effects, actions);
     }
 

@@ -44,7 +44,7 @@ impl Transactions {
     pub(crate) fn counts(&self) -> TxnCounts {
         TxnCounts {
             waits: self.waits,
-            open: self.led_sites().map(|site| site.open.len()).sum(),
+            open: self.led_sites().map(|site| site.known.open.len()).sum(),
             waiting: self.led_sites().map(|site| site.participant.waiting()).sum(),
             ..self.coordinators.counts
         }

@@ -18,6 +18,9 @@ use crate::turn::Turn;
 
 /// How long an outcome is kept: longer than any message about the transaction can be in flight.
 const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
+/// The finished records that a node retains in all its partitions, at about 64 bytes of memory each. Beyond that, the
+/// oldest ones expire early. That is safe, but a transaction that began before them may get an unknown outcome.
+const RETAINED_MAX: usize = 2_000_000;
 const FORGET_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A transaction whose retention has ended, and which has finished in all participants that this node holds.
@@ -75,13 +78,15 @@ impl Transactions {
     /// replica is finished first, and expires again later.
     fn collect_expired(&mut self, turn: &Turn, actions: &mut Vec<Action>) {
         let now = turn.now;
+        let retained: usize = self.sites.values().map(|site| site.known.retained()).sum();
         for group in self.sites.keys().copied().collect::<Vec<_>>() {
             let site = self.sites.get_mut(&group).expect("listed above");
-            let old = site.take_old(now, OUTCOME_RETENTION);
             if !site.leads() {
                 continue;
             }
-            for (txn, outcome) in old {
+            // Each partition gives up the same fraction of its records.
+            let share = site.known.retained().saturating_mul(RETAINED_MAX).div_ceil(retained.max(RETAINED_MAX));
+            for (txn, outcome) in site.known.take_expired(now, OUTCOME_RETENTION, share) {
                 let mut held = txn.participants().iter().filter_map(|participant| self.held_site(turn, *participant));
                 if !held.all(|site| site.is_finished(txn.id, txn.begin)) {
                     let by = self.new_id();

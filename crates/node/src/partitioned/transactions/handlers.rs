@@ -10,10 +10,10 @@ use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
 use txn::participant::Effect as ParticipantEffect;
 use txn::{CommitProtocol, Entry, Message, Prepare, Role, To, Txn, Work};
 
+use super::Transactions;
 use super::coordinators::{Action, Client};
 use super::site::Site;
 use super::unapplied::Unapplied;
-use super::{Transactions, expect_readable};
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::protocol::{Effect, HolderMessage, PeerMessage, Response, Ticket, Transact, TxnPart};
 use crate::revision_oracle::split_authorized;
@@ -104,7 +104,7 @@ impl Transactions {
             site.begin(turn.now, part.txn.id);
         }
         let mut effects = Vec::new();
-        expect_readable(site.participant.receive(from, message, &site.known, &mut effects));
+        site.participant.receive(from, message, &site.known, &mut effects);
         self.participant_effects.extend(effects.into_iter().map(|effect| (group, effect)));
         self.active.insert(group);
     }
@@ -185,7 +185,7 @@ impl Transactions {
         self.newest = self.newest.max(Revision(kept.floor.0 + 1)).max(prepared.unwrap_or_default());
         let waiting = site.participant.take_writes(|_| true);
         *site = Site::load(group, kept, now);
-        let last_begin = site.last_begin();
+        let last_begin = site.known.last_begin;
         self.active.insert(group);
         oracle.set_first_prepared(group, site.participant.first_prepared());
         self.anticipate_floor(last_begin);
@@ -203,8 +203,8 @@ impl Transactions {
             if let Some(txn::Answer::Prepared(vote)) = &step.answer {
                 self.newest = self.newest.max(vote.revision);
             }
-            expect_readable(site.applied(step, now));
-            expect_readable(site.participant.applied(&step.entry, step.answer.as_ref(), &site.known, &mut effects));
+            site.applied(step, now);
+            site.participant.applied(&step.entry, step.answer.as_ref(), &site.known, &mut effects);
         }
         // A partition refuses a transaction that began at or below its floor, even if nothing has prepared since.
         self.newest = self.newest.max(Revision(site.known.floor.0 + 1));
@@ -241,7 +241,7 @@ impl Transactions {
                 let mut effects = Vec::new();
                 self.waits += site.participant.advance(oracle.is_requesting_for(*group), &mut effects) as u64;
                 self.participant_effects.extend(effects.into_iter().map(|effect| (*group, effect)));
-                !site.participant.is_at_rest()
+                if site.leads() { !site.participant.is_at_rest() } else { site.participant.waiting() > 0 }
             });
             if self.participant_effects.is_empty() {
                 break;

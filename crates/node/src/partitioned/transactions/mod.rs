@@ -1,7 +1,7 @@
 //! Cross-partition transactions on a node. The crate `txn` has the protocol; this module supplies its messages, its
 //! revisions and its timers.
 //!
-//! - `site`: one partition on this node, with its locks and transaction records.
+//! - `site`: one partition on this node, with its locks; `records`: its transaction records.
 //! - `coordinators`: the transactions that this node coordinates, for its clients or in place of another node.
 //! - `handlers`: drives both.
 //! - `recovery`: ends abandoned transactions.
@@ -21,6 +21,7 @@ mod counts;
 mod forgetting;
 mod handlers;
 mod planted;
+mod records;
 mod recovery;
 mod site;
 mod unapplied;
@@ -28,7 +29,7 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use base::{Fault, GroupId, Instant, NodeId, Revision};
+use base::{GroupId, Instant, NodeId, Revision};
 use txn::{Age, To, TxnId};
 
 use super::oracle_driver::Write;
@@ -47,7 +48,7 @@ pub(crate) struct Transactions {
     is_placed: bool,
     /// The partitions of which this node has a replica, even one that counts as absent.
     sites: BTreeMap<GroupId, Site>,
-    /// The partitions in which a request holds locks or waits for them.
+    /// The partitions in which a request waits for locks, or holds them while this node leads.
     active: BTreeSet<GroupId>,
     coordinators: Coordinators,
     /// Transactions that start when the oracle is reachable. Nothing was sent yet, so they are certainly not applied.
@@ -108,7 +109,7 @@ impl Transactions {
     pub(super) fn become_placed(&mut self) -> bool {
         let is_new = !std::mem::replace(&mut self.is_placed, true);
         if is_new {
-            self.anticipate_floor(self.sites.values().map(Site::last_begin).max().unwrap_or_default());
+            self.anticipate_floor(self.sites.values().map(|site| site.known.last_begin).max().unwrap_or_default());
         }
         is_new
     }
@@ -174,7 +175,7 @@ impl Transactions {
 
     /// The nodes that coordinate the open transactions of the partitions that this node leads.
     pub(super) fn open_coordinators(&self) -> impl Iterator<Item = NodeId> {
-        self.led_sites().flat_map(|site| site.open.keys()).map(|id| id.node)
+        self.led_sites().flat_map(|site| site.known.open.keys()).map(|id| id.node)
     }
 
     pub(super) fn resend(&mut self) {
@@ -191,9 +192,4 @@ impl Transactions {
     pub(super) fn waits_for_apply(&self) -> bool {
         !self.coordinators.is_empty() || self.led_sites().next().is_some()
     }
-}
-
-/// A site's records are an in-memory copy of the state machine's, so a fault in them is a bug.
-fn expect_readable<T>(result: Result<T, Fault>) -> T {
-    result.unwrap_or_else(|fault| panic!("cannot read the in-memory transaction records: {fault}"))
 }

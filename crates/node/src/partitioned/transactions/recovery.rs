@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant};
-use txn::{Progress, Txn, TxnId};
+use txn::{Lookup, Status, Txn, TxnId};
 
 use super::Transactions;
 use super::coordinators::Action;
@@ -89,11 +89,10 @@ impl Transactions {
             to_end.extend(
                 queued.filter(|txn| is_unresponsive(*group, txn.id) && !self.coordinators.has(txn.id)).cloned(),
             );
-            for (id, since) in &site.open {
+            for (id, (since, record)) in &site.known.open {
                 let is_trusted = || site.requested.get(id).is_some_and(|requested_at| is_connected(*id, *requested_at));
                 if (is_unresponsive(*group, *id) || now >= *since + abandoned_after && !is_trusted())
                     && !self.coordinators.has(*id)
-                    && let Some(record) = site.known.records.get(id)
                 {
                     to_end.push(record.txn.clone());
                 }
@@ -111,11 +110,11 @@ impl Transactions {
     fn take_orphans(&mut self, now: Instant) -> Vec<Txn> {
         let (sites, mut found) = (&self.sites, Vec::new());
         self.orphans.retain(|id, since| {
-            let records = || sites.values().filter_map(|site| site.known.records.get(id));
-            let open = records().find(|record| matches!(record.progress, Progress::Open { .. }));
-            found.extend(open.map(|record| record.txn.clone()));
+            let open = sites.values().find_map(|site| site.known.open.get(id));
+            found.extend(open.map(|(_, record)| record.txn.clone()));
             // Without a record, this node has not applied it yet.
-            records().next().is_none() && now < *since + ABANDON_TIMEOUT
+            sites.values().all(|site| matches!(site.known.status(*id), Status::Absent))
+                && now < *since + ABANDON_TIMEOUT
         });
         found
     }

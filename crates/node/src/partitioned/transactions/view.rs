@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use base::{GroupId, Instant, Revision};
-use txn::{Outcome, Progress, Record, Txn, TxnId};
+use txn::{Lookup, Outcome, Txn, TxnId};
 
 use super::Transactions;
 use super::site::Site;
@@ -15,17 +15,18 @@ use crate::turn::Turn;
 /// The most transactions in one response.
 const REPORTED_MAX: usize = 1000;
 
-fn progress(record: &Record) -> TxnProgress {
-    match &record.progress {
-        Progress::Open { .. } => {
-            TxnProgress::Prepared(record.vote.as_ref().map_or(Revision::default(), |vote| vote.revision))
-        }
-        Progress::Closed(Outcome::Committed { revision, .. }) => TxnProgress::Committed(*revision),
-        Progress::Closed(Outcome::Aborted) => TxnProgress::Aborted,
-    }
-}
-
 impl Site {
+    fn progress(&self, id: TxnId) -> TxnProgress {
+        if let Some((_, record)) = self.known.open.get(&id) {
+            return TxnProgress::Prepared(record.vote.as_ref().map_or(Revision::default(), |vote| vote.revision));
+        }
+        match self.known.outcome(id) {
+            Some(Outcome::Committed { revision, .. }) => TxnProgress::Committed(revision),
+            Some(Outcome::Aborted) => TxnProgress::Aborted,
+            None => TxnProgress::Unknown,
+        }
+    }
+
     fn view(&self, group: GroupId, id: TxnId) -> TxnPartView {
         let at_leader = self.leads().then(|| {
             let steps = self.steps.get(&id).map(|(_, steps)| *steps).unwrap_or_default();
@@ -39,27 +40,19 @@ impl Site {
             }
             view
         });
-        let record = self.known.records.get(&id);
-        TxnPartView { group, progress: record.map_or(TxnProgress::Unknown, progress), at_leader }
+        TxnPartView { group, progress: self.progress(id), at_leader }
     }
 
     /// A transaction of which this partition knows anything.
-    fn find(&self, id: TxnId) -> Option<&Txn> {
-        let record = self.known.records.get(&id).map(|record| &record.txn);
-        let decision = || self.known.decisions.get(&id).map(|decision| &decision.txn);
-        record.or_else(decision).or_else(|| self.participant.queued().find(|txn| txn.id == id))
+    fn find(&self, id: TxnId) -> Option<Txn> {
+        self.known.txn(id).or_else(|| self.participant.queued().find(|txn| txn.id == id).cloned())
     }
 
     /// When it was open first: since it has locks, or since it waits for them.
     fn since(&self, id: TxnId) -> Option<Instant> {
         let waits =
             || self.steps.get(&id).filter(|(_, steps)| steps.finished.is_none()).map(|(requested, _)| *requested);
-        self.open.get(&id).copied().or_else(waits)
-    }
-
-    fn committed_at(&self, revision: Revision) -> Option<TxnId> {
-        let is_meant = |record: &&Record| matches!(progress(record), TxnProgress::Committed(at) if at == revision);
-        self.known.records.values().find(is_meant).map(|record| record.txn.id)
+        self.known.open.get(&id).map(|(since, _)| *since).or_else(waits)
     }
 }
 
@@ -67,8 +60,8 @@ impl Transactions {
     fn view(&self, turn: &Turn, id: TxnId) -> Option<TxnView> {
         let (now, site) = (turn.now, |group: &GroupId| self.held_site(turn, *group));
         let is_elsewhere = |txn: &&Txn| txn.participants().iter().all(|group| site(group).is_none());
-        let coordinated = || self.coordinators.find(id).filter(is_elsewhere);
-        let txn = self.held_sites(turn).find_map(|site| site.find(id)).or_else(coordinated)?.clone();
+        let coordinated = || self.coordinators.find(id).filter(is_elsewhere).cloned();
+        let txn = self.held_sites(turn).find_map(|site| site.find(id)).or_else(coordinated)?;
         let parts = txn.participants().iter().filter_map(|group| Some(site(group)?.view(*group, id)));
         let parts = parts.collect();
         let since = self.held_sites(turn).filter_map(|site| site.since(id)).min();
@@ -84,11 +77,11 @@ impl Transactions {
         match query {
             TxnQuery::Open => {
                 let queued = |site: &Site| site.participant.queued().map(|txn| txn.id).collect::<Vec<_>>();
-                self.held_sites(turn).flat_map(|site| site.open.keys().copied().chain(queued(site))).collect()
+                self.held_sites(turn).flat_map(|site| site.known.open.keys().copied().chain(queued(site))).collect()
             }
             TxnQuery::Named(id) => BTreeSet::from([id]),
             TxnQuery::CommittedAt(revision) => {
-                let known_here = || self.held_sites(turn).find_map(|site| site.committed_at(revision));
+                let known_here = || self.held_sites(turn).find_map(|site| site.known.committed_at(revision));
                 self.coordinators.committed_at(revision).or_else(known_here).into_iter().collect()
             }
         }
