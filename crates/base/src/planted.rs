@@ -263,7 +263,7 @@ defects! {
     RangeLocksFirstKey = "X2",
     /// What a transaction has only read is unlocked as soon as it has prepared.
     ReadLocksUntilVote = "X3",
-    /// Locks are released when the end of a transaction is appended, not when it is applied.
+    /// Locks are released when the end of a transaction is appended, although a later entry may survive without it.
     UnlockedAtAppend = "X4",
     /// A request that waits for a lock never wounds its holder.
     NoWound = "X5",
@@ -299,6 +299,8 @@ defects! {
     FinishedVoteRefused = "X20",
     /// A new leader does not lock the keys of the transactions that prepared before its election.
     LocksNotRebuilt = "X21",
+    /// Locks are released although the log has refused the end of their transaction.
+    UnlockedWithoutAppend = "X22",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.

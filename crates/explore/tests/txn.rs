@@ -2,7 +2,9 @@
 //! defect is found.
 
 use base::planted::{Defect, plant};
-use explore::txn::{CommitProtocol, Config, Situation, WalkCoverage, follow, lock_cycle, run, small, stage, walk};
+use explore::txn::{
+    CommitProtocol, Config, Situation, WalkCoverage, early_release, follow, lock_cycle, run, small, stage, walk,
+};
 
 /// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 90_000;
@@ -48,6 +50,13 @@ fn small_searches_of_three_phase_commit_find_a_blind_recovery() {
     let found = small(CommitProtocol::ThreePhase).iter().find_map(|config| run(config).counterexample);
     plant(None);
     assert!(found.is_some_and(|found| found.violation.starts_with("A1:")));
+}
+
+#[test]
+fn with_log_matching_locks_are_released_when_the_end_is_appended() {
+    let config = early_release(CommitProtocol::Parallel);
+    let report = run(&config);
+    assert!(report.counterexample.is_none() && report.is_exhausted && report.missed.is_empty(), "{report:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Invariant: conflicting requests appear in the log in revision order. To ensure this, the leader
 //! - grants a request all its locks at once, and only then requests its revision;
 //! - holds the locks, including read locks, until the end of the transaction is *applied*, because an entry that is
-//!   only appended can be lost while a later one survives;
+//!   only appended can be lost while a later one survives. Where the log rules that out, appending is enough;
 //! - appends no transaction's end while a revision request is in flight, because the revisions that it returns could be
 //!   below the transaction's.
 //!
@@ -290,6 +290,15 @@ impl<W> Participant<W> {
         }
     }
 
+    /// Releases the locks of a prepared transaction whose end this leader has appended. The host calls this only for a
+    /// log in which no later entry of this leader can be committed without that one. A waiter is then applied after the
+    /// end or not at all, and its revision is higher because it is requested after the outcome is known.
+    pub fn end_appended(&mut self, id: TxnId) {
+        if matches!(self.holders.get(&id), Some(Holder::Prepared(..))) {
+            self.unlock(id);
+        }
+    }
+
     /// Handles an applied entry and its result. `known` is the state after it. Called on every replica, not only on the
     /// leader.
     pub fn applied(
@@ -361,11 +370,15 @@ impl<W> Participant<W> {
         if let Some(Holder::Prepared(revision, _)) = self.holders.remove(&id) {
             self.prepared.remove(&(revision, id));
         }
-        let footprint = self.locks.release(id);
-        self.due.extend(self.queue.next(&footprint));
+        self.unlock(id);
         if self.holders.len() + 1 == OPEN_MAX {
             self.due.extend(self.waiting.keys());
         }
+    }
+
+    fn unlock(&mut self, id: TxnId) {
+        let footprint = self.locks.release(id);
+        self.due.extend(self.queue.next(&footprint));
     }
 
     /// Puts a request into the queue.

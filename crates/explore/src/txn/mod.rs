@@ -27,7 +27,7 @@ use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{large, lock_cycle, small, stage};
+pub use sets::{early_release, large, lock_cycle, small, stage};
 pub use walk::{WalkCoverage, walk};
 pub use world::Situation;
 
@@ -51,6 +51,9 @@ pub struct Config {
     requests: Vec<Request>,
     /// Whether logs take time: otherwise what is appended is decided and applied at once.
     logs_lag: bool,
+    /// Whether a new leader's log is a prefix of an earlier leader's, as in Raft. Locks are then released as soon as
+    /// the end of their transaction is appended.
+    has_log_matching: bool,
     /// Whether revisions take time to arrive.
     revisions_lag: bool,
     /// Whether responses from groups can be delayed. Messages to groups always can.

@@ -115,6 +115,18 @@ impl State {
     pub(super) fn react(&mut self, node: usize, group: usize, mut effects: Vec<Participating<u8>>) {
         let replica = &mut *self.nodes[node].replicas[group];
         replica.participant.advance(replica.asked.is_some(), &mut effects);
+        if self.has_log_matching {
+            for effect in &effects {
+                if let Participating::Append(TxnEntry::Finish(txn, _)) = effect {
+                    replica.participant.end_appended(txn.id);
+                }
+            }
+            let before = effects.len();
+            replica.participant.advance(replica.asked.is_some(), &mut effects);
+            if effects.len() > before {
+                self.see(Situation::AdmittedEarly);
+            }
+        }
         for effect in effects {
             match effect {
                 Participating::Stamp(work) => self.nodes[node].replicas[group].to_stamp.push(work),

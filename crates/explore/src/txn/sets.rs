@@ -31,6 +31,7 @@ fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Bu
         partitions: if protocol == CommitProtocol::ThreePhase { 3 } else { 2 },
         requests,
         logs_lag: false,
+        has_log_matching: false,
         revisions_lag: false,
         answers_lag: true,
         budget,
@@ -72,8 +73,18 @@ pub fn large(protocol: CommitProtocol) -> Vec<Config> {
         search("recoveries", vec![both(0)], Budget { recoveries: 2, ..NOTHING }),
         search("recovered-conflict", vec![both(0), both(1)], Budget { recoveries: 1, ..NOTHING }),
         lags(search("election", vec![both(0)], Budget { elections: 1, ..NOTHING })),
+        early_release(protocol),
         lags(search("recovered-election", vec![both(0)], Budget { elections: 1, recoveries: 1, ..NOTHING })),
     ]
+}
+
+/// A write takes the locks of a transaction whose end is only appended, and the leader may change at any time.
+#[must_use]
+pub fn early_release(protocol: CommitProtocol) -> Config {
+    let requests = vec![both(0), request(0, &[(0, part(&[(0, 1)], &[0]))])];
+    let config = base("early-release", protocol, requests, Budget { elections: 1, ..NOTHING });
+    let goals = &[Situation::AdmittedEarly, Situation::Written];
+    Config { nodes: 1, logs_lag: true, has_log_matching: true, answers_lag: false, goals, ..config }
 }
 
 /// A configuration for scripted scenarios, with a budget for every kind of fault: a transaction over two partitions,

@@ -64,7 +64,7 @@ fn run_walk(
     trace: &mut dyn FnMut(&State, &Step),
 ) -> Result<WalkCoverage, String> {
     let mut random = Prng::new(seed);
-    let config = config(protocol, &mut random);
+    let config = config(protocol, seed % 3 == 2, &mut random);
     let mut state = State::initial(&config);
     let mut situations = 0;
     for _ in 0..steps {
@@ -100,9 +100,12 @@ fn choose(config: &Config, state: &State, random: &mut Prng) -> Option<Step> {
     if random.below(60) == 0 {
         let group = random.below(PARTITIONS as u64) as usize;
         // Usually the new leader finds the newest entries.
-        let log = state.groups[group].a_log_to_lead_with(&mut |ways| {
+        let mut log = state.groups[group].a_log_to_lead_with(&mut |ways| {
             if random.below(8) == 0 { random.below(ways as u64) as usize } else { 0 }
         });
+        while !state.may_lead_with(group, &log) {
+            log.pop();
+        }
         return Some(Step::Elect(group, random.below(NODES as u64) as usize, log));
     }
     let steps = state.steps_without_elections(config);
@@ -115,7 +118,7 @@ fn choose(config: &Config, state: &State, random: &mut Prng) -> Option<Step> {
     })
 }
 
-fn config(protocol: CommitProtocol, random: &mut Prng) -> Config {
+fn config(protocol: CommitProtocol, has_log_matching: bool, random: &mut Prng) -> Config {
     let requests = (0..REQUESTS).map(|_| request(random)).collect();
     Config {
         name: "walk".into(),
@@ -124,6 +127,7 @@ fn config(protocol: CommitProtocol, random: &mut Prng) -> Config {
         partitions: PARTITIONS,
         requests,
         logs_lag: true,
+        has_log_matching,
         answers_lag: true,
         revisions_lag: true,
         budget: UNBOUNDED,

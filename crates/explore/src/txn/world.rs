@@ -125,6 +125,8 @@ pub(super) struct Budget {
 pub(super) struct State {
     pub(super) groups: Vec<Shared<Group<Shared<Command>>>>,
     pub(super) history: Vec<Shared<History>>,
+    /// As in the configuration.
+    pub(super) has_log_matching: bool,
     /// The last revision allocated.
     pub(super) clock: i64,
     pub(super) nodes: Vec<Shared<Node>>,
@@ -194,6 +196,8 @@ situations! {
     Read,
     /// An entry of a replaced leader had no effect.
     Void,
+    /// A request got the locks of a transaction whose end was not applied yet.
+    AdmittedEarly,
 }
 
 impl Model for State {
@@ -222,6 +226,7 @@ impl Model for State {
         };
         Self {
             history: vec![Shared::new(History(vec![start])); config.partitions],
+            has_log_matching: config.has_log_matching,
             clock: FIRST_REVISION,
             nodes: (0..config.nodes).map(node).map(Shared::new).collect(),
             net: Vec::new(),
@@ -238,7 +243,8 @@ impl Model for State {
         let mut steps = self.steps_without_elections(config);
         if self.left.elections > 0 {
             for (at, group) in self.groups.iter().enumerate() {
-                let logs = group.logs_to_lead_with();
+                let mut logs = group.logs_to_lead_with();
+                logs.retain(|log| self.may_lead_with(at, log));
                 let nodes = 0..self.nodes.len();
                 steps.extend(nodes.flat_map(|node| logs.iter().map(move |log| Step::Elect(at, node, log.clone()))));
             }
@@ -336,6 +342,11 @@ impl State {
             ids.extend(partition_state.decisions.keys().filter(|id| !partition_state.records.contains_key(id)));
             steps.extend(ids.into_iter().map(|id| Step::Forget(node, group, id)));
         }
+    }
+
+    /// Whether the consensus protocol can give a new leader this log.
+    pub(super) fn may_lead_with(&self, group: usize, log: &Log) -> bool {
+        !self.has_log_matching || self.groups[group].leaders.iter().any(|leader| leader.log.starts_with(log))
     }
 
     /// Whether the node believes to lead the group.

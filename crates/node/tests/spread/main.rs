@@ -4,6 +4,7 @@
 
 mod absent;
 mod chaos;
+mod finishes;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod moves;

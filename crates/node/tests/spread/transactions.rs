@@ -12,7 +12,7 @@ use crate::world::{Answer, Cluster, put};
 use crate::{granted, partition, seconds};
 
 /// Puts the key into partitions 1 and 2 at once.
-fn both(key: &str, authorized: Index) -> Request {
+pub(crate) fn both(key: &str, authorized: Index) -> Request {
     let parts = split(&put(key, LeaseId(0)), &|_, _| vec![partition(1), partition(2)]);
     let parts = parts.iter().map(|(group, part)| {
         (*group, TxnPart { footprint: part.footprint(), operations: authorized_at(authorized, &part.encode()) })
@@ -53,7 +53,7 @@ fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
 }
 
 /// An authorization that nothing outdates.
-const ALWAYS: Index = Index(u64::MAX);
+pub(crate) const ALWAYS: Index = Index(u64::MAX);
 
 #[test]
 fn transactions_go_on_after_one_that_never_prepared_is_forgotten() {

@@ -61,11 +61,10 @@ impl<W> Participant<W> {
         }
     }
 
-    /// `UnlockedAtAppend`: releases the locks of a transaction whose end is not applied yet.
+    /// `UnlockedAtAppend`: releases the locks of a transaction whose end is not applied yet, in any log.
     pub(super) fn unlock_at_append(&mut self, end: &Entry) {
         if let Entry::Finish(txn, _) = end {
-            let footprint = self.locks.release(txn.id);
-            self.due.extend(self.queue.next(&footprint));
+            self.unlock(txn.id);
         }
     }
 }

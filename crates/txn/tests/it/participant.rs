@@ -206,6 +206,20 @@ fn the_vote_of_a_finished_transaction_comes_from_the_state_machine() {
 }
 
 #[test]
+fn an_appended_end_releases_locks_for_one_leadership_and_not_for_reads() {
+    let holder = txn(5, CommitProtocol::Parallel);
+    let mut leader = Leader::with_prepared(&holder, "a", 7);
+    leader.write(9, "a");
+    assert_eq!(leader.admitted(), [""; 0]);
+    leader.participant.end_appended(holder.id);
+    assert_eq!(leader.admitted(), ["a"]);
+    assert_eq!(leader.participant.first_prepared(), Some(Revision(7)));
+    leader.participant.lead(Role::Leader(Ballot::new(2, NodeId(1))));
+    leader.write(10, "a");
+    assert_eq!(leader.admitted(), [""; 0], "the end may be lost");
+}
+
+#[test]
 fn readers_and_watches_wait_for_prepared_writes_at_or_below_their_revision() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "b", 7);

@@ -282,12 +282,21 @@ impl Transactions {
             ParticipantEffect::Stamp(Work::Write(_, write)) => oracle.write(now, id, write),
             ParticipantEffect::Write(revision, Work::Prepare(part)) => self.append_prepare(turn, id, revision, &part),
             ParticipantEffect::Write(_, Work::Write(..)) => {}
-            ParticipantEffect::Append(entry) => {
-                if let (Some(site), Some(group)) = (self.sites.get_mut(&id), turn.groups.touch(id)) {
-                    site.unapplied.propose_once(now, group, Command::Transaction(Box::new(entry)).encode());
-                }
-            }
+            ParticipantEffect::Append(entry) => self.append(turn, id, entry),
             ParticipantEffect::Send(to, message) => self.outbox.push_back((to, message)),
+        }
+    }
+
+    /// Appends a step that needs no revision.
+    fn append(&mut self, turn: &mut Turn, id: GroupId, entry: Entry) {
+        let (Some(site), Some(group)) = (self.sites.get_mut(&id), turn.groups.touch(id)) else { return };
+        let ended = if let Entry::Finish(txn, _) = &entry { Some(txn.id) } else { None };
+        let is_appended = site.unapplied.propose_once(turn.now, group, Command::Transaction(Box::new(entry)).encode());
+        if let Some(ended) = ended
+            && (is_appended || planted(Defect::UnlockedWithoutAppend))
+            && group.replica.has_log_matching()
+        {
+            site.participant.end_appended(ended);
         }
     }
 

@@ -1,0 +1,67 @@
+//! When a leader appends the outcomes of transactions, and when it releases their locks.
+
+use base::planted::{Defect, plant};
+use base::{LeaseId, NodeId};
+use kernel::Protocol;
+use node::{Event, PeerMessage, Request, TxnCounts};
+use txn::{Entry, Message};
+
+use crate::partition;
+use crate::transactions::{ALWAYS, both};
+use crate::world::{Answer, Cluster, put};
+
+const LEADER: NodeId = NodeId(1);
+const COORDINATOR: NodeId = NodeId(2);
+
+fn is_finish(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Transaction(Message::Propose(_, Entry::Finish(..))))
+}
+
+/// A cluster with committed transactions on the keys `0..count`, whose outcomes have not reached the leader.
+fn decided(protocol: Protocol, count: usize) -> Cluster {
+    let mut cluster = Cluster::new(protocol, 3, 2);
+    cluster.groups().for_each(|group| cluster.leads_at(group, LEADER));
+    cluster.loses = Box::new(is_finish);
+    for key in 0..count {
+        let ticket = cluster.request(COORDINATOR, both(&key.to_string(), ALWAYS));
+        cluster.answered(ticket);
+    }
+    cluster
+}
+
+fn deliver_outcomes(cluster: &mut Cluster) {
+    for message in std::mem::take(&mut cluster.sent).into_iter().filter(is_finish) {
+        cluster.event(LEADER, Event::Peer(COORDINATOR, message));
+    }
+}
+
+fn counts(cluster: &Cluster) -> TxnCounts {
+    cluster.node(LEADER).transaction_counts().unwrap()
+}
+
+#[test]
+fn a_waiter_is_admitted_before_the_outcome_is_committed_only_with_log_matching() {
+    for protocol in Protocol::ALL {
+        let mut cluster = decided(*protocol, 1);
+        let write = cluster.propose(LEADER, partition(1), &put("0", LeaseId(0)));
+        assert_eq!(counts(&cluster).waiting, 1);
+        deliver_outcomes(&mut cluster);
+        let waiting = usize::from(matches!(protocol, Protocol::MultiPaxos | Protocol::PaxosRaft));
+        assert_eq!((counts(&cluster).open, counts(&cluster).waiting), (2, waiting), "{protocol}");
+        assert!(matches!(cluster.answered(write), Answer::Applied(_)));
+    }
+}
+
+#[test]
+fn an_outcome_that_the_log_refuses_releases_no_lock() {
+    for (defect, waiting) in [(None, 1), (Some(Defect::UnlockedWithoutAppend), 0)] {
+        let mut cluster = decided(Protocol::Raft, 1);
+        cluster.propose(LEADER, partition(1), &put("0", LeaseId(0)));
+        // A leader accepts no proposals during a transfer, and continues to lead if that fails.
+        cluster.request(LEADER, Request::TransferLeadership { group: partition(1), to: Some(NodeId(3)) });
+        plant(defect);
+        deliver_outcomes(&mut cluster);
+        plant(None);
+        assert_eq!(counts(&cluster).waiting, waiting);
+    }
+}
