@@ -394,14 +394,14 @@ impl<W> Participant<W> {
         self.waiting.remove(&position)
     }
 
-    /// Appends pending ends, and admits the requests whose locks are free. `is_asking` means that a revision request
-    /// for this partition is in flight. Returns the number of requests that started waiting.
-    pub fn advance(&mut self, is_asking: bool, effects: &mut Vec<Effect<W>>) -> usize {
+    /// Appends pending ends, and admits the requests whose locks are free. `holds_ends` must be set while a revision
+    /// request for this partition is in flight. Returns the number of requests that started waiting.
+    pub fn advance(&mut self, holds_ends: bool, effects: &mut Vec<Effect<W>>) -> usize {
         if !matches!(self.role, Role::Leader(_)) {
             return 0;
         }
         assert!(self.locks.len() <= self.holders.len(), "{}: a lock has no holder", self.group);
-        if !is_asking || planted(Defect::EndOvertakesRevisions) {
+        if !holds_ends || planted(Defect::EndOvertakesRevisions) {
             for end in std::mem::take(&mut self.ends) {
                 if planted(Defect::UnlockedAtAppend) {
                     self.unlock_at_append(&end);
@@ -489,6 +489,18 @@ impl<W> Participant<W> {
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// Whether a request could not be granted its locks, and still waits.
+    #[must_use]
+    pub fn is_contended(&self) -> bool {
+        self.queue.len() > 0
+    }
+
+    /// Whether ends of transactions are yet to be appended.
+    #[must_use]
+    pub const fn has_ends(&self) -> bool {
+        !self.ends.is_empty()
     }
 
     /// The requests that wait for the locks of a transaction. `None` represents a single-partition request.

@@ -167,6 +167,6 @@ impl Partitioned {
     pub(crate) fn next_deadline(&self, turn: &Turn) -> Option<Instant> {
         let contact = self.quiescence.next_deadline(&turn.peers);
         let deadlines = [self.oracle.next_deadline(), contact, self.pings.next_deadline(), turn.hints.next_deadline()];
-        deadlines.into_iter().flatten().min()
+        deadlines.into_iter().flatten().chain(self.transactions.next_deadline()).min()
     }
 }

@@ -2,10 +2,11 @@
 
 use base::planted::{Defect, plant};
 use base::{LeaseId, NodeId};
-use kernel::Protocol;
+use kernel::{Body, Protocol};
 use node::{Event, PeerMessage, Request, TxnCounts};
 use txn::{Entry, Message};
 
+use crate::harness::STEP;
 use crate::partition;
 use crate::transactions::{ALWAYS, both};
 use crate::world::{Answer, Cluster, put};
@@ -64,4 +65,50 @@ fn an_outcome_that_the_log_refuses_releases_no_lock() {
         plant(None);
         assert_eq!(counts(&cluster).waiting, waiting);
     }
+}
+
+/// The number of entries in each append of partition 1 since the outcomes were delivered. No time passes.
+fn appends(cluster: &mut Cluster) -> Vec<usize> {
+    while cluster.deliver_one() {}
+    let sizes = cluster.sent.iter().filter_map(|message| match message {
+        PeerMessage::Group(kernel::Message { group, body: Body::Append { entries, .. }, .. }) => {
+            (*group == partition(1) && !entries.is_empty()).then_some(entries.len())
+        }
+        _ => None,
+    });
+    sizes.collect()
+}
+
+/// A leader that delays the outcomes of ten transactions.
+fn busy() -> Cluster {
+    let mut cluster = decided(Protocol::Raft, 10);
+    deliver_outcomes(&mut cluster);
+    assert_eq!(appends(&mut cluster), [0; 0]);
+    cluster
+}
+
+#[test]
+fn a_busy_leader_replicates_outcomes_with_the_next_prepare() {
+    let mut cluster = busy();
+    cluster.request(COORDINATOR, both("next", ALWAYS));
+    assert_eq!(appends(&mut cluster), [11, 11], "one message for each follower");
+}
+
+#[test]
+fn outcomes_are_replicated_alone_if_no_prepare_follows() {
+    let mut cluster = busy();
+    cluster.run_for(STEP);
+    assert_eq!(appends(&mut cluster), [10, 10]);
+    assert_eq!(counts(&cluster).open, 0);
+}
+
+#[test]
+fn outcomes_are_not_delayed_for_a_waiter_or_for_few_clients() {
+    let mut cluster = busy();
+    cluster.propose(LEADER, partition(1), &put("0", LeaseId(0)));
+    assert_eq!(appends(&mut cluster), [10, 10, 1, 1]);
+
+    let mut cluster = decided(Protocol::Raft, 8);
+    deliver_outcomes(&mut cluster);
+    assert_eq!(appends(&mut cluster).iter().sum::<usize>(), 2 * 8);
 }

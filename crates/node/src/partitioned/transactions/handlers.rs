@@ -12,6 +12,7 @@ use txn::{CommitProtocol, Entry, Message, Prepare, Role, To, Txn, Work};
 
 use super::Transactions;
 use super::coordinators::{Action, Client};
+use super::finish_batching::Finishes;
 use super::site::Site;
 use super::unapplied::Unapplied;
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
@@ -236,14 +237,17 @@ impl Transactions {
             while let Some((to, message)) = self.outbox.pop_front() {
                 self.send(turn, to, message);
             }
+            let (is_delayed, waits) = (self.maybe_delay_finishes(turn.now), self.waits);
             self.active.retain(|group| {
                 let Some(site) = self.sites.get_mut(group) else { return false };
                 let mut effects = Vec::new();
-                self.waits += site.participant.advance(oracle.is_requesting_for(*group), &mut effects) as u64;
+                let holds_ends = is_delayed && !site.participant.is_contended() || oracle.is_requesting_for(*group);
+                self.waits += site.participant.advance(holds_ends, &mut effects) as u64;
                 self.participant_effects.extend(effects.into_iter().map(|effect| (*group, effect)));
                 if site.leads() { !site.participant.is_at_rest() } else { site.participant.waiting() > 0 }
             });
-            if self.participant_effects.is_empty() {
+            // A request that has started to wait may need a delayed outcome.
+            if self.participant_effects.is_empty() && self.waits == waits {
                 break;
             }
         }
@@ -305,6 +309,7 @@ impl Transactions {
         if let Some(site) = self.sites.get_mut(&group) {
             site.step(turn.now, part.txn.id, |steps| &mut steps.stamped);
         }
+        self.finishes = Finishes::Due;
         if planted(Defect::RevisionBeforeLocks) {
             return self.lock_after_stamping(group, revision, part);
         }

@@ -4,6 +4,7 @@
 //! - `site`: one partition on this node, with its locks; `records`: its transaction records.
 //! - `coordinators`: the transactions that this node coordinates, for its clients or in place of another node.
 //! - `handlers`: drives both.
+//! - `finish_batching`: appends outcomes together with the next prepares.
 //! - `recovery`: ends abandoned transactions.
 //! - `forgetting`: deletes the records of finished ones.
 //! - `unapplied`: keeps repeated requests out of the log.
@@ -18,6 +19,7 @@
 
 mod coordinators;
 mod counts;
+mod finish_batching;
 mod forgetting;
 mod handlers;
 mod planted;
@@ -37,6 +39,7 @@ use crate::config::NodeConfig;
 use crate::turn::Turn;
 use coordinators::{Client, Coordinators};
 pub use counts::TxnCounts;
+use finish_batching::Finishes;
 use forgetting::Expired;
 use site::Site;
 
@@ -62,6 +65,7 @@ pub(crate) struct Transactions {
     outbox: VecDeque<(To, txn::Message)>,
     /// Effects of participants that are yet to be carried out, each with its partition.
     participant_effects: Vec<(GroupId, txn::participant::Effect<Write>)>,
+    finishes: Finishes,
     /// The number of requests that had to wait for locks.
     waits: u64,
     next_number: u64,
@@ -96,6 +100,7 @@ impl Transactions {
             orphans: BTreeMap::new(),
             outbox: VecDeque::new(),
             participant_effects: Vec::new(),
+            finishes: Finishes::None,
             waits: 0,
             next_number: first_number,
             newest: Revision(1),
