@@ -35,6 +35,8 @@ impl ClusterVersion {
     pub const SEALED_LEASES: Self = Self(3);
     /// The revision oracle reserves revisions with a command instead of deriving them from the log index.
     pub const RESERVED_REVISIONS: Self = Self(3);
+    /// Requests for revisions name their partitions, and the revision oracle reports its grants to readers.
+    pub const GRANTS: Self = Self(3);
     /// Members call the holders of partitions, on connections of their own.
     pub const REMOTE_CALLS: Self = Self(3);
     /// Members ping each other, so that a partition can be idle under any leader.

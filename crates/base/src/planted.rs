@@ -255,6 +255,14 @@ defects! {
     AwakeUnreported = "T16",
     /// The revision oracle continues to use its windows beyond the first reservation that it has proposed.
     WindowPastReservation = "T17",
+    /// A read relies on grants although its replica was last settled under an earlier leader of the revision oracle.
+    EarlierEpochTrusted = "T18",
+    /// The switch of a split does not start a new epoch of grants.
+    SwitchKeepsEpoch = "T19",
+    /// Revisions that were requested without naming a partition count for none.
+    UnnamedGrantIgnored = "T20",
+    /// The revision oracle records the first revision of a grant instead of the last.
+    GrantAtFirstRevision = "T21",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
     /// A request obtains its revision before its locks.

@@ -2,7 +2,7 @@
 //! found.
 
 use base::planted::{Defect, plant};
-use explore::revision_oracle::{follow, for_defect, run, scenario, small};
+use explore::revision_oracle::{follow, for_defect, run, scenario, small, with_grants};
 
 /// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 100_000;
@@ -10,7 +10,7 @@ const STATES_MIN: usize = 100_000;
 #[test]
 fn small_searches_of_the_oracle_are_exhausted_without_a_violation() {
     let mut states = 0;
-    for config in small() {
+    for config in small().into_iter().chain(with_grants()) {
         let start = std::time::Instant::now();
         let report = run(&config);
         if let Some(counterexample) = &report.counterexample {
@@ -112,6 +112,26 @@ fn t12_oracle_and_partitions_asked_at_once_is_found() {
 #[test]
 fn t17_windows_beyond_the_first_reservation_are_found() {
     must_show(Defect::WindowPastReservation, &["R1:"]);
+}
+
+#[test]
+fn t18_trust_in_an_earlier_epoch_is_found() {
+    must_find(Defect::EarlierEpochTrusted, &["R4:"]);
+}
+
+#[test]
+fn t19_switch_within_an_epoch_is_found() {
+    must_find(Defect::SwitchKeepsEpoch, &["R4:"]);
+}
+
+#[test]
+fn t20_ignored_unnamed_grant_is_found() {
+    must_find(Defect::UnnamedGrantIgnored, &["R4:"]);
+}
+
+#[test]
+fn t21_grant_at_its_first_revision_is_found() {
+    must_find(Defect::GrantAtFirstRevision, &["R4:"]);
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::plan::{Plan, PlannedFault, Shape, plan};
 use crate::report::{Failure, FailureKind, Report};
 use crate::run::run;
 use crate::timeline::SpanKind;
-use crate::workload::{Intent, PlannedOperation};
+use crate::workload::{Intent, PlannedOperation, key_bytes};
 use crate::world::START_US;
 
 /// When the fault begins, which is after the first election.
@@ -206,10 +206,12 @@ impl Scenario {
         Ok(Duration::from_micros(last - elected))
     }
 
-    /// A member that does not lead group 0. If the partitions have preferred leaders, it is one of them.
+    /// A member that does not lead group 0. If the partitions have preferred leaders, it leads one that clients
+    /// write to, because reads do not need the leader of an idle partition.
     fn follower(&self) -> NodeId {
-        let preferred =
-            self.config.founding().rows.into_values().map(|row| row.leader).find(|node| *node != self.leader);
+        let (map, rows) = (self.config.map(), self.config.founding().rows);
+        let written = (0..KEYS).filter_map(|key| rows.get(&map.partition_of(key_bytes(key).as_bytes()).group()));
+        let preferred = written.map(|row| row.leader).find(|node| *node != self.leader);
         preferred.unwrap_or(NodeId(self.leader.0 % self.config.nodes + 1))
     }
 

@@ -36,7 +36,9 @@ impl Importer {
             Some(last) if !is_decided(last) => return None,
             Some(Command::Batch(through)) => Command::Cursor(through),
             Some(Command::Cursor(cursor)) => after(cursor),
-            Some(Command::Finish(_) | Command::Extension(_) | Command::Write(..)) => return None,
+            Some(Command::Finish(_) | Command::Extension(_) | Command::Write(..) | Command::Seal | Command::Switch) => {
+                return None;
+            }
         };
         groups_of(next, groups).all(|group| groups[group].led_on_by(node).is_some()).then_some(next)
     }
@@ -56,7 +58,9 @@ pub(super) fn cursor(applied: &[Entry<Command>]) -> Option<Revision> {
     effective(applied).try_fold(Revision(0), |cursor, (_, command)| match command {
         Command::Cursor(next) => Some(next),
         Command::Finish(_) => None,
-        Command::Extension(_) | Command::Write(..) | Command::Batch(_) => Some(cursor),
+        Command::Extension(_) | Command::Write(..) | Command::Batch(_) | Command::Seal | Command::Switch => {
+            Some(cursor)
+        }
     })
 }
 
@@ -70,7 +74,7 @@ pub(super) fn effective(log: &[Entry<Command>]) -> impl Iterator<Item = (&Entry<
     })
 }
 
-fn is_in(log: &[Entry<Command>], command: Command) -> bool {
+pub(super) fn is_in(log: &[Entry<Command>], command: Command) -> bool {
     effective(log).any(|(_, found)| found == command)
 }
 

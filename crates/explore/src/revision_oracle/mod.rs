@@ -2,7 +2,7 @@
 //! `node::revision_oracle`, up to a bound.
 //!
 //! Invariant: the checked code is the code that a node runs. Groups and the network are models: `crate::groups` has the
-//! guarantees of a replicated log, `world` the transitions, `importer` those of an import,
+//! guarantees of a replicated log, `world` the transitions, `importer` those of an import, `splitter` those of a split,
 //! `invariants` the checks, and `crate::breadth` the search.
 //!
 //! Not modelled: time (a request may time out at any moment), membership changes, snapshots, and the state machine.
@@ -10,13 +10,14 @@
 mod importer;
 mod invariants;
 mod sets;
+mod splitter;
 mod world;
 
 use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{for_defect, scenario, small};
+pub use sets::{for_defect, scenario, small, with_grants};
 pub use world::Situation;
 
 /// The bounds of a search.
@@ -31,6 +32,10 @@ pub struct Config {
     /// Whether a request by itself confirms its receiver's leadership, as it does with three voters that include the
     /// sender.
     questions_confirm: bool,
+    /// How many nodes, from the first on, use grants. They begin with a completed read, so their replicas are settled.
+    nodes_with_grants: u64,
+    /// Whether partition 1 is split into partition 2. Readers keep the old map, and writers use the new one.
+    has_split: bool,
     budget: Budget,
     goals: &'static [Situation],
     states_max: usize,

@@ -26,6 +26,8 @@ const BASE: Config = Config {
     partitions: 1,
     window: 2,
     questions_confirm: false,
+    nodes_with_grants: 0,
+    has_split: false,
     budget: NOTHING,
     goals: &[],
     states_max: usize::MAX,
@@ -119,10 +121,42 @@ pub fn small() -> Vec<Config> {
     all.iter().cloned().chain(confirming).collect()
 }
 
+/// Small exhaustive searches of reads that rely on grants.
+#[must_use]
+pub fn with_grants() -> Vec<Config> {
+    use Situation::{LateResponse, NewOracle, Read, ReadByGrants, ReadImported, ReadOvertaken, ReadSealed, Written};
+    let one_each = Budget { writes: 1, reads: 1, ..NOTHING };
+    let search = |name, budget, goals: &'static [Situation]| Config {
+        name,
+        budget,
+        goals,
+        window: 8,
+        questions_confirm: true,
+        nodes_with_grants: 2,
+        ..BASE
+    };
+    vec![
+        search("grants-clock", Budget { clock_elections: 1, ..one_each }, &[ReadByGrants, NewOracle]),
+        search("grants-partition", Budget { partition_elections: 1, ..one_each }, &[ReadByGrants, ReadOvertaken]),
+        search("grants-repeats", Budget { repeats: 1, ..one_each }, &[ReadByGrants, LateResponse]),
+        search("grants-duplicates", Budget { duplicates: 1, ..one_each }, &[ReadByGrants, LateResponse]),
+        search("grants-reads", Budget { reads: 2, ..one_each }, &[ReadByGrants]),
+        search("grants-import", Budget { imports: 1, ..one_each }, &[Written, ReadImported]),
+        Config { partitions: 2, ..search("grants-writes", Budget { writes: 2, ..one_each }, &[ReadByGrants]) },
+        Config { nodes_with_grants: 1, ..search("grants-upgrade", one_each, &[ReadByGrants]) },
+        Config { partitions: 2, has_split: true, ..search("grants-split", one_each, &[Written, Read, ReadSealed]) },
+    ]
+}
+
 /// The search that must find a defect of the revision oracle. For defects too deep for a search, see [`scenario`].
 #[must_use]
 pub fn for_defect(defect: Defect) -> Option<Config> {
+    let named = |name| with_grants().into_iter().find(|config| config.name == name);
     let budget = match defect {
+        Defect::EarlierEpochTrusted => return named("grants-clock"),
+        Defect::SwitchKeepsEpoch => return named("grants-split"),
+        Defect::UnnamedGrantIgnored => return named("grants-upgrade"),
+        Defect::GrantAtFirstRevision => return named("grants-writes"),
         Defect::ClockWithoutProof => Budget { clock_elections: 1, writes: 1, reads: 1, ..NOTHING },
         Defect::ClockBeforeEpochStart | Defect::WindowNotDurable | Defect::WindowOfAnother => {
             Budget { clock_elections: 1, writes: 2, duplicates: 1, ..NOTHING }
@@ -257,6 +291,7 @@ impl FromStr for Config {
                 "partitions" => config.partitions = number.clamp(1, 5).into(),
                 "window" => config.window = number.clamp(1, 9).into(),
                 "questions_confirm" => config.questions_confirm = number > 0,
+                "nodes_with_grants" => config.nodes_with_grants = number.into(),
                 "clock_elections" => budget.clock_elections = number,
                 "partition_elections" => budget.partition_elections = number,
                 "writes" => budget.writes = number,

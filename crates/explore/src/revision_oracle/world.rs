@@ -10,6 +10,7 @@ use node::revision_oracle::{Action, Allocator, End, Extension, Leadership, Messa
 use super::Config;
 use super::importer::{self, BATCH_REVISIONS, Importer};
 use super::invariants::Ledger;
+use super::splitter::{self, SOURCE, TARGET};
 use crate::breadth::{Model, situations};
 use crate::groups::{Entry, Group, What, has_effect};
 
@@ -29,6 +30,10 @@ pub(super) enum Command {
     Cursor(Revision),
     /// In group 0: the import ends at this cursor.
     Finish(Revision),
+    /// In the source of a split: it serves no more reads.
+    Seal,
+    /// In group 0: the target has the keys of the source.
+    Switch,
 }
 
 /// A node: its revision oracle and the progress of its replicas.
@@ -45,7 +50,7 @@ struct Node {
 }
 
 /// A message in flight.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct Packet {
     from: NodeId,
     /// `None` addresses the leader of the group.
@@ -79,6 +84,7 @@ pub(super) struct State {
     net: Vec<Packet>,
     left: Budget,
     importer: Option<Importer>,
+    has_split: bool,
     ledger: Ledger,
     /// The situations that the last step covered.
     situations: u32,
@@ -101,6 +107,10 @@ pub(super) enum Step {
     Read(usize),
     /// A node requests revisions for its pending operations.
     Ask(usize),
+    /// A node requests the current revision for its reads alone.
+    AskCurrent(usize),
+    /// A node proposes a step of the split in a group.
+    Split(usize, usize, Command),
     /// A node's requests time out.
     Repeat(usize),
     /// A node loses what it has in memory.
@@ -136,6 +146,10 @@ situations! {
     LateResponse,
     /// A read of a standby was served at an imported revision.
     ReadImported,
+    /// A read was served as soon as the oracle had responded, at the revision of a write or later.
+    ReadByGrants,
+    /// A read found the source of a split sealed.
+    ReadSealed,
 }
 
 impl Model for State {
@@ -177,7 +191,7 @@ impl State {
             groups[0].decided = groups[0].leaders[0].log.clone();
         }
         let node = |id: &NodeId| Node {
-            clock: new_clock(config, id.0 * NUMBERS),
+            clock: new_clock(config, *id, id.0 * NUMBERS),
             applied: vec![(0, Ballot::ZERO); groups.len()],
             may_reserve: false,
             next_read: 0,
@@ -186,7 +200,16 @@ impl State {
         let nodes = ids.iter().map(node).collect();
         let ledger = Ledger::new(usize::try_from(config.partitions).expect("few"));
         let importer = (config.budget.imports > 0).then(|| Importer::new(config.budget.imports));
-        let mut state = Self { groups, nodes, net: Vec::new(), left: config.budget, importer, ledger, situations: 0 };
+        let mut state = Self {
+            groups,
+            nodes,
+            net: Vec::new(),
+            left: config.budget,
+            importer,
+            has_split: config.has_split,
+            ledger,
+            situations: 0,
+        };
         for node in 0..state.nodes.len() {
             state.load(node);
             for group in 0..state.groups.len() {
@@ -194,7 +217,29 @@ impl State {
                 (0..state.groups[group].decided.len()).for_each(|_| state.apply(node, group));
             }
         }
+        (0..ids.len()).filter(|at| id_of(*at).0 <= config.nodes_with_grants).for_each(|at| state.settle(config, at));
         state
+    }
+
+    /// Completes a read on a node, outside the budget.
+    fn settle(&mut self, config: &Config, at: usize) {
+        self.left.reads += 1;
+        let is_of_read = |step: &Step| matches!(step, Step::Ask(_) | Step::Confirm(..) | Step::Deliver(_, _, false));
+        let mut next = Some(Step::Read(at));
+        while let Some(step) = next {
+            self.take(config, &step).expect("nothing has been written");
+            next = self.possible().into_iter().find(is_of_read);
+        }
+        self.situations = 0;
+    }
+
+    /// Whether clients write to a group. Nobody learns of a switch before a leader of group 0 has committed it.
+    fn is_writable(&self, group: usize) -> bool {
+        let leader = usize::try_from(self.groups[0].ballot().node.0 - 1).expect("few nodes");
+        match self.has_split {
+            true => group == TARGET && importer::is_in(self.applied_in_first(leader), Command::Switch),
+            false => group > 0,
+        }
     }
 
     fn see(&mut self, situation: Situation) {
@@ -218,20 +263,25 @@ impl State {
         for (at, node) in self.nodes.iter().enumerate() {
             let id = id_of(at);
             for (group, log) in self.groups.iter().enumerate() {
-                if node.applied[group].0 < log.decided.len() {
+                // Readers with the old map see nothing of the target.
+                if node.applied[group].0 < log.decided.len() && !(self.has_split && group == TARGET) {
                     steps.push(Step::Apply(at, group));
                 }
                 let leader = log.led_on_by(id);
                 if leader.is_some_and(|leader| leader.ballot < log.ballot()) {
                     steps.push(Step::Demote(at, group));
                 }
-                if leader.is_some() && group > 0 && self.left.writes > 0 {
+                if leader.is_some() && self.left.writes > 0 && self.is_writable(group) {
                     steps.push(Step::Write(at, group));
                 }
             }
             let may = |left: u8, step: Step| (left > 0).then_some(step);
             steps.extend(may(self.left.reads, Step::Read(at)));
-            steps.extend(node.clock.wants_revisions().then_some(Step::Ask(at)));
+            let (has_commands, has_reads) = (node.clock.wants_revisions(), node.clock.waiting_reads() > 0);
+            steps.extend((has_commands || has_reads).then_some(Step::Ask(at)));
+            steps.extend((has_commands && has_reads).then_some(Step::AskCurrent(at)));
+            let split = self.has_split.then(|| splitter::next(&self.groups, id)).flatten();
+            steps.extend(split.map(|(group, command)| Step::Split(at, group, command)));
             steps.extend(may(self.left.repeats, Step::Repeat(at)).filter(|_| !node.clock.is_idle()));
             steps.extend(may(self.left.crashes, Step::Crash(at)));
             let may_upgrade = !node.may_reserve && self.groups[0].led_on_by(id).is_some();
@@ -286,12 +336,21 @@ impl State {
             Step::Read(node) => {
                 state.left.reads -= 1;
                 let read = state.ledger.begin_read();
-                let partitions = (1..state.groups.len()).map(group_id).collect();
+                let end = if state.has_split { TARGET } else { state.groups.len() };
+                let partitions = (1..end).map(group_id).collect();
                 state.nodes[node].clock.read(read, partitions);
                 node
             }
             Step::Ask(node) => {
                 state.nodes[node].clock.request_revisions(&mut actions);
+                node
+            }
+            Step::AskCurrent(node) => {
+                state.nodes[node].clock.request_current(&mut actions);
+                node
+            }
+            Step::Split(node, group, command) => {
+                state.groups[group].append(id_of(node), command);
                 node
             }
             Step::Repeat(node) => {
@@ -304,7 +363,7 @@ impl State {
                 state.groups.iter_mut().for_each(|group| group.step_down(id_of(node)));
                 let first_number = id_of(node).0 * NUMBERS + NUMBERS / 2;
                 let Node { clock, confirmed, applied, .. } = &mut state.nodes[node];
-                *clock = new_clock(config, first_number);
+                *clock = new_clock(config, id_of(node), first_number);
                 confirmed.clear();
                 for (group, (index, origin)) in applied.iter().enumerate().skip(1) {
                     clock.applied(group_id(group), Index(*index as u64), *origin);
@@ -330,7 +389,7 @@ impl State {
                 node
             }
             Step::Deliver(nth, node, stays) => {
-                let packet = if stays { state.net[nth] } else { state.net.remove(nth) };
+                let packet = if stays { state.net[nth].clone() } else { state.net.remove(nth) };
                 state.left.duplicates -= u8::from(stays);
                 state.deliver(config, node, &packet, &mut actions);
                 node
@@ -349,10 +408,12 @@ impl State {
             && packet.from != id_of(at)
             && leader.is_some_and(|leader| leader.ballot == packet.ballot);
         let clock = &mut self.nodes[at].clock;
-        let before = matches!(packet.message, Message::Time { .. }).then(|| clock.clone());
-        clock.receive(packet.from, packet.message, confirms, actions);
+        let before = matches!(packet.message, Message::Time { .. } | Message::Grants { .. }).then(|| clock.clone());
+        clock.receive(packet.from, packet.message.clone(), confirms, actions);
         if before.is_some_and(|before| before == *clock) {
             self.see(Situation::LateResponse);
+        } else if actions.is_empty() && matches!(&packet.message, Message::Grants { last, .. } if !last.is_empty()) {
+            self.see(Situation::ReadByGrants);
         }
     }
 
@@ -376,6 +437,8 @@ impl State {
             Step::Write(node, group) => format!("a client writes to {} at {}", group_id(*group), id_of(*node)),
             Step::Read(node) => format!("a client reads at {}", id_of(*node)),
             Step::Ask(node) => format!("{} requests revisions", id_of(*node)),
+            Step::AskCurrent(node) => format!("{} requests the current revision", id_of(*node)),
+            Step::Split(node, _, command) => format!("{} proposes {command:?}", id_of(*node)),
             Step::Repeat(node) => format!("{} times out its requests", id_of(*node)),
             Step::Crash(node) => format!("{} restarts", id_of(*node)),
             Step::Upgrade(node) => format!("{} may reserve revisions", id_of(*node)),
@@ -384,7 +447,7 @@ impl State {
                 format!("a quorum has confirmed that {} leads {}", id_of(*node), self.nodes[*node].confirmed[*nth].0)
             }
             Step::Deliver(nth, node, stays) => {
-                let Packet { from, message, .. } = self.net[*nth];
+                let Packet { from, message, .. } = &self.net[*nth];
                 let again = if *stays { ", and a duplicate stays in flight" } else { "" };
                 format!("{} receives from {from}: {message:?}{again}", id_of(*node))
             }
@@ -407,8 +470,16 @@ impl State {
         let clock = &mut self.nodes[at].clock;
         if group > 0 {
             clock.applied(group_id(group), index, top.max(entry.origin));
+            if let What::Command(Command::Write(_, revision)) = entry.what
+                && has_effect(&entry, top)
+            {
+                clock.applied_revision(group_id(group), revision);
+            }
         } else if has_effect(&entry, top) {
             clock.decided(index, entry.origin, reserved_by(&entry));
+            if entry.what == What::Command(Command::Switch) {
+                clock.start_epoch(index);
+            }
             if clock.is_standby() {
                 self.load(at);
             }
@@ -512,7 +583,10 @@ impl State {
     fn send(&mut self, at: usize, to: To, message: Message) -> Result<(), String> {
         match message {
             Message::Ask { number, count } => self.ledger.ask(number, count),
-            Message::Time { number, before } => {
+            Message::AskFor { number, ref shares, .. } => {
+                self.ledger.ask(number, shares.iter().map(|(_, count)| count).sum())
+            }
+            Message::Time { number, before } | Message::Grants { number, before, .. } => {
                 self.ledger.give(number, before)?;
                 let leader = self.groups[GroupId::META.0 as usize].led_on_by(id_of(at)).map(|leader| leader.ballot);
                 let last = self.groups[0].ballot();
@@ -538,6 +612,10 @@ impl State {
     }
 
     fn serve(&mut self, at: usize, read: u8, revision: Revision) -> Result<(), String> {
+        if importer::is_in(&self.groups[SOURCE].decided[..self.nodes[at].applied[SOURCE].0], Command::Seal) {
+            self.see(Situation::ReadSealed);
+            return Ok(());
+        }
         self.see(Situation::Read);
         if revision.0 > 0 && self.nodes[at].clock.is_standby() {
             self.see(Situation::ReadImported);
@@ -554,8 +632,13 @@ impl State {
     }
 }
 
-fn new_clock(config: &Config, first_number: u64) -> RevisionOracle<u8, u8> {
-    RevisionOracle::new(Allocator::new(Revision(0), config.window), (1..=config.partitions).map(GroupId), first_number)
+fn new_clock(config: &Config, node: NodeId, first_number: u64) -> RevisionOracle<u8, u8> {
+    let partitions = (1..=config.partitions).map(GroupId);
+    let mut oracle = RevisionOracle::new(Allocator::new(Revision(0), config.window), partitions, first_number);
+    if node.0 <= config.nodes_with_grants {
+        oracle.enable_grants();
+    }
+    oracle
 }
 
 const fn reserved_by(entry: &Entry<Command>) -> Option<Revision> {

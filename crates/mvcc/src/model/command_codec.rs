@@ -95,6 +95,13 @@ pub fn reserves(entry: &Bytes) -> Option<Revision> {
     Reader::new(entry.slice_ref(revision)).varint_signed("reserved revision").ok().map(Revision)
 }
 
+/// The revision of a stamped log entry. The command is not decoded.
+#[must_use]
+pub fn stamp_of(entry: &Bytes) -> Option<Revision> {
+    let revision = entry.strip_prefix(&[VERSION, STAMPED])?;
+    Reader::new(entry.slice_ref(revision)).varint_signed("revision").ok().map(Revision)
+}
+
 /// The kind and body of a command, or of the inner command if it is stamped, routed or issued by a user.
 fn unwrapped(entry: &Bytes) -> &[u8] {
     kind_offset(entry).map_or(&[], |offset| &entry[offset..])

@@ -58,6 +58,8 @@ pub(crate) struct OracleDriver {
     actions: Vec<Action<Write, Reader>>,
     /// One pace for all partitions, so that their commands share a request for revisions and a disk write.
     pace: Pace,
+    /// Reads do not wait for the disk writes of commands, but join a request for those if it is due first.
+    read_pace: Pace,
     /// A leader or a connection changed, or a response is overdue.
     must_resend: bool,
     resend_timeout: Duration,
@@ -65,8 +67,9 @@ pub(crate) struct OracleDriver {
     next_confirmation: ReadId,
     /// Payload bytes of the commands that wait for locks or for revisions.
     waiting_bytes: usize,
-    /// For each partition, where the entries of a new leader start among those committed and not yet applied.
-    unapplied_origins: BTreeMap<GroupId, VecDeque<(Index, Ballot)>>,
+    /// For each partition, the batches that are committed and not yet applied: the last index of each, the highest
+    /// origin up to there, and its last revision.
+    unapplied: BTreeMap<GroupId, VecDeque<(Index, Ballot, Option<Revision>)>>,
     auth: AuthIndex,
     /// Reads whose partitions are settled, each with the index that group 0 must apply before it is authorized.
     settled: VecDeque<(Index, Reader, Revision)>,
@@ -80,12 +83,13 @@ impl OracleDriver {
             oracle: RevisionOracle::new(allocator, partitions, first_number),
             actions: Vec::new(),
             pace: Pace::of_writes(),
+            read_pace: Pace::of_reads(),
             must_resend: false,
             resend_timeout: RESEND_TIMEOUT,
             resend_at: Instant::default(),
             next_confirmation: ReadId(FIRST_CONFIRMATION | first_number),
             waiting_bytes: 0,
-            unapplied_origins: BTreeMap::new(),
+            unapplied: BTreeMap::new(),
             auth: AuthIndex::default(),
             settled: VecDeque::new(),
         };
@@ -101,7 +105,7 @@ impl OracleDriver {
 
     /// Refuses the reads and writes of a partition that is dropped. `unlocked` are those that waited for locks.
     pub(super) fn remove_partition(&mut self, turn: &mut Turn, group: GroupId, unlocked: Vec<Write>) {
-        self.unapplied_origins.remove(&group);
+        self.unapplied.remove(&group);
         let (writes, readers) = self.oracle.remove_partition(group);
         for write in writes.into_iter().chain(unlocked) {
             self.release(&write);
@@ -139,7 +143,7 @@ impl OracleDriver {
         if groups.iter().any(|id| *id == GroupId::META || turn.groups.get(*id).is_none()) {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
         }
-        self.pace.wait(turn.now);
+        self.read_pace.wait(turn.now);
         self.oracle.read(reader, groups);
     }
 
@@ -158,13 +162,13 @@ impl OracleDriver {
         if self.oracle.is_standby() || self.oracle.is_dormant() {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotReady));
         }
-        self.pace.wait(turn.now);
+        self.read_pace.wait(turn.now);
         self.oracle.skip(reader);
     }
 
     pub(crate) fn on_message(&mut self, turn: &Turn, from: NodeId, promised: Ballot, auth: Index, message: Message) {
         self.auth.observe(auth);
-        if matches!(message, Message::Time { .. } | Message::Settled { .. }) {
+        if matches!(message, Message::Time { .. } | Message::Grants { .. } | Message::Settled { .. }) {
             self.restart_timer(turn.now, RESEND_TIMEOUT);
         }
         let group = turn.groups.get(message.group());
@@ -202,21 +206,29 @@ impl OracleDriver {
 
     /// Entries are committed and about to be passed to the state machine.
     pub(crate) fn on_committed(&mut self, group: GroupId, committed: &[Committed], mark: &Mark) {
-        if group == GroupId::META {
-            return decisions(committed)
-                .for_each(|(index, origin, reserved)| self.oracle.decided(index, origin, reserved));
+        let effective = committed.iter().filter(|committed| committed.effective);
+        let mut commands =
+            effective.flat_map(|committed| committed.entries.iter()).filter(|entry| entry.kind == EntryKind::Command);
+        if group != GroupId::META {
+            let revision = commands.rev().find_map(|entry| mvcc::stamp_of(&entry.payload));
+            return self.unapplied.entry(group).or_default().push_back((
+                mark.position.index,
+                mark.max_origin,
+                revision,
+            ));
         }
-        let origins = self.unapplied_origins.entry(group).or_default();
-        if origins.back().is_none_or(|(_, origin)| *origin < mark.max_origin) {
-            origins.push_back((mark.position.index, mark.max_origin));
+        decisions(committed).for_each(|(index, origin, reserved)| self.oracle.decided(index, origin, reserved));
+        if let Some(entry) = commands.rfind(|entry| mvcc::is_split(&entry.payload) || mvcc::is_import(&entry.payload)) {
+            self.oracle.start_epoch(entry.index);
         }
     }
 
     /// All entries up to `index` are applied.
     pub(crate) fn on_applied(&mut self, group: GroupId, index: Index) {
         let mut origin = Ballot::ZERO;
-        if let Some(origins) = self.unapplied_origins.get_mut(&group) {
-            while let Some((_, applied)) = origins.pop_front_if(|(at, _)| *at <= index) {
+        if let Some(batches) = self.unapplied.get_mut(&group) {
+            while let Some((_, applied, revision)) = batches.pop_front_if(|(at, ..)| *at <= index) {
+                self.oracle.applied_revision(group, revision.unwrap_or_default());
                 origin = applied;
             }
         }
@@ -225,7 +237,7 @@ impl OracleDriver {
 
     /// A snapshot has replaced the state of a group.
     pub(crate) fn on_installed(&mut self, group: GroupId, mark: &Mark) {
-        self.unapplied_origins.remove(&group);
+        self.unapplied.remove(&group);
         self.oracle.applied(group, mark.position.index, mark.max_origin);
     }
 
@@ -249,7 +261,7 @@ impl OracleDriver {
 
     /// When the next request for revisions is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.pace.due()
+        self.pace.due().into_iter().chain(self.read_pace.due()).min()
     }
 
     pub(super) fn resend(&mut self) {
@@ -320,6 +332,9 @@ impl OracleDriver {
         }
         if let Some(meta) = turn.groups.get(GroupId::META) {
             self.auth.follow(meta);
+            if meta.version >= ClusterVersion::GRANTS {
+                self.oracle.enable_grants();
+            }
             self.oracle.follow_log(meta.replica.last_index(), meta.applied);
         }
         if std::mem::take(&mut self.must_resend) {
@@ -334,21 +349,22 @@ impl OracleDriver {
         if !self.oracle.is_requesting() && is_committed() {
             self.pace.finish(now);
         }
-        if !turn.can_reach_oracle() || !self.oracle.wants_revisions() {
-            // Clears the due time: the event that changes either condition starts a turn anyway.
-            if self.pace.due().is_some() {
-                self.pace.start(now, 0);
-            }
-            return;
+        if !self.oracle.is_requesting_current() {
+            self.read_pace.finish(now);
         }
-        if self.pace.due().is_none() {
-            self.pace.wait(now);
-        }
-        if self.pace.due().is_some_and(|due| due <= now) {
+        let (is_reachable, reads) = (turn.can_reach_oracle(), self.oracle.waiting_reads());
+        if is_due(&mut self.pace, now, is_reachable && self.oracle.wants_revisions()) {
             let carried = self.oracle.request_revisions(&mut self.actions);
             self.pace.start(now, carried);
-            self.restart_timer(now, self.resend_timeout);
+        } else if is_due(&mut self.read_pace, now, is_reachable && reads > 0) {
+            self.oracle.request_current(&mut self.actions);
+        } else {
+            return;
         }
+        if self.read_pace.due().is_some() {
+            self.read_pace.start(now, reads);
+        }
+        self.restart_timer(now, self.resend_timeout);
     }
 
     /// Carries out the oracle's actions until it has no more.
@@ -473,6 +489,17 @@ pub(crate) fn decisions(committed: &[Committed]) -> impl Iterator<Item = (Index,
     effective.flat_map(|committed| committed.entries.iter()).map(|entry| {
         (entry.index, entry.origin, mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command))
     })
+}
+
+/// Whether a round is to start now. `is_wanted`: it would carry something, and the oracle is reachable.
+fn is_due(pace: &mut Pace, now: Instant, is_wanted: bool) -> bool {
+    match (is_wanted, pace.due()) {
+        // Clears the due time: the event that makes the round wanted starts a turn anyway.
+        (false, Some(_)) => pace.start(now, 0),
+        (true, None) => pace.wait(now),
+        (false, None) | (true, Some(_)) => {}
+    }
+    pace.due().is_some_and(|due| due <= now)
 }
 
 /// A command without effect that all releases can decode.

@@ -18,6 +18,7 @@ pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
 pub use event::{Condition, Event, KeyStatus, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket, Usage};
 pub use holder_message::Message as HolderMessage;
+pub(crate) use oracle_message::LISTED_MAX;
 pub use oracle_message::{End, Message as OracleMessage};
 pub use transaction::{
     Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,

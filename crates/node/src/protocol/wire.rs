@@ -610,6 +610,23 @@ mod tests {
         let messages = [
             (OracleMessage::Ask { number: 7, count: 300 }, &[ORACLE, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
             (OracleMessage::Time { number: 7, before: Revision(5) }, &[ORACLE, 4, 1, 9, 2, 7, 10]),
+            (
+                OracleMessage::AskFor { number: 7, shares: vec![(GroupId(5), 3)], since: None },
+                &[ORACLE, 4, 1, 9, 5, 7, 1, 5, 3, 0],
+            ),
+            (
+                OracleMessage::AskFor { number: 7, shares: Vec::new(), since: Some(Revision(2)) },
+                &[ORACLE, 4, 1, 9, 5, 7, 0, 1, 4],
+            ),
+            (
+                OracleMessage::Grants {
+                    number: 7,
+                    before: Revision(5),
+                    epoch: Index(2),
+                    last: vec![(GroupId(3), Revision(4))],
+                },
+                &[ORACLE, 4, 1, 9, 6, 7, 10, 2, 1, 3, 8],
+            ),
             (OracleMessage::Settle { number: 7, group: GroupId(5) }, &[ORACLE, 4, 1, 9, 3, 7, 5]),
             (
                 OracleMessage::Settled { number: 7, group: GroupId(5), end },

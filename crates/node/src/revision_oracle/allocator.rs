@@ -39,10 +39,11 @@ mod planted;
 mod standby;
 
 use base::planted::{Defect, planted};
-use base::{Ballot, Index, NodeId, Revision};
+use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
 use super::confirmation::Confirmations;
+use super::grants::Grants;
 use super::{Leadership, Message};
 use standby::Standby;
 
@@ -61,12 +62,21 @@ pub enum Extension {
 }
 
 /// A request for revisions.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-struct Request {
-    from: NodeId,
-    number: u64,
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Request {
+    pub(super) from: NodeId,
+    pub(super) number: u64,
+    /// The number of revisions for each partition.
+    pub(super) shares: Vec<(GroupId, u64)>,
+    /// The response is to list the grants above this revision.
+    pub(super) since: Option<Revision>,
+}
+
+impl Request {
     /// The number of revisions; 0 requests only the current revision.
-    count: u64,
+    fn count(&self) -> u64 {
+        self.shares.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    }
 }
 
 /// Committed entries of one leader in group 0: from its first one, which is its epoch start if it ever counts, to the
@@ -97,6 +107,10 @@ pub struct Allocator {
     leads: Option<Leadership>,
     /// The last revision issued in this leadership, or the one before its first window.
     given: Option<i64>,
+    /// What this leadership has issued to each partition.
+    grants: Grants,
+    /// See [`Allocator::start_epoch`].
+    epoch: Index,
     requests: Confirmations<Request>,
     /// Served as soon as enough revisions are available.
     confirmed: Vec<Request>,
@@ -120,6 +134,8 @@ impl Allocator {
             proposed: None,
             leads: None,
             given: None,
+            grants: Grants::default(),
+            epoch: Index(0),
             requests: Confirmations::default(),
             confirmed: Vec::new(),
             extension: None,
@@ -191,10 +207,18 @@ impl Allocator {
         self.extension = self.extension.filter(|extension| *extension > index);
     }
 
+    /// Starts an epoch of grants at this index of group 0. Each leader also starts one with its first entry.
+    pub(super) fn start_epoch(&mut self, index: Index) {
+        if !planted(Defect::SwitchKeepsEpoch) {
+            self.epoch = index;
+        }
+    }
+
     /// This node leads group 0, or does not.
     pub fn lead(&mut self, leads: Option<Leadership>) {
         if self.leads.map(|leads| leads.ballot) != leads.map(|leads| leads.ballot) {
             self.given = None;
+            self.grants = Grants::default();
             self.proposed = None;
             self.requests = Confirmations::default();
             self.confirmed.clear();
@@ -226,12 +250,11 @@ impl Allocator {
     }
 
     /// Accepts a request. `confirms` is true if its sender's promise alone confirms this leader.
-    pub(super) fn ask(&mut self, from: NodeId, number: u64, count: u64, confirms: bool) {
+    pub(super) fn ask(&mut self, request: Request, confirms: bool) {
         // A request to a non-leader, or for too many revisions, is ignored.
-        if self.leads.is_none() || count > ASK_MAX {
+        if self.leads.is_none() || request.count() > ASK_MAX {
             return;
         }
-        let request = Request { from, number, count };
         if confirms || planted(Defect::ClockWithoutProof) {
             self.confirmed.push(request);
         } else {
@@ -260,14 +283,23 @@ impl Allocator {
         }
         let (mut given, end) = self.range(windows);
         let mut answers = Vec::new();
-        self.confirmed.retain(|Request { from, number, count }| {
-            let count = i64::try_from(*count).unwrap_or(i64::MAX);
-            let fits = count <= end - given;
-            if fits {
-                answers.push((*from, Message::Time { number: *number, before: Revision(given) }));
-                given += count;
+        let epoch = self.epoch.max(windows.first);
+        self.confirmed.retain(|request| {
+            if i64::try_from(request.count()).unwrap_or(i64::MAX) > end - given {
+                return true;
             }
-            !fits
+            let (number, before) = (request.number, Revision(given));
+            let response = match request.since {
+                Some(since) => Message::Grants { number, before, epoch, last: self.grants.above(since) },
+                None => Message::Time { number, before },
+            };
+            answers.push((request.from, response));
+            for (group, count) in request.shares.iter().filter(|(_, count)| *count > 0) {
+                let first = given.saturating_add(1);
+                given = given.saturating_add_unsigned(*count);
+                self.grants.record(*group, Revision(if planted(Defect::GrantAtFirstRevision) { first } else { given }));
+            }
+            false
         });
         self.given = Some(given);
         answers
@@ -277,7 +309,7 @@ impl Allocator {
     /// understand reservations.
     pub(super) fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
         let windows = self.own_windows().filter(|_| self.extension.is_none() && !self.is_standby())?;
-        let waiting: u64 = self.confirmed.iter().map(|request| request.count).sum();
+        let waiting: u64 = self.confirmed.iter().map(Request::count).sum();
         let (given, end) = self.range(windows);
         let is_short = u64::try_from(end - given).unwrap_or(0) < waiting.max(self.window / 2);
         let reserve = Extension::Reserve(Revision(given.saturating_add_unsigned(waiting.max(self.window))));
@@ -323,7 +355,7 @@ mod tests {
 
     /// Sends a request that confirms the leader. Returns the revision before the first one issued.
     fn ask(clock: &mut Allocator, count: u64) -> Option<i64> {
-        clock.ask(NodeId(3), 7, count, true);
+        clock.ask(Request { from: NodeId(3), number: 7, shares: vec![(GroupId(1), count)], since: None }, true);
         match clock.answers()[..] {
             [] => None,
             [(NodeId(3), Message::Time { number: 7, before })] => Some(before.0),

@@ -7,14 +7,15 @@
 //! - `allocator`: issues revisions on the leader of group 0.
 //! - `partition`: on a partition's leader, commands wait for their revisions and are then appended.
 //! - `reads`: reads over several partitions at one revision.
+//! - `grants`: the last revision of each partition, with which most reads need no partition's leader.
 //! - `frontier`: the revision at which they can be read without a leader.
 //! - `auth`: keeps partitions from acting on outdated permissions.
 //! - `confirmation`: leaders respond only after a quorum has confirmed them.
 //!
 //! ```text
-//!  a write        leader of its partition ──Ask──► leader of group 0 ──Time──► append with the revision
-//!  a read         node of the client ──Ask──► leader of group 0 ──Time──► node of the client
-//!                 ──Settle──► leader of each partition ──Settled──► wait until that is applied, then read
+//!  a write        leader of its partition ──AskFor──► leader of group 0 ──Time──► append with the revision
+//!  a read         node of the client ──AskFor──► leader of group 0 ──Grants──► read, if the grants are applied
+//!  otherwise      ──Settle──► leader of the partition ──Settled──► wait until that is applied, then read
 //! ```
 //!
 //! Any request may be resent at any time; the response to an abandoned request is ignored.
@@ -28,6 +29,7 @@ mod allocator;
 mod auth;
 mod confirmation;
 mod frontier;
+mod grants;
 mod partition;
 mod reads;
 
@@ -38,11 +40,13 @@ use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
 pub use crate::protocol::{End, OracleMessage as Message};
+use allocator::Request;
 pub(crate) use allocator::end_of_window;
 pub use allocator::{ASK_MAX, Allocator, Extension, WINDOW};
 pub(crate) use auth::AuthIndex;
 pub use auth::{authorized_at, split_authorized};
 pub use frontier::Frontier;
+use grants::{Grants, UNNAMED};
 use partition::Partition;
 use reads::{Read, Round};
 
@@ -102,6 +106,10 @@ pub struct RevisionOracle<W, R> {
     waiting: Vec<Read<R>>,
     /// Reads by the number of the request for their revision.
     rounds: BTreeMap<u64, Round<R>>,
+    /// The grants that the oracle has reported to this node.
+    grants: Grants,
+    /// See [`RevisionOracle::enable_grants`].
+    uses_grants: bool,
 }
 
 impl<W, R> RevisionOracle<W, R> {
@@ -116,7 +124,14 @@ impl<W, R> RevisionOracle<W, R> {
             in_flight: BTreeMap::new(),
             waiting: Vec::new(),
             rounds: BTreeMap::new(),
+            grants: Grants::default(),
+            uses_grants: false,
         }
+    }
+
+    /// The cluster has reached [`base::ClusterVersion::GRANTS`].
+    pub const fn enable_grants(&mut self) {
+        self.uses_grants = true;
     }
 
     /// This node has a new replica of a partition.
@@ -184,6 +199,19 @@ impl<W, R> RevisionOracle<W, R> {
         self.allocator.decided(index, origin, reserved);
     }
 
+    /// The entry of group 0 that was just committed at `index` follows changes to partitions that had no revision, as
+    /// the switch of a split follows the seal of its source. Grants do not show those, so replicas must settle again.
+    pub fn start_epoch(&mut self, index: Index) {
+        self.allocator.start_epoch(index);
+    }
+
+    /// A partition's state machine has applied a command with this revision.
+    pub fn applied_revision(&mut self, group: GroupId, revision: Revision) {
+        if let Some(partition) = self.partitions.get_mut(&group) {
+            partition.applied_revision(revision);
+        }
+    }
+
     /// A partition's state machine has applied everything up to `index`; `origin` is the highest up to there.
     pub fn applied(&mut self, group: GroupId, index: Index, origin: Ballot) {
         if let Some(partition) = self.partitions.get_mut(&group) {
@@ -208,17 +236,28 @@ impl<W, R> RevisionOracle<W, R> {
         self.waiting.push(Read { reader, groups: Vec::new(), skipped: SKIPPED });
     }
 
-    /// Whether [`RevisionOracle::request_revisions`] has anything to request.
+    /// Whether commands wait for [`RevisionOracle::request_revisions`].
     #[must_use]
     pub fn wants_revisions(&self) -> bool {
-        !self.waiting.is_empty()
-            || !self.holds_commands() && self.busy().any(|(_, partition)| partition.wants_revisions())
+        !self.holds_commands() && self.busy().any(|(_, partition)| partition.wants_revisions())
     }
 
-    /// Whether a request for revisions is in flight.
+    /// The number of reads that wait for the next request of either kind.
+    #[must_use]
+    pub const fn waiting_reads(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Whether a request for the revisions of commands is in flight.
     #[must_use]
     pub fn is_requesting(&self) -> bool {
-        !self.in_flight.is_empty()
+        self.in_flight.values().any(|shares| !shares.is_empty())
+    }
+
+    /// Whether a request for the revision of reads is in flight.
+    #[must_use]
+    pub fn is_requesting_current(&self) -> bool {
+        self.in_flight.keys().any(|number| self.rounds.contains_key(number))
     }
 
     /// Whether a request for revisions is in flight for this partition.
@@ -254,13 +293,22 @@ impl<W, R> RevisionOracle<W, R> {
         self.busy.iter().map(|group| (*group, &self.partitions[group]))
     }
 
-    /// Sends one request for all waiting commands and reads. Returns their number.
+    /// Sends one request for all waiting commands and reads. Returns the number of commands.
     pub fn request_revisions(&mut self, actions: &mut Vec<Action<W, R>>) -> usize {
+        self.request(!self.holds_commands(), actions)
+    }
+
+    /// Sends one request for all waiting reads. Commands continue to wait.
+    pub fn request_current(&mut self, actions: &mut Vec<Action<W, R>>) {
+        self.request(false, actions);
+    }
+
+    fn request(&mut self, has_commands: bool, actions: &mut Vec<Action<W, R>>) -> usize {
         let number = self.next_number;
         let skipped = self.waiting.iter().map(|read| read.skipped).max().unwrap_or(0);
         let mut count = u64::from(skipped);
         let mut shares = Vec::new();
-        let count_max = if self.holds_commands() { count } else { ASK_MAX };
+        let count_max = if has_commands { ASK_MAX } else { count };
         for group in &self.busy {
             let partition = self.partitions.get_mut(group).expect("a partition of this node");
             let share = partition.ask(number, count_max - count);
@@ -270,11 +318,18 @@ impl<W, R> RevisionOracle<W, R> {
             }
         }
         let reads = std::mem::take(&mut self.waiting);
-        let carried = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX).saturating_add(reads.len());
-        if carried == 0 {
+        let carried = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX);
+        if carried == 0 && reads.is_empty() {
             return 0;
         }
         self.next_number += 1;
+        // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
+        let request = if self.uses_grants && skipped == 0 {
+            let since = (!reads.is_empty()).then_some(self.grants.newest());
+            Message::AskFor { number, shares: shares.clone(), since }
+        } else {
+            Message::Ask { number, count }
+        };
         self.in_flight.insert(number, shares);
         if !reads.is_empty() {
             let round = Round::new(reads, skipped);
@@ -283,7 +338,7 @@ impl<W, R> RevisionOracle<W, R> {
             }
             self.rounds.insert(number, round);
         }
-        actions.push(Action::Send(To::Leader(GroupId::META), Message::Ask { number, count }));
+        actions.push(Action::Send(To::Leader(GroupId::META), request));
         carried
     }
 
@@ -303,8 +358,21 @@ impl<W, R> RevisionOracle<W, R> {
     /// had promised this node's ballot when it sent the message.
     pub fn receive(&mut self, from: NodeId, message: Message, confirms: bool, actions: &mut Vec<Action<W, R>>) {
         match message {
-            Message::Ask { number, count } => self.allocator.ask(from, number, count, confirms),
+            Message::Ask { number, count } => {
+                self.allocator.ask(Request { from, number, shares: vec![(UNNAMED, count)], since: None }, confirms);
+            }
+            Message::AskFor { number, shares, since } => {
+                self.allocator.ask(Request { from, number, shares, since }, confirms);
+            }
             Message::Time { number, before } => self.on_time(number, before, actions),
+            Message::Grants { number, before, epoch, last } => {
+                // The response to a request from before a restart would leave a gap in the table.
+                if let Some(round) = self.rounds.get_mut(&number).filter(|round| round.revision.is_none()) {
+                    round.epoch = Some(epoch);
+                    last.into_iter().for_each(|(group, revision)| self.grants.record(group, revision));
+                }
+                self.on_time(number, before, actions);
+            }
             Message::Settle { number, group } => {
                 if let Some(partition) = self.partitions.get_mut(&group) {
                     partition.settle(from, number, confirms);
@@ -324,6 +392,7 @@ impl<W, R> RevisionOracle<W, R> {
         if let Some(round) = self.rounds.get_mut(&number) {
             before.0 = before.0.saturating_add(i64::from(round.skipped));
             round.revision = Some(before);
+            round.follow(&mut self.partitions, &self.grants);
             if !planted(Defect::ReadInParallel) {
                 settle(number, round, actions);
             }
@@ -387,11 +456,9 @@ impl<W, R> RevisionOracle<W, R> {
             }));
             !partition.is_at_rest()
         });
-        let partitions = &self.partitions;
-        let has_reached =
-            |group: GroupId, end: End, at| partitions.get(&group).is_some_and(|here| here.has_reached(end, at));
         self.rounds.retain(|_, round| {
-            let ready = round.take_ready(has_reached).into_iter();
+            round.follow(&mut self.partitions, &self.grants);
+            let ready = round.take_ready().into_iter();
             actions.extend(ready.map(|(reader, revision)| Action::Readable(reader, revision)));
             !round.reads.is_empty()
         });

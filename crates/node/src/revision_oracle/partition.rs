@@ -50,6 +50,10 @@ pub(super) struct Partition<W> {
     confirmed: Vec<Settle>,
     /// How far this replica is: last index applied, and the highest origin up to there.
     applied: End,
+    /// This replica has applied every command that will ever have a revision up to this one.
+    applied_to: Revision,
+    /// The last epoch of grants in which this replica has reached an end that a leader reported.
+    settled_in: Option<Index>,
     /// The lowest revision at which a transaction is open.
     prepared: Option<Revision>,
 }
@@ -63,6 +67,8 @@ impl<W> Partition<W> {
             requests: Confirmations::default(),
             confirmed: Vec::new(),
             applied: End { ballot: Ballot::ZERO, index: Index(0) },
+            applied_to: Revision(0),
+            settled_in: None,
             prepared: None,
         }
     }
@@ -201,11 +207,31 @@ impl<W> Partition<W> {
         self.applied = End { ballot: origin.max(self.applied.ballot), index: index.max(self.applied.index) };
     }
 
-    /// Whether this replica has applied everything that the leader of `end` had in its log, and no transaction can
-    /// write at `revision` or below any more. Once an entry of a later leader is applied, none of an earlier one has
-    /// effect.
-    pub(super) fn has_reached(&self, end: End, revision: Revision) -> bool {
-        let is_applied = self.applied.index >= end.index || self.applied.ballot > end.ballot;
-        is_applied && txn::is_readable(self.prepared, revision)
+    /// The state machine has applied a command with this revision. Revisions ascend, so no lower one can follow.
+    pub(super) fn applied_revision(&mut self, revision: Revision) {
+        self.applied_to = self.applied_to.max(revision);
+    }
+
+    /// This replica has reached the end of the log for a revision that the oracle reported in `epoch`.
+    pub(super) fn record_settled(&mut self, epoch: Index, revision: Revision) {
+        self.settled_in = self.settled_in.max(Some(epoch));
+        self.applied_revision(revision);
+    }
+
+    /// Whether this replica has applied all that precedes an epoch, and the grants of that epoch up to `last`.
+    pub(super) fn has_grants(&self, epoch: Index, last: Revision) -> bool {
+        let is_settled = self.settled_in.is_some_and(|known| known >= epoch || planted(Defect::EarlierEpochTrusted));
+        is_settled && self.applied_to >= last
+    }
+
+    /// Whether no transaction can write at `revision` or below any more.
+    pub(super) fn is_readable(&self, revision: Revision) -> bool {
+        txn::is_readable(self.prepared, revision)
+    }
+
+    /// Whether this replica has applied everything that the leader of `end` had in its log. Once an entry of a later
+    /// leader is applied, none of an earlier one has effect.
+    pub(super) fn has_reached(&self, end: End) -> bool {
+        self.applied.index >= end.index || self.applied.ballot > end.ballot
     }
 }

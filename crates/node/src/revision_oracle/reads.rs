@@ -3,12 +3,18 @@
 //! Invariant: the revision is obtained first. Then the end of each partition's log is requested from its leader, under
 //! a number that belongs to this revision alone. Once the local replicas have applied that much, no more writes at or
 //! below the revision can appear in any of them.
+//!
+//! That request is omitted for a replica that has applied the last revision that the oracle has granted to its
+//! partition. Grants describe only the current *epoch*, which starts with each leader of the oracle and each switch of
+//! a split, so every replica needs the end of the log once per epoch.
 
 use std::collections::BTreeMap;
 
-use base::{GroupId, Revision};
+use base::{GroupId, Index, Revision};
 
 use super::End;
+use super::grants::Grants;
+use super::partition::Partition;
 
 /// A read, and the partitions that it is about.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -24,6 +30,8 @@ pub(super) struct Read<R> {
 pub(super) struct Round<R> {
     /// The oracle's response.
     pub(super) revision: Option<Revision>,
+    /// The epoch of that response, if it had grants.
+    pub(super) epoch: Option<Index>,
     /// Partitions that are not settled here, with the end of their logs if that is known.
     pub(super) unsettled: BTreeMap<GroupId, Option<End>>,
     pub(super) reads: Vec<Read<R>>,
@@ -33,8 +41,10 @@ pub(super) struct Round<R> {
 
 impl<R> Round<R> {
     pub(super) fn new(reads: Vec<Read<R>>, skipped: u32) -> Self {
-        let unsettled = reads.iter().flat_map(|read| &read.groups).map(|group| (*group, None)).collect();
-        Self { revision: None, unsettled, reads, skipped }
+        // Ranges over all partitions have equal lists.
+        let distinct = reads.chunk_by(|read, next| read.groups == next.groups);
+        let unsettled = distinct.flat_map(|equal| &equal[0].groups).map(|group| (*group, None)).collect();
+        Self { revision: None, epoch: None, unsettled, reads, skipped }
     }
 
     /// The partitions whose leaders have not responded.
@@ -49,10 +59,24 @@ impl<R> Round<R> {
         }
     }
 
+    /// Stops waiting for the partitions whose replicas have applied every command up to the revision.
+    pub(super) fn follow<W>(&mut self, partitions: &mut BTreeMap<GroupId, Partition<W>>, grants: &Grants) {
+        let Some(revision) = self.revision else { return };
+        self.unsettled.retain(|group, end| {
+            let Some(partition) = partitions.get_mut(group).filter(|it| it.is_readable(revision)) else { return true };
+            let has_reached = end.is_some_and(|end| partition.has_reached(end));
+            let Some(epoch) = self.epoch else { return !has_reached };
+            if has_reached {
+                partition.record_settled(epoch, revision);
+            }
+            // The response to a later round may have added grants above the revision.
+            !partition.has_grants(epoch, grants.last_of(*group).min(revision))
+        });
+    }
+
     /// Removes and returns the reads that can be served now.
-    pub(super) fn take_ready(&mut self, has_reached: impl Fn(GroupId, End, Revision) -> bool) -> Vec<(R, Revision)> {
+    pub(super) fn take_ready(&mut self) -> Vec<(R, Revision)> {
         let Some(revision) = self.revision else { return Vec::new() };
-        self.unsettled.retain(|group, end| !end.is_some_and(|end| has_reached(*group, end, revision)));
         let unsettled = &self.unsettled;
         let is_ready = |read: &mut Read<R>| !read.groups.iter().any(|group| unsettled.contains_key(group));
         self.reads.extract_if(.., is_ready).map(|read| (read.reader, revision)).collect()

@@ -7,6 +7,7 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 mod quiescence;
+mod reads;
 mod removal;
 mod snapshots;
 mod spread_leaders;

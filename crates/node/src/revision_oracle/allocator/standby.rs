@@ -28,7 +28,7 @@ impl Standby {
     pub(super) fn answers(&mut self, confirmed: impl Iterator<Item = Request>) -> Vec<(NodeId, Message)> {
         self.waiting.extend(confirmed.map(|request| (self.appended, request)));
         let due = self.waiting.extract_if(.., |(end, _)| *end <= self.applied || planted(Defect::StaleImportCursor));
-        due.filter(|(_, request)| request.count == 0 || planted(Defect::RevisionsWhileImporting))
+        due.filter(|(_, request)| request.count() == 0 || planted(Defect::RevisionsWhileImporting))
             .map(|(_, Request { from, number, .. })| (from, Message::Time { number, before: self.cursor }))
             .collect()
     }
