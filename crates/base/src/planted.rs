@@ -217,6 +217,12 @@ defects! {
     SessionIgnored = "L2",
     /// A recent read barrier of one partition counts for all.
     OneConfirmsAll = "L3",
+    /// A read barrier that has passed an open transaction counts for all keys.
+    KeysCompleteAll = "L4",
+    /// After a read has passed an open transaction, an eventual read of its keys returns an older revision.
+    PassedRevisionForgotten = "L5",
+    /// A read barrier that has passed an open transaction makes the state before that transaction count as recent.
+    KeysConfirmAll = "L6",
     /// A partition is missing from a merge: a remote read omits the partitions of a holder that fails.
     PartitionMissing = "V2",
     /// The cluster version is raised although some members have not announced support for it.
@@ -263,6 +269,8 @@ defects! {
     UnnamedGrantIgnored = "T20",
     /// The revision oracle records the first revision of a grant instead of the last.
     GrantAtFirstRevision = "T21",
+    /// A read of a range waits only for the open transactions that may write its first key.
+    ReadChecksFirstKey = "T22",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
     /// A request obtains its revision before its locks.

@@ -215,6 +215,11 @@ fn x15_read_past_prepared_writes_is_found() {
 }
 
 #[test]
+fn t22_range_that_waits_only_for_its_first_key_is_found() {
+    must_find(Defect::ReadChecksFirstKey, CommitProtocol::Parallel, &["O4:"]);
+}
+
+#[test]
 fn x16_watch_past_prepared_writes_is_found() {
     must_find(Defect::WatchPastPrepared, CommitProtocol::Parallel, &["W1:"]);
 }

@@ -223,7 +223,10 @@ impl Node {
                 membership::reconfigure(turn, partitioned.as_deref(), ticket, group, change);
             }
             (Request::ReadPartitions { groups }, Some(partitioned)) => {
-                partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups);
+                partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups, None);
+            }
+            (Request::ReadKeys { groups, keys }, Some(partitioned)) => {
+                partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups, Some(keys));
             }
             (Request::SkipRevisions, Some(partitioned)) => {
                 partitioned.oracle.on_skip(turn, Reader { ticket, deadline })
@@ -233,7 +236,13 @@ impl Node {
             }
             (Request::Transactions(query), Some(partitioned)) => partitioned.transactions.report(turn, ticket, query),
             (Request::EndTransaction(id), Some(partitioned)) => partitioned.transactions.end(turn, ticket, id),
-            (Request::ReadPartitions { .. } | Request::SkipRevisions | Request::Transact(_), None) => {
+            (
+                Request::ReadPartitions { .. }
+                | Request::ReadKeys { .. }
+                | Request::SkipRevisions
+                | Request::Transact(_),
+                None,
+            ) => {
                 turn.reply(ticket, Response::Refused(Refusal::NotLeader(None)));
             }
             (Request::Transactions(_) | Request::EndTransaction(_), None) => {

@@ -344,6 +344,7 @@ pub(crate) fn refused(response: &Response) -> Error {
         Response::Unknown(uncertainty) => (*uncertainty).into(),
         Response::ReadReady
         | Response::ReadReadyAt(_)
+        | Response::KeysReadyAt(..)
         | Response::Committed { .. }
         | Response::Aborted { .. }
         | Response::Transactions(_)

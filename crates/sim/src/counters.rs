@@ -113,6 +113,8 @@ counters! {
     Reads = "linearizable reads",
     /// Reads of several partitions at one revision.
     CrossPartitionReads = "reads over partitions",
+    /// Read barriers that passed an open transaction on other keys.
+    ReadsPastTransactions = "reads past open transactions",
     /// Snapshots that were saved, restored, started and compared.
     Backups = "backups restored",
     /// Snapshots that were saved while a cross-partition transaction was open.

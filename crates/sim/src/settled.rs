@@ -54,6 +54,8 @@ pub(crate) struct Settled {
     counts: BTreeMap<Index, usize>,
     /// The greatest revision at which this group was read together with others.
     read_at: Revision,
+    /// The same for reads of some keys, after which only open transactions may still commit at or below it.
+    keys_read_at: Revision,
     /// The cross-partition transactions that were committed in this group.
     committed: BTreeSet<TxnId>,
 }
@@ -62,7 +64,15 @@ impl Default for Settled {
     fn default() -> Self {
         let counts = BTreeMap::from([(Index(0), 0)]);
         let (effects, ends, committed) = (Vec::new(), Vec::new(), BTreeSet::new());
-        Self { effects, ends, closing: BTreeMap::new(), counts, read_at: Revision(0), committed }
+        Self {
+            effects,
+            ends,
+            closing: BTreeMap::new(),
+            counts,
+            read_at: Revision(0),
+            keys_read_at: Revision(0),
+            committed,
+        }
     }
 }
 
@@ -82,11 +92,12 @@ impl Settled {
         let (payload, stamp) = unstamped(payload);
         // A repeated commit has no effect.
         let committed = committed_by(&payload).filter(|(id, _)| self.committed.insert(*id));
+        let read_at = if committed.is_some() { self.read_at } else { self.read_at() };
         let stamp = stamp.or(committed.map(|(_, revision)| revision));
         self.effects.push(Effect { at, payload, stamp, outcome });
-        match stamp.filter(|stamp| *stamp <= self.read_at) {
+        match stamp.filter(|stamp| *stamp <= read_at) {
             Some(stamp) => {
-                Err(format!("a command with revision {stamp} is applied after a read at revision {}", self.read_at))
+                Err(format!("a command with revision {stamp} is applied after a read at revision {read_at}"))
             }
             None => Ok(()),
         }
@@ -102,9 +113,25 @@ impl Settled {
         }
     }
 
+    /// Like [`Self::read`], for a read that may pass open transactions. The history check judges their writes.
+    pub(crate) fn read_keys(&mut self, number: Option<usize>, revision: Revision) -> Result<(), String> {
+        self.keys_read_at = self.keys_read_at.max(revision);
+        let is_missed = |effect: &&Effect| {
+            effect.stamp.is_some_and(|stamp| stamp <= revision) && committed_by(&effect.payload).is_none()
+        };
+        match self.effects[number.unwrap_or(self.effects.len())..]
+            .iter()
+            .find(is_missed)
+            .and_then(|effect| effect.stamp)
+        {
+            Some(stamp) => Err(format!("has keys read at revision {revision} without the command at {stamp}")),
+            None => Ok(()),
+        }
+    }
+
     /// The greatest revision at which it was read.
-    pub(crate) const fn read_at(&self) -> Revision {
-        self.read_at
+    pub(crate) fn read_at(&self) -> Revision {
+        self.read_at.max(self.keys_read_at)
     }
 
     /// The group replaces a source that was read at this revision.

@@ -221,6 +221,7 @@ fn watches_over_partitions_that_get_too_much_or_too_little_are_found() {
 #[test]
 fn transactions_that_see_half_of_others_are_found() {
     hunted(Defect::ReadPastPrepared, &[FailureKind::Agreement]);
+    hunted(Defect::KeysCompleteAll, &[FailureKind::Agreement]);
     hunted(Defect::ReadLocksUntilVote, &[FailureKind::History]);
     hunted(Defect::RangeLocksFirstKey, &[FailureKind::Liveness, FailureKind::History]);
     let kinds = [FailureKind::Agreement, FailureKind::Availability, FailureKind::Liveness, FailureKind::History];

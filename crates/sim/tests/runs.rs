@@ -190,6 +190,7 @@ fn several_partitions_look_like_one_store() {
         &counters,
         &[Counter::RevisionsChecked, Counter::CrossPartitionReads, Counter::SinglePartitionReads, Counter::LocalReads],
     );
+    met(&counters, &[Counter::ReadsPastTransactions]);
     met(&counters, &[Counter::LeasesCopied, Counter::RulesAdded, Counter::RulesRefused, Counter::WritesRerouted]);
     met(&counters, &[Counter::CrossPartitionWrites, Counter::Backups, Counter::BackupsInTransactions]);
     met(&counters, &[Counter::Compactions, Counter::Sweeps, Counter::SnapshotsInstalled, Counter::MembersJoined]);

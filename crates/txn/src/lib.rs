@@ -47,4 +47,4 @@ pub use participant::{OPEN_MAX, Participant, Role, Work};
 pub use record::{Attempt, Decision, Lookup, Outcome, Progress, Record, Status, Store, Vote};
 pub use summary::Summary;
 pub use transaction::{Age, CommitProtocol, NotATxn, PARTICIPANTS_MAX, Txn, TxnId, UnknownProtocol};
-pub use visibility::{complete_to, is_readable};
+pub use visibility::{OpenWrites, complete_to, is_readable};

@@ -551,7 +551,7 @@ impl State {
                         self.send(at, To::Node(to), Message::Settled { number, group, end })?;
                     }
                 }
-                Action::Readable(read, revision) => self.serve(at, read, revision)?,
+                Action::Readable(read, _, revision) => self.serve(at, read, revision)?,
             }
         }
         self.confirm(at);

@@ -23,6 +23,11 @@ fn both(node: usize) -> Request {
     request(node, &[(0, part(&[(0, 1)], &[0])), (1, part(&[(0, 1)], &[0]))])
 }
 
+/// Reads a range of keys in each of two partitions.
+fn read(from: u8, to: u8) -> Request {
+    request(0, &[(0, part(&[(from, to)], &[])), (1, part(&[(from, to)], &[]))])
+}
+
 fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Budget) -> Config {
     Config {
         name: format!("{protocol}-{name}"),
@@ -61,6 +66,7 @@ pub fn small(protocol: CommitProtocol) -> Vec<Config> {
         search("duplicates", vec![both(0)], Budget { recoveries: 1, duplicates: 1, ..NOTHING }, recovered),
         search("forgets", vec![both(0)], Budget { forgets: 2, duplicates: 1, ..NOTHING }, &[Committed, Forgotten]),
         search("conflict", vec![both(0), both(1)], NOTHING, &[Committed]),
+        search("reads", vec![both(0), read(0, 2), read(1, 2)], NOTHING, &[Committed, Situation::Read]),
     ]
 }
 

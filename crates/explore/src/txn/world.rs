@@ -490,13 +490,13 @@ impl State {
 
     fn is_readable(&self, config: &Config, read: &Reading) -> bool {
         let super::Request { node, parts } = &config.requests[usize::from(read.request)];
-        parts.iter().all(|(group, _)| {
+        parts.iter().all(|(group, part)| {
             let replica = &self.nodes[*node].replicas[*group];
             let top = self.history[*group].0[replica.applied - 1].top;
             let has_reached = |(ballot, end): (Ballot, usize)| replica.applied >= end || top > ballot;
-            let revision = Revision(read.revision);
-            read.ends[*group].is_some_and(has_reached)
-                && txn::is_readable(replica.participant.first_prepared(), revision)
+            let records = self.partition_state(*node, *group).records.values().map(AsRef::as_ref);
+            let open = txn::OpenWrites::of_records(Revision(read.revision), records);
+            read.ends[*group].is_some_and(has_reached) && !open.overlaps(&part.footprint().shared)
         })
     }
 

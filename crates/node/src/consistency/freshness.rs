@@ -1,10 +1,13 @@
 //! Tracks how recent the local state is, and so whether a read may use it without contacting another node.
 //!
-//! Invariant: no more writes will appear in the requested partitions at or below a revision that [`Freshness::plan`]
+//! Invariant: no more writes will appear in the requested keys at or below a revision that [`Freshness::plan`]
 //! returns.
 //!
 //! Age needs no synchronized clocks. A read barrier delivers every write that was acknowledged before it was
 //! *requested*, so the state is no older than that moment on this node's monotonic clock.
+//!
+//! A read barrier for some keys may pass open transactions. Their partitions are then complete at its revision only for
+//! the keys that they cannot write, until they finish.
 //!
 //! Replicas come and go. A new one is not tracked, and so serves nothing, until a read barrier has shown it to be
 //! complete. What a deleted one may have returned becomes a lower bound for reads from other holders.
@@ -15,11 +18,13 @@
 //! later linearizable read must not return an older revision.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant, Revision};
 use mvcc::State;
+use txn::{OpenWrites, Span};
 
 use super::Consistency;
 use crate::revision_oracle::Frontier;
@@ -45,12 +50,31 @@ pub enum Plan {
 struct Partition {
     /// Nothing will appear at or below this revision.
     complete_to: Revision,
+    /// Only these keys can still change at or below this revision.
+    passed: Option<(Revision, Arc<OpenWrites>)>,
     /// The last write that this node has acknowledged. Reads may not show it yet.
     told: Revision,
     /// When the last completed read barrier was requested.
     confirmed: Option<Instant>,
+    /// A revision that is no lower than the result of that barrier.
+    confirmed_to: Revision,
     /// When the host was last told to refresh.
     refreshed: Option<Instant>,
+}
+
+impl Partition {
+    /// The revision up to which these keys are complete, or all keys.
+    fn readable_to(&self, keys: Option<&[Span]>) -> Revision {
+        let passed = self.passed.as_ref().filter(|(_, open)| keys.is_some_and(|keys| !open.overlaps(keys)));
+        passed.map_or(self.complete_to, |(revision, _)| self.complete_to.max(*revision))
+    }
+
+    /// Counts a barrier for all keys if the transactions that it has passed have finished.
+    fn maybe_complete(&mut self) {
+        let has_finished = |open: &OpenWrites| open.last_prepared() <= self.complete_to;
+        let finished = self.passed.take_if(|(_, open)| has_finished(open) || planted(Defect::KeysCompleteAll));
+        self.complete_to = finished.map_or(self.complete_to, |(revision, _)| self.complete_to.max(revision));
+    }
 }
 
 /// How recent the state of each local partition is.
@@ -161,7 +185,10 @@ impl Freshness {
     /// replicas that are not readable yet, and groups that keys are not routed to.
     pub fn applied(&mut self, group: GroupId, revisions: &[Revision], state: &State) {
         let visible = self.visible(state);
-        self.raise(&[group], |partition| &mut partition.complete_to, visible.revision);
+        if let Some(partition) = self.partitions.get_mut(&group) {
+            partition.complete_to = partition.complete_to.max(visible.revision);
+            partition.maybe_complete();
+        }
         if group == GroupId::META {
             return;
         }
@@ -219,9 +246,34 @@ impl Freshness {
         }
     }
 
+    /// Like [`Self::passed`], for a barrier that has passed open transactions; see [`crate::Response::KeysReadyAt`].
+    pub fn passed_keys(&mut self, groups: &[GroupId], revision: Revision, open: &[(GroupId, Arc<OpenWrites>)]) {
+        for group in groups {
+            let Some(partition) = self.partitions.get_mut(group) else { continue };
+            match open.iter().find(|(with_open, _)| with_open == group) {
+                None => partition.complete_to = partition.complete_to.max(revision),
+                Some(_) if partition.passed.as_ref().is_some_and(|(known, _)| *known > revision) => {}
+                Some((_, writes)) => partition.passed = Some((revision, Arc::clone(writes))),
+            }
+            partition.maybe_complete();
+        }
+        self.record_returned(groups, revision);
+    }
+
+    /// A read returns a revision that is not complete for all keys. Eventual reads of the others must not fall behind.
+    fn record_returned(&mut self, groups: &[GroupId], revision: Revision) {
+        match groups.len() == self.partition_count {
+            _ if planted(Defect::PassedRevisionForgotten) => {}
+            true => self.told(groups, revision),
+            false => groups.chunks(1).for_each(|group| self.told(group, revision)),
+        }
+    }
+
     /// A read barrier of these groups that was requested at `asked_at` has been passed.
     pub fn confirmed(&mut self, groups: &[GroupId], asked_at: Instant) {
         self.raise(groups, |partition| &mut partition.confirmed, Some(asked_at));
+        let revision = self.readable_to(groups, Some(&[]));
+        self.raise(groups, |partition| &mut partition.confirmed_to, revision);
     }
 
     /// A write to these groups at this revision was acknowledged to a client.
@@ -253,17 +305,35 @@ impl Freshness {
     /// The revision up to which the local replicas of these partitions are complete; 0 if one is not tracked.
     #[must_use]
     pub fn complete_to(&self, groups: &[GroupId]) -> Revision {
-        let of = |group| self.partitions.get(group).map(|known| known.complete_to.max(self.frontier.complete_to()));
+        self.readable_to(groups, None)
+    }
+
+    /// Like [`Self::complete_to`], but only for `keys` if they are given.
+    #[must_use]
+    pub fn readable_to(&self, groups: &[GroupId], keys: Option<&[Span]>) -> Revision {
+        let frontier = self.frontier.complete_to();
+        let of = |group| self.partitions.get(group).map(|known| known.readable_to(keys).max(frontier));
         groups.iter().map(of).min().flatten().unwrap_or_default()
     }
 
-    /// How to serve a read of these partitions. `named` is the highest revision that the request asks for, or 0.
-    pub fn plan(&mut self, now: Instant, groups: &[GroupId], level: Consistency, named: Revision) -> Plan {
+    /// How to serve a read of these partitions, or of some of their keys. `named` is the highest revision that the
+    /// request asks for, or 0.
+    pub fn plan(
+        &mut self,
+        now: Instant,
+        groups: &[GroupId],
+        keys: Option<&[Span]>,
+        level: Consistency,
+        named: Revision,
+    ) -> Plan {
         let least = match level {
             Consistency::Strong => return Plan::Barrier,
             _ if !self.tracks(groups) => return Plan::Barrier,
             Consistency::Bounded(age_max) if self.age(now, groups) >= age_max && !planted(Defect::AgeIgnored) => {
                 return Plan::Barrier;
+            }
+            Consistency::Bounded(_) if !planted(Defect::KeysConfirmAll) => {
+                groups.iter().map(|group| self.partitions[group].confirmed_to).min().unwrap_or_default()
             }
             Consistency::Session(least) if !planted(Defect::SessionIgnored) => least,
             Consistency::Bounded(_) | Consistency::Session(_) | Consistency::Snapshot => Revision::default(),
@@ -273,17 +343,28 @@ impl Freshness {
             },
         };
         let of = || groups.iter().map(|group| &self.partitions[group]);
-        let lowest = of().map(|partition| partition.complete_to).min().unwrap_or_default();
+        let lowest = of().map(|partition| partition.readable_to(keys)).min().unwrap_or_default();
         // Until the first read barrier after a start, one idle partition would make the store look as old as it is.
-        if self.frontier.complete_to().0 == 0 && of().any(|partition| partition.complete_to > lowest) {
+        if self.frontier.complete_to().0 == 0 && of().any(|partition| partition.readable_to(keys) > lowest) {
             return Plan::Barrier;
         }
         let revision = lowest.max(self.frontier.complete_to());
         if revision < least.max(named) {
-            return Plan::Behind;
+            // A barrier passes the transactions that do not write the keys, however long they stay open.
+            let can_pass = keys.is_some() && groups.iter().all(|group| self.applied_to(*group) >= least.max(named));
+            return if can_pass { Plan::Barrier } else { Plan::Behind };
+        }
+        if of().any(|partition| partition.passed.is_some() && partition.complete_to < revision) {
+            self.record_returned(groups, revision);
         }
         let refresh = matches!(level, Consistency::Bounded(age_max) if self.maybe_refresh(now, groups, age_max / 2));
         Plan::Local { revision, refresh }
+    }
+
+    /// A revision up to which a tracked partition lacks only the writes of open transactions.
+    fn applied_to(&self, group: GroupId) -> Revision {
+        let newest = self.states.get(&group).map(|state| self.capped(state.newest())).unwrap_or_default();
+        newest.max(self.frontier.reached()).max(self.partitions[&group].readable_to(Some(&[])))
     }
 
     /// Whether all these groups are readable. Nothing is known about any other group.
@@ -350,7 +431,7 @@ mod tests {
     }
 
     fn check(freshness: &mut Freshness, ms: u64, groups: &[GroupId], level: Consistency, expected: Plan) {
-        assert_eq!(freshness.plan(at(ms), groups, level, Revision(0)), expected, "{level:?} at {ms} ms");
+        assert_eq!(freshness.plan(at(ms), groups, None, level, Revision(0)), expected, "{level:?} at {ms} ms");
     }
 
     #[test]
@@ -360,7 +441,7 @@ mod tests {
         check(freshness, 0, ONE, session, local(7, false));
         check(freshness, 0, TWO, session, Plan::Behind);
         check(freshness, 0, BOTH, Consistency::Eventual, local(5, false));
-        assert_eq!(freshness.plan(at(0), BOTH, Consistency::Snapshot, Revision(6)), Plan::Behind);
+        assert_eq!(freshness.plan(at(0), BOTH, None, Consistency::Snapshot, Revision(6)), Plan::Behind);
         apply(freshness, 2, 6);
         check(freshness, 0, TWO, session, local(7, false));
         check(freshness, 0, TWO, Consistency::Strong, Plan::Barrier);

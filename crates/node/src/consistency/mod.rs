@@ -4,6 +4,8 @@
 //! weakened: if the local state is not known to meet it, the read passes a read barrier like a strong one, or fails.
 
 mod freshness;
+#[cfg(test)]
+mod open_transaction_tests;
 
 use std::fmt;
 use std::str::FromStr;

@@ -2,6 +2,7 @@
 //!
 //! - `oracle_driver`: gets revisions from the leader of group 0 for writes and cross-partition reads.
 //! - `transactions`: locks and cross-partition transactions.
+//! - `read_gate`: reads wait for the open transactions that may write their keys.
 //! - `lease_copies`: leases with keys in several partitions.
 //! - `quiescence`: idle partitions stop their heartbeats.
 //! - `pings`: failure detection between nodes whose partitions are idle.
@@ -23,6 +24,7 @@ mod lease_copies;
 mod oracle_driver;
 mod pings;
 mod quiescence;
+mod read_gate;
 mod transactions;
 
 use base::{GroupId, Instant};

@@ -12,6 +12,7 @@ use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
 use mvcc::cross_partition::Part;
 use mvcc::{Command, LeaseCheckpoint};
 
+use super::read_gate::{Barrier, ReadGate};
 use super::transactions::Transactions;
 use crate::group::{Groups, Pace, Queued, Reader};
 use crate::protocol::{Effect, KeyStatus, PeerMessage, ReplyTo, Response};
@@ -54,8 +55,8 @@ type Returned = Vec<(GroupId, Queued)>;
 /// The oracle's state machine, with its timers and its view of the logs.
 #[derive(Debug)]
 pub(crate) struct OracleDriver {
-    oracle: RevisionOracle<Write, Reader>,
-    actions: Vec<Action<Write, Reader>>,
+    oracle: RevisionOracle<Write, Barrier>,
+    actions: Vec<Action<Write, Barrier>>,
     /// One pace for all partitions, so that their commands share a request for revisions and a disk write.
     pace: Pace,
     /// Reads do not wait for the disk writes of commands, but join a request for those if it is due first.
@@ -71,8 +72,9 @@ pub(crate) struct OracleDriver {
     /// origin up to there, and its last revision.
     unapplied: BTreeMap<GroupId, VecDeque<(Index, Ballot, Option<Revision>)>>,
     auth: AuthIndex,
+    gate: ReadGate,
     /// Reads whose partitions are settled, each with the index that group 0 must apply before it is authorized.
-    settled: VecDeque<(Index, Reader, Revision)>,
+    settled: VecDeque<(Index, Reader, Response)>,
 }
 
 impl OracleDriver {
@@ -91,6 +93,7 @@ impl OracleDriver {
             waiting_bytes: 0,
             unapplied: BTreeMap::new(),
             auth: AuthIndex::default(),
+            gate: ReadGate::default(),
             settled: VecDeque::new(),
         };
         groups.iter().for_each(|group| driver.on_installed(group.id, group.replica.mark()));
@@ -113,7 +116,9 @@ impl OracleDriver {
                 turn.effects.push(queued.reply.refused(Refusal::NotLeader(None)));
             }
         }
-        for reader in readers {
+        self.gate.on_changed(group, None);
+        let blocked = self.gate.take(|_, groups| groups.contains(&group));
+        for Barrier { reader, .. } in readers.into_iter().chain(blocked) {
             turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
         }
     }
@@ -138,13 +143,19 @@ impl OracleDriver {
         self.oracle.write(group, write);
     }
 
-    /// Starts a cross-partition read.
-    pub(crate) fn on_read(&mut self, turn: &mut Turn, reader: Reader, groups: Vec<GroupId>) {
+    /// Starts a read of these partitions, or of some of their keys.
+    pub(crate) fn on_read(
+        &mut self,
+        turn: &mut Turn,
+        reader: Reader,
+        groups: Vec<GroupId>,
+        keys: Option<Vec<txn::Span>>,
+    ) {
         if groups.iter().any(|id| *id == GroupId::META || turn.groups.get(*id).is_none()) {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
         }
         self.read_pace.wait(turn.now);
-        self.oracle.read(reader, groups);
+        self.oracle.read(Barrier { reader, keys }, groups);
     }
 
     /// Whether a command for a partition goes into the log without a revision. On a standby, which issues none, that
@@ -163,7 +174,7 @@ impl OracleDriver {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotReady));
         }
         self.read_pace.wait(turn.now);
-        self.oracle.skip(reader);
+        self.oracle.skip(Barrier { reader, keys: None });
     }
 
     pub(crate) fn on_message(&mut self, turn: &Turn, from: NodeId, promised: Ballot, auth: Index, message: Message) {
@@ -241,9 +252,9 @@ impl OracleDriver {
         self.oracle.applied(group, mark.position.index, mark.max_origin);
     }
 
-    /// Records the lowest revision at which a transaction is open in a partition. Reads from there on must wait.
+    /// Records the lowest revision at which a transaction is open in a partition. Must be called whenever one finishes.
     pub(super) fn set_first_prepared(&mut self, group: GroupId, first: Option<Revision>) {
-        self.oracle.prepared(group, first);
+        self.gate.on_changed(group, first);
     }
 
     /// Whether a request for revisions is in flight for a partition.
@@ -252,11 +263,11 @@ impl OracleDriver {
     }
 
     pub(super) fn has_waiters(&self) -> bool {
-        !self.oracle.is_idle() || !self.settled.is_empty()
+        !self.oracle.is_idle() || !self.gate.is_empty() || !self.settled.is_empty()
     }
 
     pub(super) fn waits_for_apply(&self) -> bool {
-        self.oracle.has_reads() || !self.settled.is_empty()
+        self.oracle.has_reads() || !self.gate.is_empty() || !self.settled.is_empty()
     }
 
     /// When the next request for revisions is due.
@@ -278,7 +289,8 @@ impl OracleDriver {
         let now = turn.now;
         let is_expired = |write: &Write| matches!(write, Write::Client(queued) if queued.deadline <= now);
         let mut dropped = self.take_writes(transactions, is_expired);
-        for reader in self.oracle.take_reads(|reader| reader.deadline <= now) {
+        let unsettled = self.oracle.take_reads(|barrier| barrier.reader.deadline <= now);
+        for Barrier { reader, .. } in unsettled.into_iter().chain(self.gate.take(|reader, _| reader.deadline <= now)) {
             turn.reply(reader.ticket, Response::TimedOut);
         }
         while let Some((_, reader, _)) = self.settled.pop_front_if(|(_, reader, _)| reader.deadline <= now) {
@@ -372,7 +384,7 @@ impl OracleDriver {
         loop {
             self.oracle.advance(&mut self.actions);
             if self.actions.is_empty() {
-                return;
+                break;
             }
             for action in std::mem::take(&mut self.actions) {
                 match action {
@@ -382,10 +394,14 @@ impl OracleDriver {
                         returned.extend(unproposed.map(|write| (group, write)));
                     }
                     Action::ReportEnd { to, number, group } => self.report_end(turn, to, number, group),
-                    Action::Readable(reader, revision) => self.settled.push_back((self.auth.get(), reader, revision)),
+                    Action::Readable(barrier, groups, revision) => self.gate.arrive(barrier, groups, revision),
                 }
             }
         }
+        self.gate.release(
+            |group, revision| transactions.open_writes(group, revision),
+            |reader, response| self.settled.push_back((self.auth.get(), reader, response)),
+        );
     }
 
     /// Sends a message, or delivers it at once if it is for this node.
@@ -477,8 +493,8 @@ impl OracleDriver {
     /// Responds to the settled reads whose auth index group 0 has applied.
     pub(super) fn release_reads(&mut self, turn: &mut Turn) {
         let Some(applied) = turn.groups.get(GroupId::META).map(|meta| meta.applied) else { return };
-        while let Some((_, reader, revision)) = self.settled.pop_front_if(|(needed, ..)| *needed <= applied) {
-            turn.reply(reader.ticket, Response::ReadReadyAt(revision));
+        while let Some((_, reader, response)) = self.settled.pop_front_if(|(needed, ..)| *needed <= applied) {
+            turn.reply(reader.ticket, response);
         }
     }
 }

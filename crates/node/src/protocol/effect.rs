@@ -81,6 +81,8 @@ pub enum Response {
     ReadReady,
     /// The local state of all requested groups is recent enough: read them now, at this revision.
     ReadReadyAt(Revision),
+    /// The requested keys can be read now, at this revision. Open transactions may still write the listed keys there.
+    KeysReadyAt(Revision, Vec<(GroupId, Arc<txn::OpenWrites>)>),
     /// The cross-partition transaction has committed.
     Committed {
         /// The revision of all its writes.

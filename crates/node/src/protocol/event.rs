@@ -44,6 +44,14 @@ pub enum Request {
         /// Partitions that this node holds. If there are none, the response is the oracle's current revision.
         groups: Vec<GroupId>,
     },
+    /// [`Request::ReadPartitions`] for some keys: it waits only for the open transactions that may write one of them.
+    /// If it passes others, the response is [`crate::Response::KeysReadyAt`].
+    ReadKeys {
+        /// Partitions that this node holds.
+        groups: Vec<GroupId>,
+        /// The keys.
+        keys: Vec<txn::Span>,
+    },
     /// Allocate [`crate::revision_oracle::SKIPPED`] revisions that no write gets. The response is
     /// [`crate::Response::ReadReadyAt`] with the last of them, which is the revision of a partition that is founded
     /// again. Requires several partitions, and is refused on a standby.

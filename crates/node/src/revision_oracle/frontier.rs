@@ -52,6 +52,11 @@ impl Frontier {
         self.open.values().copied().fold(Revision(self.reached), Revision::min)
     }
 
+    /// Only open transactions can still write at or below this revision.
+    pub(crate) const fn reached(&self) -> Revision {
+        Revision(self.reached)
+    }
+
     /// The first revision that is missing although a later one is applied.
     #[must_use]
     pub fn gap(&self) -> Option<Revision> {

@@ -88,8 +88,8 @@ pub enum Action<W, R> {
         /// The group.
         group: GroupId,
     },
-    /// All partitions of this read can be read here, at this revision.
-    Readable(R, Revision),
+    /// The partitions of this read have applied every command up to this revision here.
+    Readable(R, Vec<GroupId>, Revision),
 }
 
 /// A node's part in the oracle. `W` is a command that waits for its revision, `R` a read that waits for its own.
@@ -264,14 +264,6 @@ impl<W, R> RevisionOracle<W, R> {
     #[must_use]
     pub fn is_requesting_for(&self, group: GroupId) -> bool {
         self.partitions.get(&group).is_some_and(Partition::is_requesting)
-    }
-
-    /// The lowest revision at which a transaction has prepared in a partition and is not over, in what is applied here:
-    /// it may still write there, so reads from that revision on wait.
-    pub fn prepared(&mut self, group: GroupId, first: Option<Revision>) {
-        if let Some(partition) = self.partitions.get_mut(&group) {
-            partition.prepared(first);
-        }
     }
 
     /// Whether a read waits for more to be applied here.
@@ -459,7 +451,7 @@ impl<W, R> RevisionOracle<W, R> {
         self.rounds.retain(|_, round| {
             round.follow(&mut self.partitions, &self.grants);
             let ready = round.take_ready().into_iter();
-            actions.extend(ready.map(|(reader, revision)| Action::Readable(reader, revision)));
+            actions.extend(ready.map(|(read, revision)| Action::Readable(read.reader, read.groups, revision)));
             !round.reads.is_empty()
         });
     }

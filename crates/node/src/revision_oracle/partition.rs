@@ -54,8 +54,6 @@ pub(super) struct Partition<W> {
     applied_to: Revision,
     /// The last epoch of grants in which this replica has reached an end that a leader reported.
     settled_in: Option<Index>,
-    /// The lowest revision at which a transaction is open.
-    prepared: Option<Revision>,
 }
 
 impl<W> Partition<W> {
@@ -69,7 +67,6 @@ impl<W> Partition<W> {
             applied: End { ballot: Ballot::ZERO, index: Index(0) },
             applied_to: Revision(0),
             settled_in: None,
-            prepared: None,
         }
     }
 
@@ -148,10 +145,6 @@ impl<W> Partition<W> {
         self.asked.is_some()
     }
 
-    pub(super) fn prepared(&mut self, first: Option<Revision>) {
-        self.prepared = first;
-    }
-
     /// Whether no command is in here.
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.asked.is_none()
@@ -222,11 +215,6 @@ impl<W> Partition<W> {
     pub(super) fn has_grants(&self, epoch: Index, last: Revision) -> bool {
         let is_settled = self.settled_in.is_some_and(|known| known >= epoch || planted(Defect::EarlierEpochTrusted));
         is_settled && self.applied_to >= last
-    }
-
-    /// Whether no transaction can write at `revision` or below any more.
-    pub(super) fn is_readable(&self, revision: Revision) -> bool {
-        txn::is_readable(self.prepared, revision)
     }
 
     /// Whether this replica has applied everything that the leader of `end` had in its log. Once an entry of a later

@@ -1,8 +1,8 @@
 //! Cross-partition reads, which read all their partitions at one revision.
 //!
 //! Invariant: the revision is obtained first. Then the end of each partition's log is requested from its leader, under
-//! a number that belongs to this revision alone. Once the local replicas have applied that much, no more writes at or
-//! below the revision can appear in any of them.
+//! a number that belongs to this revision alone. Once the local replicas have applied that much, only their open
+//! transactions can still write at or below the revision; see `partitioned::read_gate`.
 //!
 //! That request is omitted for a replica that has applied the last revision that the oracle has granted to its
 //! partition. Grants describe only the current *epoch*, which starts with each leader of the oracle and each switch of
@@ -63,7 +63,7 @@ impl<R> Round<R> {
     pub(super) fn follow<W>(&mut self, partitions: &mut BTreeMap<GroupId, Partition<W>>, grants: &Grants) {
         let Some(revision) = self.revision else { return };
         self.unsettled.retain(|group, end| {
-            let Some(partition) = partitions.get_mut(group).filter(|it| it.is_readable(revision)) else { return true };
+            let Some(partition) = partitions.get_mut(group) else { return true };
             let has_reached = end.is_some_and(|end| partition.has_reached(end));
             let Some(epoch) = self.epoch else { return !has_reached };
             if has_reached {
@@ -75,10 +75,10 @@ impl<R> Round<R> {
     }
 
     /// Removes and returns the reads that can be served now.
-    pub(super) fn take_ready(&mut self) -> Vec<(R, Revision)> {
+    pub(super) fn take_ready(&mut self) -> Vec<(Read<R>, Revision)> {
         let Some(revision) = self.revision else { return Vec::new() };
         let unsettled = &self.unsettled;
         let is_ready = |read: &mut Read<R>| !read.groups.iter().any(|group| unsettled.contains_key(group));
-        self.reads.extract_if(.., is_ready).map(|read| (read.reader, revision)).collect()
+        self.reads.extract_if(.., is_ready).map(|read| (read, revision)).collect()
     }
 }

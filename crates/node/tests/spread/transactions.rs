@@ -97,6 +97,37 @@ fn a_coordinator_that_restarts_before_its_prepare_is_applied_holds_up_no_read() 
 }
 
 #[test]
+fn a_stuck_transaction_delays_only_reads_of_the_keys_that_it_may_write() {
+    let mut cluster = granted(2);
+    cluster.deaf = Some(partition(2));
+    cluster.request(NodeId(1), both("locked", ALWAYS));
+    cluster.run_for(seconds(1) / 4);
+    let write = cluster.propose(NodeId(1), partition(1), &put("free", LeaseId(0)));
+    let Answer::Applied(written) = cluster.answered(write) else { panic!("the put has failed") };
+
+    let read = |span| Request::ReadKeys { groups: vec![partition(1)], keys: vec![span] };
+    let (locked, mut delayed) = (txn::Span::Key("locked".into()), Vec::new());
+    for on in cluster.ids() {
+        let whole = Request::ReadPartitions { groups: vec![partition(1)] };
+        let requests = [whole, read(locked.clone()), read(txn::Span::Range("a".into(), None))];
+        delayed.extend(requests.map(|request| cluster.request(on, request)));
+        let free = cluster.request(on, read(txn::Span::Range("a".into(), Some("locked".into()))));
+        let Answer::Node(Response::KeysReadyAt(revision, open)) = cluster.answered(free) else {
+            panic!("the read on {on} has not passed the transaction")
+        };
+        assert!(revision >= written.revision, "{revision} misses {}", written.revision);
+        assert!(open[0].1.overlaps(std::slice::from_ref(&locked)), "{open:?}");
+    }
+    cluster.run_for(seconds(1));
+    assert!(delayed.iter().all(|ticket| cluster.answer(*ticket).is_none()));
+
+    cluster.deaf = None;
+    for ticket in delayed {
+        assert!(matches!(cluster.answered(ticket), Answer::Node(Response::ReadReadyAt(_))));
+    }
+}
+
+#[test]
 fn transactions_are_forgotten_as_fast_as_they_come() {
     let mut cluster = granted(2);
     for key in 0..1100 {

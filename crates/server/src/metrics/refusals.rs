@@ -66,6 +66,7 @@ impl Reason {
             Response::Unknown(_) | Response::Done | Response::Lease(_) => None,
             Response::ReadReady
             | Response::ReadReadyAt(_)
+            | Response::KeysReadyAt(..)
             | Response::Committed { .. }
             | Response::Aborted { .. }
             | Response::Transactions(_) => None,

@@ -115,8 +115,25 @@ impl NodeClient {
     /// Returns a revision up to which the local replicas of these partitions are complete, and which includes
     /// everything that was acknowledged before the call.
     pub(crate) async fn read_barrier(&self, groups: Vec<GroupId>, on_learner: OnLearner) -> Result<Revision, Error> {
-        let request = Request::ReadPartitions { groups: groups.clone() };
+        self.barrier(groups, None, on_learner).await
+    }
+
+    /// Like [`Self::read_barrier`], but if `keys` are given, only those are complete.
+    pub(super) async fn barrier(
+        &self,
+        groups: Vec<GroupId>,
+        keys: Option<Vec<txn::Span>>,
+        on_learner: OnLearner,
+    ) -> Result<Revision, Error> {
+        let request = match keys {
+            Some(keys) => Request::ReadKeys { groups: groups.clone(), keys },
+            None => Request::ReadPartitions { groups: groups.clone() },
+        };
         match self.call(request, on_learner).await?.ok_or_else(errors::stopped)? {
+            Answer::Node(Response::KeysReadyAt(revision, open)) => {
+                self.stores.completed_keys(&groups, revision, &open);
+                Ok(revision)
+            }
             Answer::Node(Response::ReadReadyAt(revision)) => {
                 self.stores.completed(&groups, revision);
                 Ok(revision)

@@ -15,7 +15,6 @@ use mvcc::{
 };
 use node::consistency::{Consistency, Recency};
 use node::remote::read::{Host as _, Snapshot, Stream, Subject};
-use node::routing;
 
 use super::authorizer::Verdict;
 use super::remote_read::ReadHost;
@@ -151,7 +150,7 @@ impl Reader {
             serializable: txn.is_serializable(),
             revision: txn.latest_asked_for(),
         };
-        let Some(view) = self.views.open(|routing| routing::of_txn(routing, txn), recency).await? else {
+        let Some(view) = self.views.open(Some(Subject::Txn(txn)), recency).await? else {
             return boxed(self.remote_txn(context, txn, recency)).await;
         };
         let verdict = self.authorizer.allow(context, || txn.needs()).await?;
@@ -301,7 +300,7 @@ impl Reader {
         request: &'a RangeRequest,
         recency: Recency,
     ) -> impl Future<Output = Result<Option<ReadView>, Error>> + use<'a> {
-        self.views.open(move |routing| routing.reach(&request.key, &request.range_end, request.revision), recency)
+        self.views.open(Some(Subject::Range(request)), recency)
     }
 
     async fn remote_range(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {

@@ -120,6 +120,10 @@ impl Host for ReadHost {
         self.member.stores.freshness(|freshness| freshness.complete_to(partitions))
     }
 
+    fn readable_to(&self, partitions: &[GroupId], keys: &[txn::Span]) -> Revision {
+        self.member.stores.freshness(|freshness| freshness.readable_to(partitions, Some(keys)))
+    }
+
     fn frontier(&self) -> Revision {
         self.member.stores.complete_to()
     }
@@ -152,6 +156,10 @@ impl Host for ReadHost {
 
     async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
         self.member.node.read_barrier(partitions, self.on_learner).await
+    }
+
+    async fn key_barrier(&self, partitions: Vec<GroupId>, keys: Vec<txn::Span>) -> Result<Revision, Error> {
+        self.member.node.barrier(partitions, Some(keys), self.on_learner).await
     }
 
     async fn run(&self, view: Joined, query: Query) -> Result<Result<Found, ReadError>, Error> {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use base::Revision;
 use mvcc::Reject;
 use node::consistency::{Consistency, Plan, Recency};
-use node::routing::Routing;
+use node::remote::read::Subject;
 use placement::Reach;
 use tokio::time::Instant;
 
@@ -35,6 +35,18 @@ const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
 const REPLICATION_TIMEOUT: Duration = Duration::from_millis(50);
 /// The maximum number of attempts for a read whose revision is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
+
+/// What a view must show.
+#[derive(Clone)]
+struct Scope {
+    reach: Reach,
+    /// If present, the view may lack the writes of open transactions to other keys.
+    keys: Option<Vec<txn::Span>>,
+}
+
+impl Scope {
+    const ALL: Self = Self { reach: Reach::All, keys: None };
+}
 
 /// Opens views for reads.
 #[derive(Clone)]
@@ -57,23 +69,22 @@ impl Views {
         }
     }
 
-    /// Opens a view of the partitions that `reach_of` selects, using a routing table that is recent enough for the
-    /// read. Returns `None` if one of them is remote, so that the read needs [`RemoteReads`].
-    pub(super) async fn open(
-        &self,
-        reach_of: impl Fn(&Routing) -> Reach,
-        recency: Recency,
-    ) -> Result<Option<ReadView>, Error> {
+    /// Opens a view for the keys of `subject`, or for all keys, using a routing table that is recent enough for the
+    /// read. Returns `None` if one of its partitions is remote, so that the read needs [`RemoteReads`].
+    pub(super) async fn open(&self, subject: Option<Subject<'_>>, recency: Recency) -> Result<Option<ReadView>, Error> {
         loop {
             let layout = self.stores.layout();
-            let reach = match &layout {
-                Layout::Single => Reach::All,
-                Layout::Partitioned(routing) => reach_of(routing),
+            let scope = match (&layout, subject) {
+                (Layout::Partitioned(routing), Some(subject)) => {
+                    Scope { reach: subject.reach(routing), keys: Some(subject.keys()) }
+                }
+                (Layout::Single, _) | (Layout::Partitioned(_), None) => Scope::ALL,
             };
+            let reach = scope.reach;
             if self.remote.is_needed(&layout, reach) {
                 return self.check(recency).map(|()| None);
             }
-            let view = match self.open_in(&layout, reach, recency).await {
+            let view = match self.open_in(&layout, &scope, recency).await {
                 // A partition has been split, or a replica has left this member in the meantime.
                 Err(_) if self.stores.epoch() != layout.epoch() || self.remote.has_lost_any(&layout, reach) => continue,
                 view => Some(view?),
@@ -96,7 +107,7 @@ impl Views {
     /// Waits until reads at any consistency level on this member include everything up to a revision.
     pub(super) async fn catch_up(&self, revision: Revision) -> Result<(), Error> {
         let attempt = || async move {
-            match self.open(|_| Reach::All, Recency::at(Consistency::Session(revision))).await {
+            match self.open(None, Recency::at(Consistency::Session(revision))).await {
                 // The replicas have the revision, and whatever serves the keys of a sealed one later has it too.
                 Ok(_) | Err(Error::Rejected(Reject::Moved)) => {}
                 Err(error) => return Err(error),
@@ -126,7 +137,7 @@ impl Views {
 
     /// A view of all keys, which needs no routing.
     pub(super) async fn open_all(&self, recency: Recency) -> Result<ReadView, Error> {
-        self.open_in(&self.stores.layout(), Reach::All, recency).await
+        self.open_in(&self.stores.layout(), &Scope::ALL, recency).await
     }
 
     /// Waits until a read of all keys could be served at `level`.
@@ -136,14 +147,14 @@ impl Views {
 
     /// A view of all keys that includes everything that any member acknowledged before the call.
     pub(crate) async fn latest(&self) -> Result<ReadView, Error> {
-        self.latest_in(&self.stores.layout(), Reach::All, OnLearner::Reject).await
+        self.latest_in(&self.stores.layout(), &Scope::ALL, OnLearner::Reject).await
     }
 
     /// A view of all keys at one revision. A single partition is read without contacting the leader, as in etcd.
     pub(super) async fn complete(&self) -> Result<ReadView, Error> {
         match self.stores.layout() {
             Layout::Single => Ok(ReadView::Meta),
-            layout @ Layout::Partitioned(_) => self.latest_in(&layout, Reach::All, OnLearner::Reject).await,
+            layout @ Layout::Partitioned(_) => self.latest_in(&layout, &Scope::ALL, OnLearner::Reject).await,
         }
     }
 
@@ -158,13 +169,13 @@ impl Views {
         Ok(())
     }
 
-    async fn open_in(&self, layout: &Layout, reach: Reach, recency: Recency) -> Result<ReadView, Error> {
+    async fn open_in(&self, layout: &Layout, scope: &Scope, recency: Recency) -> Result<ReadView, Error> {
         self.check(recency)?;
         if let Some(level) = recency.level {
-            return Box::pin(self.at_level(layout, reach, level, recency.revision, OnLearner::Serve)).await;
+            return Box::pin(self.at_level(layout, scope, level, recency.revision, OnLearner::Serve)).await;
         }
         if !recency.serializable {
-            return self.latest_in(layout, reach, OnLearner::Reject).await;
+            return self.latest_in(layout, scope, OnLearner::Reject).await;
         }
         match layout {
             Layout::Single => {
@@ -181,23 +192,23 @@ impl Views {
                 // the local state alone is used only if no leader responds.
                 if self.has_leader()
                     && let Ok(view @ (Ok(_) | Err(Error::Rejected(Reject::Moved)))) =
-                        tokio::time::timeout(FRESH_TIMEOUT, self.latest_in(layout, reach, OnLearner::Reject)).await
+                        tokio::time::timeout(FRESH_TIMEOUT, self.latest_in(layout, scope, OnLearner::Reject)).await
                 {
                     return view;
                 }
                 // If the local state is too old as well, this waits for the leader, which may only be busy.
-                Box::pin(self.at_level(layout, reach, Consistency::Eventual, Revision(0), OnLearner::Reject)).await
+                Box::pin(self.at_level(layout, scope, Consistency::Eventual, Revision(0), OnLearner::Reject)).await
             }
         }
     }
 
-    async fn latest_in(&self, layout: &Layout, reach: Reach, on_learner: OnLearner) -> Result<ReadView, Error> {
+    async fn latest_in(&self, layout: &Layout, scope: &Scope, on_learner: OnLearner) -> Result<ReadView, Error> {
         if let Layout::Single = layout {
             return self.node.read_point(on_learner).await.map(|()| ReadView::Meta);
         }
         for _ in 0..ATTEMPTS_MAX {
-            let revision = self.node.read_barrier(self.stores.groups(reach), on_learner).await?;
-            if let Some(view) = self.local(layout, reach, revision)? {
+            let revision = self.node.barrier(self.stores.groups(scope.reach), scope.keys.clone(), on_learner).await?;
+            if let Some(view) = self.local(layout, scope.reach, revision)? {
                 return Ok(view);
             }
         }
@@ -208,30 +219,30 @@ impl Views {
     async fn at_level(
         &self,
         layout: &Layout,
-        reach: Reach,
+        scope: &Scope,
         level: Consistency,
         mut named: Revision,
         on_learner: OnLearner,
     ) -> Result<ReadView, Error> {
         if self.remote.is_enabled(layout) {
             // These partitions may have been remote, and their holders ahead of the local replicas.
-            let groups = self.stores.groups(reach);
+            let groups = self.stores.groups(scope.reach);
             named = named.max(self.stores.freshness(|freshness| freshness.acknowledged(&groups)));
         }
         let mut deadline = None;
         loop {
             // Created before the plan, so that no change is missed in between.
             let advanced = self.stores.advanced.notified();
-            match self.stores.plan(reach, level, named) {
+            match self.stores.plan(scope.reach, scope.keys.as_deref(), level, named) {
                 Plan::Local { revision, refresh } => {
                     if refresh {
-                        let views = self.clone();
+                        let (views, scope) = (self.clone(), scope.clone());
                         // If this fails, a later read finds the state too old and reports why.
                         tokio::spawn(
-                            async move { drop(views.refresh(&views.stores.layout(), reach, on_learner).await) },
+                            async move { drop(views.refresh(&views.stores.layout(), &scope, on_learner).await) },
                         );
                     }
-                    match self.local(layout, reach, revision)? {
+                    match self.local(layout, scope.reach, revision)? {
                         Some(view) => return Ok(view),
                         None => break,
                     }
@@ -248,7 +259,7 @@ impl Views {
         if level == Consistency::Eventual && !self.has_leader() {
             return Err(errors::no_leader());
         }
-        let view = self.refresh(layout, reach, on_learner).await?;
+        let view = self.refresh(layout, scope, on_learner).await?;
         if let Consistency::Session(least) = level
             && view.read(&self.stores, mvcc::state)?.revision < least
         {
@@ -271,10 +282,10 @@ impl Views {
     }
 
     /// Opens the latest state, and resets the age of the local state to the start of this call.
-    async fn refresh(&self, layout: &Layout, reach: Reach, on_learner: OnLearner) -> Result<ReadView, Error> {
+    async fn refresh(&self, layout: &Layout, scope: &Scope, on_learner: OnLearner) -> Result<ReadView, Error> {
         let requested_at = clock::now();
-        let view = self.latest_in(layout, reach, on_learner).await?;
-        self.stores.confirmed(reach, requested_at);
+        let view = self.latest_in(layout, scope, on_learner).await?;
+        self.stores.confirmed(scope.reach, requested_at);
         Ok(view)
     }
 

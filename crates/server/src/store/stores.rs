@@ -509,9 +509,9 @@ impl Stores {
     }
 
     /// Decides whether the local state satisfies a consistency level; see [`Freshness::plan`].
-    pub(crate) fn plan(&self, reach: Reach, level: Consistency, named: Revision) -> Plan {
+    pub(crate) fn plan(&self, reach: Reach, keys: Option<&[txn::Span]>, level: Consistency, named: Revision) -> Plan {
         let groups = self.groups(reach);
-        self.freshness.lock().plan(clock::now(), &groups, level, named)
+        self.freshness.lock().plan(clock::now(), &groups, keys, level, named)
     }
 
     /// Records that a read barrier requested at `asked_at` has passed; see [`Freshness::confirmed`].
@@ -556,6 +556,16 @@ impl Stores {
     /// Records that the local replicas of these groups are complete up to this revision.
     pub(crate) fn completed(&self, groups: &[GroupId], revision: Revision) {
         self.freshness.lock().passed(groups, revision);
+    }
+
+    /// See [`Freshness::passed_keys`].
+    pub(crate) fn completed_keys(
+        &self,
+        groups: &[GroupId],
+        revision: Revision,
+        open: &[(GroupId, Arc<txn::OpenWrites>)],
+    ) {
+        self.freshness.lock().passed_keys(groups, revision, open);
     }
 
     /// The revision, compaction floor and key count of the local state of all partitions, even if one is sealed.

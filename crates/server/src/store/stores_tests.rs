@@ -33,7 +33,7 @@ fn targets_are_readable_only_after_the_switch_and_their_barrier() {
         assert!(stores.complete(&stores.of(target).expect("a target"), Revision(9)));
     }
     assert_eq!((stores.views().expect("views").len(), stores.holds_all()), (2, true));
-    let plan = stores.plan(Reach::All, Consistency::Session(Revision(9)), Revision(0));
+    let plan = stores.plan(Reach::All, None, Consistency::Session(Revision(9)), Revision(0));
     assert_eq!(plan, Plan::Local { revision: Revision(9), refresh: false });
 }
 

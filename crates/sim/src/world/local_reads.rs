@@ -3,6 +3,7 @@
 use base::{GroupId, Instant};
 use mvcc::RangeRequest;
 use node::consistency::{Consistency, Plan};
+use node::remote::read::Subject;
 
 use super::World;
 use super::clients::{Call, Caller, Reading};
@@ -67,10 +68,11 @@ impl World<'_> {
         }
         // These partitions may have been remote, and their holders ahead of the local replicas.
         let returned = has_remote_calls.then(|| process.freshness.acknowledged(&groups));
-        let plan = process.freshness.plan(now, &groups, level, request.revision.max(returned.unwrap_or_default()));
+        let (keys, named) = (Subject::Range(request).keys(), request.revision.max(returned.unwrap_or_default()));
+        let plan = process.freshness.plan(now, &groups, Some(&keys), level, named);
         let Plan::Local { revision, refresh } = plan else { return None };
         let reply = if routes.is_partitioned() {
-            self.check_complete(machine, &groups, revision);
+            self.check_readable(machine, &groups, revision);
             let joined = self.stores_at(machine, &groups, revision)?;
             self.read(&joined, &read)
         } else {

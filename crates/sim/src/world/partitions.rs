@@ -3,10 +3,14 @@
 //! Invariant: no command appears at or below a revision after it has been read. The ledger of settled revisions checks
 //! this when the read is served.
 
+use std::sync::Arc;
+
 use base::{GroupId, Revision};
 use kernel::Record;
 use mvcc::{Joined, ReadError, Reject};
+use node::remote::read::Subject;
 use node::{Event, Request, Ticket};
+use txn::OpenWrites;
 
 use super::World;
 use super::clients::Reading;
@@ -16,12 +20,16 @@ use crate::history::{ClientReply, ClientRequest};
 use crate::leases::is_internal;
 use crate::report::FailureKind;
 use crate::revisions::LogPosition;
-use crate::settled::unstamped;
+use crate::settled::{Settled, unstamped};
 
 impl World<'_> {
     /// The read barrier request for a linearizable read.
     pub(super) fn read_barrier(&self, machine: usize, read: &Reading) -> Request {
-        Request::ReadPartitions { groups: self.groups_of(machine, read) }
+        let subject = match read {
+            Reading::Range(request) => Subject::Range(request),
+            Reading::Txn(txn) => Subject::Txn(txn),
+        };
+        Request::ReadKeys { groups: self.groups_of(machine, read), keys: subject.keys() }
     }
 
     pub(super) fn groups_of(&self, machine: usize, read: &Reading) -> Vec<GroupId> {
@@ -78,17 +86,20 @@ impl World<'_> {
         ticket: Ticket,
         read: &Reading,
         revision: Revision,
+        open: &[(GroupId, Arc<OpenWrites>)],
     ) -> Option<ClientReply> {
         let groups = self.groups_of(machine, read);
         let result = self.revisions.read(ticket.0, revision);
         self.check(FailureKind::Agreement, result);
-        self.check_read(machine, &groups, revision);
+        self.check_keys_read(machine, &groups, revision, open);
         let Some(joined) = self.stores_at(machine, &groups, revision) else {
             self.procedures.read_epochs.insert(ticket.0, self.machines[machine].routes().routing().epoch());
-            self.notify(machine, Event::Request(ticket, Request::ReadPartitions { groups }));
+            self.notify(machine, Event::Request(ticket, self.read_barrier(machine, read)));
             return None;
         };
-        self.maybe_back_up_at(machine, &groups, revision);
+        if open.is_empty() {
+            self.maybe_back_up_at(machine, &groups, revision);
+        }
         self.counters.count(if groups.len() > 1 {
             Counter::CrossPartitionReads
         } else {
@@ -105,14 +116,51 @@ impl World<'_> {
         }
     }
 
+    /// Like [`Self::check_read`], for a read barrier that may have passed open transactions.
+    pub(super) fn check_keys_read(
+        &mut self,
+        machine: usize,
+        groups: &[GroupId],
+        revision: Revision,
+        open: &[(GroupId, Arc<OpenWrites>)],
+    ) {
+        if open.is_empty() {
+            return self.check_read(machine, groups, revision);
+        }
+        self.counters.count(Counter::ReadsPastTransactions);
+        if let Some(process) = &mut self.machines[machine].process {
+            process.freshness.passed_keys(groups, revision, open);
+        }
+        self.check_readable(machine, groups, revision);
+    }
+
+    /// Checks a read of some keys. Each group that the node takes to be complete at the revision must be so.
+    pub(super) fn check_readable(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
+        for group in groups.chunks(1) {
+            let process = self.machines[machine].process.as_ref();
+            let is_complete = process.is_some_and(|process| process.freshness.complete_to(group) >= revision);
+            let read = if is_complete { Settled::read } else { Settled::read_keys };
+            self.check_settled(machine, group, |settled, number| read(settled, number, revision));
+        }
+    }
+
     /// Checks that no command at or below `revision` is missing in these groups.
     pub(super) fn check_complete(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
+        self.check_settled(machine, groups, |settled, number| settled.read(number, revision));
+    }
+
+    fn check_settled(
+        &mut self,
+        machine: usize,
+        groups: &[GroupId],
+        read: impl Fn(&mut Settled, Option<usize>) -> Result<(), String>,
+    ) {
         for group in groups {
             let node = self.machines[machine].id;
             let index = Self::applied(&self.machines[machine], *group);
             let settled = &mut self.settled[*group];
             let number = settled.number_after(index);
-            let result = settled.read(number, revision).map_err(|detail| format!("{group} at {node} {detail}"));
+            let result = read(settled, number).map_err(|detail| format!("{group} at {node} {detail}"));
             self.check(FailureKind::Agreement, result);
         }
     }

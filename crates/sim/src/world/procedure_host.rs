@@ -142,6 +142,14 @@ impl SimHost {
         }
     }
 
+    /// A read barrier for some keys.
+    pub(super) async fn key_barrier(&self, groups: Vec<GroupId>, keys: Vec<txn::Span>) -> Result<Revision, Error> {
+        match self.step(Step::Request(Request::ReadKeys { groups, keys })).await {
+            Completion::Response(Response::ReadReadyAt(revision) | Response::KeysReadyAt(revision, _)) => Ok(revision),
+            other => Err(other.into()),
+        }
+    }
+
     /// The revision for a partition that is founded again.
     pub(super) async fn skip_revisions(&self) -> Result<Revision, Error> {
         match self.step(Step::Request(Request::SkipRevisions)).await {

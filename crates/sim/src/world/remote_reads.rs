@@ -96,6 +96,10 @@ impl read::Host for ReadHost<'_> {
         revision
     }
 
+    fn readable_to(&self, partitions: &[GroupId], keys: &[txn::Span]) -> Revision {
+        self.host.reads.freshness.borrow().readable_to(partitions, Some(keys))
+    }
+
     fn frontier(&self) -> Revision {
         self.host.reads.freshness.borrow().frontier().complete_to()
     }
@@ -126,6 +130,10 @@ impl read::Host for ReadHost<'_> {
 
     async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
         self.host.read_barrier(partitions).await
+    }
+
+    async fn key_barrier(&self, partitions: Vec<GroupId>, keys: Vec<txn::Span>) -> Result<Revision, Error> {
+        self.host.key_barrier(partitions, keys).await
     }
 
     async fn run(&self, view: Joined, query: Query) -> Result<Result<Found, ReadError>, Error> {

@@ -179,20 +179,24 @@ impl World<'_> {
             return;
         }
         let reply = match response {
-            Response::ReadReady | Response::ReadReadyAt(_) => {
+            Response::ReadReady | Response::ReadReadyAt(_) | Response::KeysReadyAt(..) => {
                 let read = self.clients.calls.get(&ticket.0).and_then(|call| call.read.clone());
-                read.iter().for_each(|read| self.confirmed(machine, ticket.0, read));
-                match (read, response) {
+                let reply = match (&read, response) {
                     (Some(read), Response::ReadReadyAt(revision)) => {
-                        let Some(reply) = self.read_partitions(machine, ticket, &read, *revision) else { return };
-                        reply
+                        self.read_partitions(machine, ticket, read, *revision, &[])
                     }
-                    (Some(read), _) => self.read(&*self.machines[machine].view(GroupId::META), &read),
+                    (Some(read), Response::KeysReadyAt(revision, open)) => {
+                        self.read_partitions(machine, ticket, read, *revision, open)
+                    }
+                    (Some(read), _) => Some(self.read(&*self.machines[machine].view(GroupId::META), read)),
                     (None, _) => {
                         let detail = format!("request {} passes a read barrier, but is not a read", ticket.0);
                         return self.fail(FailureKind::Answers, detail);
                     }
-                }
+                };
+                read.iter().for_each(|read| self.confirmed(machine, ticket.0, read));
+                let Some(reply) = reply else { return };
+                reply
             }
             Response::Committed { .. } | Response::Aborted { .. } | Response::Transactions(_) => {
                 return self.fail(

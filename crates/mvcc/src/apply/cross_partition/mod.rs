@@ -24,7 +24,7 @@ mod salvage;
 
 pub(crate) use evaluation::evaluate;
 pub use evaluation::{Chosen, Evaluation, choose_branches};
-pub use part::{GroupsOf, Part, footprint, split};
+pub use part::{GroupsOf, Part, footprint, locked, split};
 pub use response::build_response;
 pub use salvage::{salvage, salvage_from};
 

@@ -115,7 +115,9 @@ fn locks_for(needs: Vec<Need>) -> Footprint {
     footprint
 }
 
-fn locked(span: Span) -> txn::Span {
+/// The same keys, as locks name them.
+#[must_use]
+pub fn locked(span: Span) -> txn::Span {
     match span {
         Span::Key(key) => txn::Span::Key(key),
         Span::Range(from, end) => txn::Span::Range(from, Some(end)),

@@ -145,6 +145,12 @@ impl Transactions {
         self.sites.iter().filter(|(group, _)| !turn.is_absent(**group)).map(|(_, site)| site)
     }
 
+    /// The keys of a partition that open transactions may still write at or below `revision`.
+    pub(super) fn open_writes(&self, group: GroupId, revision: Revision) -> txn::OpenWrites {
+        let site = self.sites.get(&group).expect("a partition of this node");
+        txn::OpenWrites::of_records(revision, site.known.open.values().map(|(_, record)| &**record))
+    }
+
     pub(super) const fn newest(&self) -> Revision {
         self.newest
     }

@@ -1,7 +1,8 @@
 //! What a member knows about how recent the holders of partitions are, for reads at weak consistency levels.
 //!
 //! Invariant: the revision of a confirmation includes every write that was acknowledged before it was requested, and
-//! some holder of the partition was complete up to it. That holder can serve it without a leader.
+//! some holder of the partition had applied all commands up to it. That holder can serve it without a leader, except
+//! for the keys of open transactions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Serves a read request from the local replicas of the partitions that it names.
 //!
-//! Invariant: a holder reads only at a revision up to which those replicas are complete. It never takes the caller's
-//! word that the revision oracle has reached a revision: unless the replicas are known to be complete there, it passes
-//! a read barrier of its own.
+//! Invariant: a holder reads only at a revision up to which the keys of the request are complete in those replicas. It
+//! never takes the caller's word that the revision oracle has reached a revision: unless the keys are known to be
+//! complete there, it passes a read barrier of its own.
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Re
     let request = Request::decode(body).map_err(Error::Malformed)?;
     let (At::Exactly(least) | At::AtLeast(least)) = request.at;
     // Waiting for a leader here would use up the time in which another holder could serve the read.
-    if !host.has_leader() && host.complete_to(partitions) < least {
+    if !host.has_leader() && host.readable_to(partitions, &request.keys()) < least {
         return Err(Error::NoLeader);
     }
     Ok(respond(host, partitions, &request).await?.encode())
@@ -29,8 +29,8 @@ pub(super) async fn respond<H: Host>(
     request: &Request,
 ) -> Result<Response, Error<H::Error>> {
     let revision = match request.at {
-        At::AtLeast(least) => settle(host, partitions, least).await?,
-        At::Exactly(revision) if settle(host, partitions, revision).await? >= revision => revision,
+        At::AtLeast(least) => settle(host, partitions, request, least).await?,
+        At::Exactly(revision) if settle(host, partitions, request, revision).await? >= revision => revision,
         At::Exactly(_) => return Err(Error::Rejected(Reject::FutureRevision)),
     };
     let rules = host.newest_rule();
@@ -41,15 +41,21 @@ pub(super) async fn respond<H: Host>(
     Ok(Response { partitions: partitions.to_vec(), revision, rules, body })
 }
 
-/// Returns a revision up to which the local replicas are complete. It is below `least` only if the oracle is.
-pub(super) async fn settle<H: Host>(
+/// Returns a revision up to which the keys of a request are complete. It is below `least` only if the oracle is.
+async fn settle<H: Host>(
     host: &H,
     partitions: &[GroupId],
+    request: &Request,
     least: Revision,
 ) -> Result<Revision, Error<H::Error>> {
+    // This revision is preferred, because no later request of the same read has to wait at it.
     let mut revision = host.complete_to(partitions);
     if revision < least {
-        revision = host.read_barrier(partitions.to_vec()).await.map_err(Error::Host)?;
+        let keys = request.keys();
+        revision = host.readable_to(partitions, &keys);
+        if revision < least {
+            revision = host.key_barrier(partitions.to_vec(), keys).await.map_err(Error::Host)?;
+        }
     }
     Ok(revision.max(State::FRESH.revision))
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base::{DecodeError, Fault, GroupId, Revision};
 use mvcc::partial::{Found, Query};
 use mvcc::{Joined, ReadError, Reject, View};
+use txn::Span;
 
 use super::confirmations::Confirmations;
 use crate::remote::{CallError, Caller, HolderError};
@@ -84,6 +85,9 @@ pub trait Host {
     /// See [`Freshness::complete_to`](crate::consistency::Freshness::complete_to).
     fn complete_to(&self, partitions: &[GroupId]) -> Revision;
 
+    /// See [`Freshness::readable_to`](crate::consistency::Freshness::readable_to).
+    fn readable_to(&self, partitions: &[GroupId], keys: &[Span]) -> Revision;
+
     /// The revision up to which all partitions are known to be complete here together; 0 at first after a start.
     fn frontier(&self) -> Revision;
 
@@ -108,6 +112,13 @@ pub trait Host {
     /// Returns the revision oracle's current revision, once the local replicas of these partitions, if any, are
     /// complete up to it, and group 0 has the users and roles of that moment.
     fn read_barrier(&self, partitions: Vec<GroupId>) -> impl Future<Output = Result<Revision, Self::Error>>;
+
+    /// [`Self::read_barrier`] for some keys; see [`crate::Request::ReadKeys`].
+    fn key_barrier(
+        &self,
+        partitions: Vec<GroupId>,
+        keys: Vec<Span>,
+    ) -> impl Future<Output = Result<Revision, Self::Error>>;
 
     /// Runs a query that may be slow.
     fn run(&self, view: Joined, query: Query) -> impl Future<Output = Result<Result<Found, ReadError>, Self::Error>>;

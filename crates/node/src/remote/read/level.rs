@@ -11,7 +11,6 @@ use futures_util::future::{Either, select};
 use mvcc::{Reject, State};
 use placement::Reach;
 
-use super::holder;
 use super::host::{Error, Host};
 use super::message::{At, Request};
 use super::scatter::scatter;
@@ -40,9 +39,12 @@ pub async fn make_visible<H: Host>(host: &H, revision: Revision) -> Result<(), E
     let mut held = all.clone();
     let settled = loop {
         host.caller().locator(|locator| held.retain(|partition| locator.holds(*partition)));
-        match holder::settle(host, &held, revision).await {
+        if host.complete_to(&held) >= revision {
+            break revision;
+        }
+        match host.read_barrier(held.clone()).await {
             Err(_) if host.caller().locator(|locator| locator.has_lost_any(&held)) => {}
-            settled => break settled?,
+            settled => break settled.map_err(Error::Host)?.max(State::FRESH.revision),
         }
     };
     if settled < revision {
@@ -101,10 +103,11 @@ pub(super) async fn choose<H: Host>(host: &H, partitions: &[GroupId], recency: R
 }
 
 /// The oracle's current revision. The same read barrier settles those of the partitions that are read locally.
+/// It waits for no open transaction: each query does that for its own keys.
 pub(super) async fn current<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Revision, Error<H::Error>> {
     let mut local = partitions.to_vec();
     host.caller().locator(|locator| local.retain(|partition| !locator.is_remote(*partition)));
-    let revision = match host.read_barrier(local.clone()).await {
+    let revision = match host.key_barrier(local.clone(), Vec::new()).await {
         Err(_) if host.caller().locator(|locator| locator.has_lost_any(&local)) => host.read_barrier(Vec::new()).await,
         revision => revision,
     };

@@ -6,6 +6,8 @@
 use base::codec::{put_varint, put_varint_signed};
 use base::{DecodeError, GroupId, Reader, Revision};
 use bytes::Bytes;
+use mvcc::Span;
+use mvcc::cross_partition::locked;
 use mvcc::partial::{Found, Query};
 use placement::PARTITIONS_MAX;
 
@@ -39,7 +41,7 @@ pub(super) struct Request {
 pub(super) struct Response {
     /// The partitions that it covers.
     pub(super) partitions: Vec<GroupId>,
-    /// They are complete up to this revision, and were read at it.
+    /// The keys of the request are complete up to this revision, and were read at it.
     pub(super) revision: Revision,
     /// The number of the newest partition rule that the holder had applied by then.
     pub(super) rules: u32,
@@ -57,6 +59,16 @@ pub(super) enum Body {
 }
 
 impl Request {
+    /// The keys that it reads. Without a query there are none, so the holder waits for no open transaction.
+    pub(super) fn keys(&self) -> Vec<txn::Span> {
+        let span = |key, range_end| locked(Span::new(key, range_end));
+        match &self.query {
+            None => Vec::new(),
+            Some(Query::Page { range, .. }) => vec![span(&range.key, &range.range_end)],
+            Some(Query::Compares(compares)) => compares.iter().map(|each| span(&each.key, &each.range_end)).collect(),
+        }
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(128);
         let (kind, revision) = match self.at {

@@ -16,7 +16,7 @@ use crate::remote::{self, Call, Retry, Service, Target};
 /// What the responses to a request report about their partitions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Header {
-    /// All partitions are complete up to this revision.
+    /// The keys of the request are complete up to this revision in all partitions.
     pub(super) revision: Revision,
     /// The highest compaction floor.
     pub(super) floor: Revision,

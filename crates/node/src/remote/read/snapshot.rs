@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use base::{GroupId, Revision};
-use mvcc::{RangeRequest, RangeResponse, RangeStream, Reject, Txn, TxnResult};
+use mvcc::cross_partition::locked;
+use mvcc::{Need, RangeRequest, RangeResponse, RangeStream, Reject, Span, Txn, TxnResult};
 use placement::Reach;
 
 use super::host::{Error, Host};
@@ -32,6 +33,16 @@ pub enum Subject<'a> {
 }
 
 impl Subject<'_> {
+    /// The keys that it may read or compare, in any branch.
+    #[must_use]
+    pub fn keys(self) -> Vec<::txn::Span> {
+        let span_of = |need| if let Need::Keys(_, span) = need { Some(locked(span)) } else { None };
+        match self {
+            Self::Range(range) => vec![locked(Span::new(&range.key, &range.range_end))],
+            Self::Txn(txn) => txn.needs().into_iter().filter_map(span_of).collect(),
+        }
+    }
+
     /// The partitions that may hold its keys.
     #[must_use]
     pub fn reach(self, routing: &Routing) -> Reach {

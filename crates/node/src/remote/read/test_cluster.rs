@@ -14,6 +14,7 @@ use mvcc::{
     AddedRules, Command, Compact, Engine as _, GroupEngine, Joined, Machine, MemEngine, ReadError, Space, View,
 };
 use placement::{PartitionCount, PartitionMap, Reach};
+use txn::Span;
 
 use super::{Confirmations, Error, Host, serve};
 use crate::remote::{Call, CallFailure, Caller, HolderError, Holders, Locator, Reply};
@@ -43,6 +44,8 @@ pub(super) struct Cluster {
     pub(super) has_leader: Cell<bool>,
     /// Whether a member loses its replicas at its next read barrier over any.
     pub(super) is_leaving: Cell<bool>,
+    /// The keys of a stuck transaction in every partition. A read barrier that would wait for it fails.
+    pub(super) locked: RefCell<Option<Span>>,
     pub(super) failure_percent: Cell<u64>,
     pub(super) page_bytes: Cell<usize>,
     pub(super) before_call: RefCell<Option<Interference>>,
@@ -76,6 +79,7 @@ impl Cluster {
             now: Cell::default(),
             has_leader: Cell::new(true),
             is_leaving: Cell::new(false),
+            locked: RefCell::default(),
             failure_percent: Cell::new(0),
             page_bytes: Cell::new(64),
             before_call: RefCell::default(),
@@ -160,7 +164,7 @@ impl Caller for Member<'_> {
         let result = match serve(&cluster.member(to.0), &call.partitions, call.body.clone()).await {
             Ok(body) => Ok(body),
             Err(Error::Rejected(reject)) => Err(HolderError::Rejected(reject)),
-            Err(Error::NoLeader) => Err(HolderError::Unavailable(String::new())),
+            Err(Error::NoLeader | Error::Host(NoLeader)) => Err(HolderError::Unavailable(String::new())),
             Err(error) => panic!("a holder fails with {error:?}"),
         };
         cluster.replies.borrow_mut().extend(result.iter().map(Bytes::len));
@@ -200,6 +204,10 @@ impl Host for Member<'_> {
         let known = self.cluster.complete_to.borrow();
         let of = |partition: &GroupId| known.get(&(self.id, *partition)).copied().unwrap_or_default();
         partitions.iter().map(of).min().unwrap_or_default()
+    }
+
+    fn readable_to(&self, partitions: &[GroupId], _: &[Span]) -> Revision {
+        self.complete_to(partitions)
     }
 
     fn frontier(&self) -> Revision {
@@ -242,12 +250,18 @@ impl Host for Member<'_> {
             self.locator.borrow_mut().set_readable([]);
             return Err(NoLeader);
         }
-        if !self.has_leader() {
+        if !self.has_leader() || !partitions.is_empty() && self.cluster.locked.borrow().is_some() {
             return Err(NoLeader);
         }
         let revision = self.cluster.revision.get();
         self.cluster.complete_to.borrow_mut().extend(partitions.iter().map(|id| ((self.id, *id), revision)));
         Ok(revision)
+    }
+
+    async fn key_barrier(&self, partitions: Vec<GroupId>, keys: Vec<Span>) -> Result<Revision, NoLeader> {
+        let is_apart = |locked: &Span| !keys.iter().any(|span| span.overlaps(locked));
+        let passes = self.cluster.locked.borrow().as_ref().is_some_and(is_apart);
+        self.read_barrier(if passes { Vec::new() } else { partitions }).await
     }
 
     async fn run(&self, view: Joined, query: Query) -> Result<Result<Found, ReadError>, NoLeader> {

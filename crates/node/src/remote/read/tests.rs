@@ -318,6 +318,26 @@ fn a_read_is_routed_again_if_a_holder_knows_a_newer_rule() {
 }
 
 #[test]
+fn a_stuck_transaction_delays_only_reads_of_its_keys() {
+    let cluster = Cluster::new(1);
+    let written = put(&cluster, "a/free", "value");
+    cluster.locked.replace(Some(txn::Span::Key("a/locked".into())));
+    let bounded = Consistency::Bounded(Duration::from_secs(1));
+    for level in [STRONG, bounded, Consistency::Session(written)] {
+        for member in (1..=MEMBERS).map(|id| cluster.member(id)) {
+            for request in [span("a/free", ""), span("a", "a/locked")] {
+                let response = read(&member, &request, level).unwrap();
+                assert_eq!((response.revision, response.result.count), (written, 1), "{level} {request:?}");
+            }
+            for request in [span("a/locked", ""), everything()] {
+                let result = read(&member, &request, level);
+                assert!(matches!(result, Err(Error::Call(_) | Error::Host(NoLeader))), "{level}: {result:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_holder_does_not_vouch_for_the_future() {
     let cluster = filled(1);
     let member = &cluster.member(2);
