@@ -422,7 +422,7 @@ impl Node {
         let mut effects = Vec::new();
         // Serving a group can make it dirty again, as when a new leader proposes parked writes. That is a second batch.
         for _ in 0..BATCHES_MAX {
-            if self.turn.groups.dirty().is_empty() {
+            if !self.turn.groups.has_dirty() {
                 break;
             }
             self.serve_dirty_groups(&mut effects);
@@ -430,8 +430,7 @@ impl Node {
         }
         let turn = &mut self.turn;
         // Nothing is lost if work remains: the next turn continues with it.
-        let dirty = turn.groups.dirty();
-        debug_assert!(dirty.is_empty(), "{dirty:?} are still dirty after {BATCHES_MAX} batches");
+        debug_assert!(!turn.groups.has_dirty(), "groups are still dirty after {BATCHES_MAX} batches");
         if let Some(partitioned) = &mut self.partitioned {
             self.leader_changes += u64::from(self.replicas.follow(turn, partitioned, &mut self.snapshots));
             partitioned.finish_turn(turn);

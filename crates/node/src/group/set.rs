@@ -4,8 +4,9 @@
 //!
 //! Invariant: a group is awake while work may be due for it, or could become due without an event of its own. A dirty
 //! group wakes, and falls asleep at the end of a turn that leaves it nothing to do. Group 0 is always awake.
-
-use std::collections::{BTreeMap, BTreeSet};
+//!
+//! A turn walks the awake groups a dozen times, so they are kept as positions in a vector, which need no search. Groups
+//! are always visited in ascending order.
 
 use base::{ClusterVersion, Fault, GroupId, Instant, NodeId};
 use kernel::Replica;
@@ -21,9 +22,12 @@ const ASLEEP_BYTES_MAX: usize = 64 * 1024;
 /// The groups of a node. Every lookup returns an `Option`, because a message or a request may name any group.
 #[derive(Debug)]
 pub(crate) struct Groups {
-    all: BTreeMap<GroupId, Group>,
-    dirty: BTreeSet<GroupId>,
-    awake: BTreeSet<GroupId>,
+    /// In ascending order.
+    all: Vec<Group>,
+    /// The ids of `all`, which are faster to search than the groups.
+    ids: Vec<GroupId>,
+    dirty: Positions,
+    awake: Positions,
     /// No sleeping replica needs a tick before this time.
     asleep_until: Instant,
 }
@@ -31,8 +35,8 @@ pub(crate) struct Groups {
 impl Groups {
     /// Starts the replicas. All groups begin dirty and awake.
     pub(crate) fn start(starts: Vec<GroupStart>, log_retained_bytes: u64, now: Instant) -> Result<Self, Fault> {
-        let mut groups =
-            Self { all: BTreeMap::new(), dirty: BTreeSet::new(), awake: BTreeSet::new(), asleep_until: now };
+        let (dirty, awake) = Default::default();
+        let mut groups = Self { all: Vec::new(), ids: Vec::new(), dirty, awake, asleep_until: now };
         groups.add(starts, log_retained_bytes, now)?;
         Ok(groups)
     }
@@ -43,43 +47,51 @@ impl Groups {
         for GroupStart { config, recovered } in starts {
             let (id, applied) = (config.group, recovered.mark.position.index);
             let group = Group::new(id, Replica::new(config, recovered, now)?, applied, retained_bytes);
-            assert!(self.all.insert(id, group).is_none(), "{id} is started twice");
-            self.dirty.insert(id);
-            self.awake.insert(id);
+            let Err(position) = self.ids.binary_search(&id) else { panic!("{id} is started twice") };
+            self.all.insert(position, group);
+            self.ids.insert(position, id);
+            self.dirty.shift_insert(position);
+            self.awake.shift_insert(position);
         }
         Ok(())
     }
 
     /// Takes a group out of the set. The caller must close it.
     pub(crate) fn remove(&mut self, id: GroupId) -> Option<Group> {
-        self.dirty.remove(&id);
-        self.awake.remove(&id);
-        self.all.remove(&id)
+        let position = self.position(id)?;
+        self.dirty.shift_remove(position);
+        self.awake.shift_remove(position);
+        self.ids.remove(position);
+        Some(self.all.remove(position))
+    }
+
+    fn position(&self, id: GroupId) -> Option<usize> {
+        self.ids.binary_search(&id).ok()
     }
 
     pub(crate) fn get(&self, id: GroupId) -> Option<&Group> {
-        self.all.get(&id)
+        self.position(id).map(|position| &self.all[position])
     }
 
     /// A caller that gives the replica input must also call [`Groups::mark_dirty`].
     pub(crate) fn get_mut(&mut self, id: GroupId) -> Option<&mut Group> {
-        self.all.get_mut(&id)
+        self.position(id).map(|position| &mut self.all[position])
     }
 
     /// Returns a group and marks it dirty.
     pub(crate) fn touch(&mut self, id: GroupId) -> Option<&mut Group> {
-        let group = self.all.get_mut(&id)?;
-        self.dirty.insert(id);
-        Some(group)
+        let position = self.position(id)?;
+        self.dirty.insert(position);
+        Some(&mut self.all[position])
     }
 
     /// Marks a group dirty that the caller has just looked up.
     pub(crate) fn mark_dirty(&mut self, id: GroupId) {
-        self.dirty.insert(id);
+        self.touch(id);
     }
 
     pub(crate) fn find_mut(&mut self, matches: impl Fn(&Group) -> bool) -> Option<&mut Group> {
-        self.all.values_mut().find(|group| matches(group))
+        self.all.iter_mut().find(|group| matches(group))
     }
 
     /// The leader of a group, if this node has the group and knows its leader.
@@ -88,7 +100,7 @@ impl Groups {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Group> {
-        self.all.values()
+        self.all.iter()
     }
 
     /// All groups except group 0.
@@ -97,19 +109,23 @@ impl Groups {
     }
 
     pub(crate) fn awake(&self) -> impl Iterator<Item = &Group> {
-        self.awake.iter().filter_map(|id| self.get(*id))
+        self.awake.iter().map(|position| &self.all[position])
     }
 
     /// Visits all groups. Those for which `update` returns true become dirty.
     pub(crate) fn update_all(&mut self, mut update: impl FnMut(&mut Group) -> bool) {
-        self.dirty.extend(self.all.values_mut().filter_map(|group| update(group).then_some(group.id)));
+        for (position, group) in self.all.iter_mut().enumerate() {
+            if update(group) {
+                self.dirty.insert(position);
+            }
+        }
     }
 
     /// Visits the awake groups. Those for which `update` returns true become dirty.
     pub(crate) fn update_awake(&mut self, mut update: impl FnMut(&mut Group) -> bool) {
-        for id in &self.awake {
-            if self.all.get_mut(id).is_some_and(&mut update) {
-                self.dirty.insert(*id);
+        for position in self.awake.iter() {
+            if update(&mut self.all[position]) {
+                self.dirty.insert(position);
             }
         }
     }
@@ -122,18 +138,18 @@ impl Groups {
         });
     }
 
-    pub(crate) const fn dirty(&self) -> &BTreeSet<GroupId> {
-        &self.dirty
+    pub(crate) const fn has_dirty(&self) -> bool {
+        !self.dirty.0.is_empty()
     }
 
     pub(crate) fn wake_dirty(&mut self) {
-        self.awake.extend(&self.dirty);
+        self.dirty.iter().for_each(|position| self.awake.insert(position));
     }
 
     /// Wakes the dirty groups and returns them to be served.
-    pub(crate) fn take_dirty(&mut self) -> BTreeSet<GroupId> {
+    pub(crate) fn take_dirty(&mut self) -> Vec<GroupId> {
         self.wake_dirty();
-        std::mem::take(&mut self.dirty)
+        self.dirty.0.drain(..).map(|position| self.ids[position]).collect()
     }
 
     /// Ticks each replica whose deadline has passed, and then calls `after_tick` for it.
@@ -150,22 +166,22 @@ impl Groups {
             return self.update_awake(tick);
         }
         self.update_all(tick);
-        let asleep = self.iter().filter(|group| !self.awake.contains(&group.id));
-        self.asleep_until = asleep.map(|group| group.replica.next_deadline()).min().unwrap_or(Instant(u64::MAX));
+        let asleep = self.iter().enumerate().filter(|(position, _)| !self.awake.contains(*position));
+        self.asleep_until = asleep.map(|(_, group)| group.replica.next_deadline()).min().unwrap_or(Instant(u64::MAX));
     }
 
     /// When the next replica needs a tick, or the next round of writes or reads is due.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let asleep = (self.awake.len() < self.all.len()).then_some(self.asleep_until);
+        let asleep = (self.awake.0.len() < self.all.len()).then_some(self.asleep_until);
         self.awake().map(Group::next_deadline).chain(asleep).min()
     }
 
     /// Puts the groups to sleep that have nothing left to do, at the end of a turn.
     pub(crate) fn sleep_if_idle(&mut self, version_max: ClusterVersion) {
-        let share = RECENT_BYTES_MAX / self.awake.len().max(1);
-        self.awake.retain(|id| {
-            let Some(group) = self.all.get_mut(id) else { return false };
-            let stays = *id == GroupId::META || group.is_busy(version_max);
+        let share = RECENT_BYTES_MAX / self.awake.0.len().max(1);
+        self.awake.0.retain(|position| {
+            let group = &mut self.all[*position];
+            let stays = group.id == GroupId::META || group.is_busy(version_max);
             group.replica.keep_recent(if stays { share } else { share.min(ASLEEP_BYTES_MAX) });
             if !stays {
                 self.asleep_until = group.replica.next_deadline().min(self.asleep_until);
@@ -176,12 +192,63 @@ impl Groups {
 
     /// Panics if an invariant of the set or of a group is violated.
     pub(crate) fn check(&self, version_max: ClusterVersion) {
-        for (id, group) in &self.all {
+        for (position, (id, group)) in self.ids.iter().zip(&self.all).enumerate() {
+            assert_eq!(*id, group.id, "the group at position {position}");
             group.check();
             let may_sleep = *id != GroupId::META
                 && !group.is_busy(version_max)
                 && group.replica.next_deadline() >= self.asleep_until;
-            assert!(may_sleep || self.awake.contains(id) || self.dirty.contains(id), "{id} is asleep but has work");
+            let is_visited = self.awake.contains(position) || self.dirty.contains(position);
+            assert!(may_sleep || is_visited, "{id} is asleep but has work");
         }
+    }
+}
+
+/// A set of positions in the vector of groups, in ascending order.
+#[derive(Debug, Default)]
+struct Positions(Vec<usize>);
+
+impl Positions {
+    fn iter(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().copied()
+    }
+
+    fn contains(&self, position: usize) -> bool {
+        self.0.binary_search(&position).is_ok()
+    }
+
+    fn insert(&mut self, position: usize) {
+        if let Err(at) = self.0.binary_search(&position) {
+            self.0.insert(at, position);
+        }
+    }
+
+    /// Adds a group that was inserted into the vector.
+    fn shift_insert(&mut self, inserted: usize) {
+        self.0.iter_mut().for_each(|position| *position += usize::from(*position >= inserted));
+        self.insert(inserted);
+    }
+
+    /// Drops a group that was removed from the vector.
+    fn shift_remove(&mut self, removed: usize) {
+        self.0.retain(|position| *position != removed);
+        self.0.iter_mut().for_each(|position| *position -= usize::from(*position > removed));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_follow_their_groups_when_others_are_added_and_removed() {
+        let mut positions = Positions::default();
+        [4, 0, 2, 2].into_iter().for_each(|position| positions.insert(position));
+        positions.shift_insert(2);
+        assert_eq!(positions.0, [0, 2, 3, 5]);
+        positions.shift_remove(1);
+        assert_eq!(positions.0, [0, 1, 2, 4]);
+        positions.shift_remove(2);
+        assert_eq!(positions.0, [0, 1, 3]);
     }
 }
