@@ -34,6 +34,8 @@ use crate::watch::Publisher;
 
 /// The largest command, in bytes, that the node thread runs itself.
 const SMALL_BYTES_MAX: usize = 4096;
+/// Enough for the encoded mark of a group with five members.
+const MARK_BYTES: usize = 192;
 
 /// Decided commands of one group, and its position after them.
 pub(crate) struct Decided {
@@ -64,8 +66,8 @@ impl Decided {
 
 /// A job for the apply thread.
 pub(crate) enum ApplyJob {
-    /// Run these commands.
-    Apply(Decided),
+    /// Run the commands of one turn of the node.
+    Apply(Vec<Decided>),
     /// Pass a snapshot to the install thread, once all earlier jobs are done.
     Install(Received),
     /// Pass a change to the install thread, once all earlier jobs are done.
@@ -332,7 +334,7 @@ impl Applier {
         let count = commands.len();
         let command_bytes: usize = commands.iter().map(|task| task.payload.len()).sum();
         let index = mark.position.index;
-        let mut encoded = Vec::new();
+        let mut encoded = Vec::with_capacity(MARK_BYTES);
         kernel::wire::encode_mark(&mark, &mut encoded);
         let (before, version_before) = (machine.state().revision, machine.level());
         let keys_before = KeyStatus::of(&machine.state());
@@ -509,16 +511,16 @@ struct Order {
 
 impl Order {
     /// Adds decided commands; returns those that go to the apply thread now.
-    fn take(&mut self, decided: Decided, may_wait: bool) -> Vec<Decided> {
+    fn take(&mut self, decided: Decided, may_wait: bool) -> impl Iterator<Item = Decided> + use<> {
         let is_next = self.small.is_none() && !self.dispatched.contains_key(&decided.group);
-        if is_next && may_wait && decided.is_small() {
+        let ready = if is_next && may_wait && decided.is_small() {
             self.small = Some(decided);
-            return Vec::new();
-        }
-        let before = self.small.take();
-        let ready: Vec<_> = before.into_iter().chain([decided]).collect();
-        ready.iter().for_each(|decided| self.mark_dispatched(decided));
-        ready
+            [None, None]
+        } else {
+            [self.small.take(), Some(decided)]
+        };
+        ready.iter().flatten().for_each(|decided| self.mark_dispatched(decided));
+        ready.into_iter().flatten()
     }
 
     /// Records that these commands go to the apply thread.
@@ -534,22 +536,31 @@ impl Order {
 }
 
 /// The node thread's side of the applier. While the disk is fast, the node thread runs a single small command itself:
-/// waking the apply thread would take longer.
+/// waking the apply thread would take longer. All other commands of a turn go to that thread as one job, so that it
+/// applies them in one round and wakes the clients once.
 pub(crate) struct ApplyDispatcher {
     applier: Arc<Applier>,
     thread: UnboundedSender<ApplyJob>,
     order: Order,
+    /// The commands of this turn for the apply thread.
+    unsent: Vec<Decided>,
 }
 
 impl ApplyDispatcher {
     pub(crate) fn new(applier: Arc<Applier>, thread: UnboundedSender<ApplyJob>) -> Self {
-        Self { applier, thread, order: Order::default() }
+        Self { applier, thread, order: Order::default(), unsent: Vec::new() }
     }
 
     /// Accepts decided commands from the node.
     pub(crate) fn take(&mut self, decided: Decided, is_disk_fast: bool) {
-        for ready in self.order.take(decided, is_disk_fast) {
-            self.send_to_thread(ready);
+        self.unsent.extend(self.order.take(decided, is_disk_fast && self.unsent.is_empty()));
+    }
+
+    /// Gives the apply thread its commands, at the end of a turn.
+    pub(crate) fn send_to_thread(&mut self) {
+        if !self.unsent.is_empty() {
+            // The thread is gone only when it failed, which stops the node, or while the process stops.
+            drop(self.thread.send(ApplyJob::Apply(std::mem::take(&mut self.unsent))));
         }
     }
 
@@ -574,22 +585,18 @@ impl ApplyDispatcher {
         Ok(())
     }
 
-    /// Gives the apply thread the command that the node thread was to run, so that it precedes all later jobs.
+    /// Gives the apply thread all commands, even one that the node thread was to run, so that they precede later jobs.
     pub(crate) fn flush(&mut self) {
         if let Some(decided) = self.order.small.take() {
             self.order.mark_dispatched(&decided);
-            self.send_to_thread(decided);
+            self.unsent.push(decided);
         }
+        self.send_to_thread();
     }
 
     /// Records that the group's state machine has reached `index`.
     pub(crate) fn applied(&mut self, group: GroupId, index: Index) {
         self.order.applied(group, index);
-    }
-
-    fn send_to_thread(&self, decided: Decided) {
-        // The thread is gone only when it failed, which stops the node, or while the process stops.
-        drop(self.thread.send(ApplyJob::Apply(decided)));
     }
 }
 
@@ -614,8 +621,8 @@ mod tests {
         Decided { group: GroupId(group), commands, mark, since: Instant::now() }
     }
 
-    fn indexes(ready: Vec<Decided>) -> Vec<u64> {
-        ready.into_iter().map(|decided| decided.mark.position.index.0).collect()
+    fn indexes(ready: impl Iterator<Item = Decided>) -> Vec<u64> {
+        ready.map(|decided| decided.mark.position.index.0).collect()
     }
 
     #[test]
@@ -633,7 +640,7 @@ mod tests {
         ] {
             let mut order = Order::default();
             let ready = order.take(decided(0, 1, commands), true);
-            assert_eq!((ready.is_empty(), order.small.is_some()), (small, small));
+            assert_eq!((indexes(ready).is_empty(), order.small.is_some()), (small, small));
         }
         assert_eq!(indexes(Order::default().take(decided(0, 1, vec![put(1)]), false)), [1], "the disk is slow");
     }
@@ -641,15 +648,15 @@ mod tests {
     #[test]
     fn commands_of_a_group_run_in_the_order_of_their_decision() {
         let mut order = Order::default();
-        assert!(order.take(decided(0, 5, vec![put(1)]), true).is_empty());
+        assert!(indexes(order.take(decided(0, 5, vec![put(1)]), true)).is_empty());
         // In the same turn: the command that was kept goes first.
         assert_eq!(indexes(order.take(decided(0, 6, vec![put(1)]), true)), [5, 6]);
         assert_eq!(indexes(order.take(decided(0, 7, vec![put(1)]), true)), [7], "6 is not done yet");
-        assert!(order.take(decided(1, 3, vec![put(1)]), true).is_empty(), "groups do not wait for each other");
+        assert!(indexes(order.take(decided(1, 3, vec![put(1)]), true)).is_empty(), "groups do not wait for each other");
         order.small = None;
         order.applied(GroupId(0), Index(6));
         assert_eq!(indexes(order.take(decided(0, 8, vec![put(1)]), true)), [8]);
         order.applied(GroupId(0), Index(8));
-        assert!(order.take(decided(0, 9, vec![put(1)]), true).is_empty());
+        assert!(indexes(order.take(decided(0, 9, vec![put(1)]), true)).is_empty());
     }
 }

@@ -1,6 +1,7 @@
 //! The apply thread: applies committed commands to the engine, in one atomic batch per group, and responds to the
 //! clients that wait for them.
 
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -33,24 +34,31 @@ impl ApplyThread {
         let mut next = None;
         while let Some(job) = next.take().or_else(|| jobs.blocking_recv()) {
             match job {
-                ApplyJob::Apply(decided) => {
-                    let mut round = vec![decided];
-                    next = gather(&mut round, jobs);
-                    std::thread::sleep(self.applier.write_delay(&round));
-                    if self.wait_for_flushes().is_break() {
-                        // No more commands: the next batch depends on this one. The next start applies both from the
-                        // log.
+                ApplyJob::Apply(turn) => {
+                    let mut waiting = VecDeque::from(turn);
+                    next = gather(&mut waiting, jobs);
+                    if self.apply(waiting)?.is_break() {
                         return Ok(());
                     }
-                    // The meta group goes first: a watch must lose its permission before it receives later writes.
-                    round.sort_by_key(|decided| decided.group);
-                    self.applier.apply(round, &mut self.outbox)?;
                 }
                 ApplyJob::Install(snapshot) => self.hand_over(InstallJob::Snapshot(snapshot)),
                 ApplyJob::ChangeReplica(change) => self.hand_over(InstallJob::Replica(change)),
             }
         }
         Ok(())
+    }
+
+    /// Applies commands in as few rounds as possible. Breaks if the node stops.
+    fn apply(&mut self, mut waiting: VecDeque<Decided>) -> Result<ControlFlow<()>, Fault> {
+        while let Some(round) = next_round(&mut waiting) {
+            std::thread::sleep(self.applier.write_delay(&round));
+            if self.wait_for_flushes().is_break() {
+                // No more commands: the next batch depends on this one. The next start applies both from the log.
+                return Ok(ControlFlow::Break(()));
+            }
+            self.applier.apply(round, &mut self.outbox)?;
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     fn hand_over(&self, job: InstallJob) {
@@ -71,23 +79,67 @@ impl ApplyThread {
     }
 }
 
-/// Adds the commands that already wait, each to those of its group. Returns the first job that cannot be added, if
-/// there is one.
-fn gather(round: &mut Vec<Decided>, jobs: &mut UnboundedReceiver<ApplyJob>) -> Option<ApplyJob> {
-    let mut commands = round[0].commands.len();
-    while commands < BATCH_COMMANDS_MAX && !round[0].is_heavy() {
-        let more = match jobs.try_recv() {
-            Ok(ApplyJob::Apply(more)) if !more.is_heavy() => more,
+/// Adds the commands that are already queued. Returns the first job of another kind, if there is one.
+fn gather(waiting: &mut VecDeque<Decided>, jobs: &mut UnboundedReceiver<ApplyJob>) -> Option<ApplyJob> {
+    loop {
+        match jobs.try_recv() {
+            Ok(ApplyJob::Apply(turn)) => waiting.extend(turn),
             other => return other.ok(),
-        };
-        commands += more.commands.len();
-        match round.iter_mut().find(|decided| decided.group == more.group) {
-            Some(decided) => {
-                decided.commands.extend(more.commands);
-                decided.mark = more.mark;
-            }
-            None => round.push(more),
         }
     }
-    None
+}
+
+/// Takes the commands of the next round, with one element for each group, in ascending order. So group 0 goes first: a
+/// watch must lose its permission before it receives later writes.
+fn next_round(waiting: &mut VecDeque<Decided>) -> Option<Vec<Decided>> {
+    let first = waiting.pop_front()?;
+    let (mut commands, is_alone) = (first.commands.len(), first.is_heavy());
+    let mut round = vec![first];
+    while let Some(more) = waiting.pop_front_if(|more| !is_alone && commands < BATCH_COMMANDS_MAX && !more.is_heavy()) {
+        commands += more.commands.len();
+        match round.binary_search_by_key(&more.group, |decided| decided.group) {
+            Ok(at) => {
+                round[at].commands.extend(more.commands);
+                round[at].mark = more.mark;
+            }
+            Err(at) => round.insert(at, more),
+        }
+    }
+    Some(round)
+}
+
+#[cfg(test)]
+mod tests {
+    use base::{GroupId, Index};
+    use kernel::Mark;
+    use mvcc::{Command, DeleteRange};
+    use node::CommittedCommand;
+
+    use super::*;
+
+    /// Divides batches of deletes, each given as group, number of commands and range end, into rounds. Returns the
+    /// group, the number of commands and the last batch of each element.
+    fn rounds(batches: &[(u64, usize, &'static str)]) -> Vec<Vec<(u64, usize, u64)>> {
+        let batches = batches.iter().zip(0..).map(|(&(group, count, end), index)| {
+            let delete = Command::DeleteRange(DeleteRange { key: "a".into(), range_end: end.into(), prev_kv: false });
+            let commands = (0..count).map(|_| CommittedCommand { payload: delete.encode(), reply: None }).collect();
+            let mut mark = Mark::default();
+            mark.position.index = Index(index);
+            Decided { group: GroupId(group), commands, mark, since: std::time::Instant::now() }
+        });
+        let mut waiting = batches.collect();
+        let summary = |decided: &Decided| (decided.group.0, decided.commands.len(), decided.mark.position.index.0);
+        std::iter::from_fn(|| next_round(&mut waiting)).map(|round| round.iter().map(summary).collect()).collect()
+    }
+
+    #[test]
+    fn a_round_has_each_group_once_and_group_0_first() {
+        assert_eq!(rounds(&[(2, 1, ""), (1, 2, ""), (0, 1, ""), (2, 3, "")]), [[(0, 1, 2), (1, 2, 1), (2, 4, 3)]]);
+    }
+
+    #[test]
+    fn a_round_ends_at_a_heavy_command_and_at_its_limit() {
+        assert_eq!(rounds(&[(1, 1, ""), (2, 1, "z"), (1, 1, "")]), [[(1, 1, 0)], [(2, 1, 1)], [(1, 1, 2)]]);
+        assert_eq!(rounds(&[(1, BATCH_COMMANDS_MAX, ""), (2, 1, "")]), [[(1, BATCH_COMMANDS_MAX, 0)], [(2, 1, 1)]]);
+    }
 }

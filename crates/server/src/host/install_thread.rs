@@ -234,9 +234,9 @@ mod tests {
         let mut host = Host::start(&directory);
         let maintenance = Arc::clone(&host.maintenance);
         let sweep = maintenance.sweep_lock.begin_step(INSTALLING);
-        host.submit(ApplyJob::Apply(decided(INSTALLING, 10)));
+        host.submit(ApplyJob::Apply(vec![decided(INSTALLING, 10)]));
         host.submit(host.snapshot(INSTALLING, 15));
-        host.submit(ApplyJob::Apply(decided(OTHER, 20)));
+        host.submit(ApplyJob::Apply(vec![decided(OTHER, 20)]));
         assert_eq!(host.reported(2).await, [10, 20]);
         assert_eq!(stored_index(&host.engine, INSTALLING), Some(10));
 
@@ -267,11 +267,11 @@ mod tests {
         let change = |kind| ApplyJob::ChangeReplica(Change { group: INSTALLING, kind, topology: Arc::default() });
         let maintenance = Arc::clone(&host.maintenance);
         let sweep = maintenance.sweep_lock.begin_step(INSTALLING);
-        host.submit(ApplyJob::Apply(decided(INSTALLING, 10)));
+        host.submit(ApplyJob::Apply(vec![decided(INSTALLING, 10)]));
         host.submit(host.snapshot(INSTALLING, 15));
         host.submit(change(ReplicaChange::Delete));
         host.submit(change(ReplicaChange::Create(ReplicaId(7))));
-        host.submit(ApplyJob::Apply(decided(OTHER, 20)));
+        host.submit(ApplyJob::Apply(vec![decided(OTHER, 20)]));
         assert_eq!(host.reported(2).await, [10, 20]);
 
         drop(sweep);
@@ -285,7 +285,7 @@ mod tests {
         }
         assert_eq!((started, host.reported(1).await), (vec![None, Some(ReplicaId(7))], vec![15]));
         assert_eq!([INSTALLING, OTHER].map(|group| stored_index(&host.engine, group)), [None, Some(20)]);
-        host.submit(ApplyJob::Apply(decided(INSTALLING, 1)));
+        host.submit(ApplyJob::Apply(vec![decided(INSTALLING, 1)]));
         assert_eq!(host.reported(1).await, [1]);
         host.join();
     }
@@ -296,7 +296,7 @@ mod tests {
         let host = Host::start(&directory);
         let engine = Arc::clone(&host.engine);
         host.stop.send_replace(true);
-        host.submit(ApplyJob::Apply(decided(INSTALLING, 10)));
+        host.submit(ApplyJob::Apply(vec![decided(INSTALLING, 10)]));
         host.submit(host.snapshot(INSTALLING, 15));
         host.join();
         assert_eq!(stored_index(&engine, INSTALLING), Some(10));

@@ -187,6 +187,7 @@ impl NodeThread {
             self.apply.flush();
             hand_over(&self.io, IoJob::ChangeReplica(change));
         }
+        self.apply.send_to_thread();
         self.transport.flush();
         self.outbox.flush();
         self.transport.follow_members();
