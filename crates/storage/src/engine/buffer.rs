@@ -88,6 +88,8 @@ struct Version {
 #[derive(Debug)]
 pub(super) struct Rows {
     keys: BTreeMap<Run, SortedKeys>,
+    /// The memory of all `keys`. With many groups, adding it up would cost more than a small batch.
+    keys_bytes: usize,
     versions: Vec<Version>,
     arena: Arena,
 }
@@ -96,6 +98,7 @@ impl Rows {
     fn put(&mut self, key: &[u8], value: Option<&[u8]>, seqno: SeqNo) {
         let newest = u32::try_from(self.versions.len()).expect("a buffer is sealed long before");
         let sorted = self.keys.entry(run_of(key)).or_default();
+        self.keys_bytes -= sorted.bytes();
         let older = if READ_SELDOM.contains(&row_kind(key[0])) {
             sorted.push(self.arena.push(key), newest);
             NONE
@@ -109,6 +112,7 @@ impl Rows {
                 }
             }
         };
+        self.keys_bytes += sorted.bytes();
         let value = value.map(|value| self.arena.push(value));
         self.versions.push(Version { seqno, value, older });
     }
@@ -120,9 +124,11 @@ impl Rows {
 
     /// Puts rows in order.
     fn settle(&mut self, runs: RangeInclusive<Run>) {
-        let Self { keys, versions, arena } = self;
+        let Self { keys, keys_bytes, versions, arena } = self;
         for (_, sorted) in keys.range_mut(runs) {
+            *keys_bytes -= sorted.bytes();
             sorted.settle(arena, |newest, before| versions[newest as usize].older = before);
+            *keys_bytes += sorted.bytes();
         }
     }
 
@@ -159,8 +165,7 @@ impl Rows {
 
     /// Memory taken.
     fn bytes(&self) -> u64 {
-        let keys: usize = self.keys.values().map(SortedKeys::bytes).sum();
-        (keys + self.versions.capacity() * size_of::<Version>() + self.arena.bytes()) as u64
+        (self.keys_bytes + self.versions.capacity() * size_of::<Version>() + self.arena.bytes()) as u64
     }
 }
 
@@ -174,7 +179,7 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) fn new(spare: &Arc<SpareChunks>, total: &Arc<AtomicU64>) -> Self {
-        let rows = Rows { keys: BTreeMap::new(), versions: Vec::new(), arena: Arena::new(spare) };
+        let rows = Rows { keys: BTreeMap::new(), keys_bytes: 0, versions: Vec::new(), arena: Arena::new(spare) };
         Self { rows: RwLock::new(rows), bytes: AtomicU64::new(0), total: Arc::clone(total) }
     }
 
