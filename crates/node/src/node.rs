@@ -55,10 +55,12 @@ pub struct Node {
     has_checkpointed: bool,
     /// A buffer for the output of one replica. It is empty between turns, and kept to reuse its allocations.
     ready: Ready,
+    /// The same for the output of one pass over the dirty groups.
+    batch: Batch,
 }
 
 /// The output of one pass over the dirty groups, in the order in which the host receives it.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Batch {
     records: Vec<(GroupId, Vec<Record>)>,
     sends: Vec<Effect>,
@@ -103,6 +105,7 @@ impl Node {
             next_poll: now,
             has_checkpointed: false,
             ready: Ready::default(),
+            batch: Batch::default(),
             turn,
         };
         node.maybe_become_partitioned();
@@ -457,16 +460,19 @@ impl Node {
 
     /// Collects the output of all dirty groups as one batch.
     fn serve_dirty_groups(&mut self, effects: &mut Vec<Effect>) {
-        let mut batch = Batch::default();
+        let mut batch = std::mem::take(&mut self.batch);
         for id in self.turn.groups.take_dirty() {
             self.serve_group(id, &mut batch);
         }
-        if !batch.records.is_empty() {
-            effects.push(Effect::Persist(self.next_lsn, batch.records));
+        let persists = !batch.records.is_empty();
+        effects.reserve(usize::from(persists) + batch.sends.len() + batch.rest.len() + self.turn.effects.len());
+        if persists {
+            effects.push(Effect::Persist(self.next_lsn, std::mem::take(&mut batch.records)));
             self.next_lsn = self.next_lsn.next();
         }
         effects.append(&mut batch.sends);
         effects.append(&mut batch.rest);
+        self.batch = batch;
     }
 
     /// Distributes the [`Ready`] of one replica.

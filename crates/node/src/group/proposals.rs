@@ -4,17 +4,12 @@
 //! A proposal is identified by (index, origin), which is unique because the origin ballot belongs to one leadership.
 //! When the slot is applied, it holds either that proposal (applied) or another one (certainly not applied).
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 use base::{Ballot, Index, Instant};
 
 use crate::protocol::Ticket;
-
-#[derive(Debug)]
-struct Pending {
-    origin: Ballot,
-    ticket: Ticket,
-}
 
 /// What became of the proposals that waited for a slot.
 #[derive(Debug, Default)]
@@ -27,7 +22,7 @@ pub(crate) struct Settled {
 
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
-    by_index: BTreeMap<Index, Vec<Pending>>,
+    by_index: BTreeMap<(Index, Ballot), Ticket>,
     /// In order of deadline: the timeout is the same for all.
     deadlines: VecDeque<(Instant, Index, Ballot)>,
 }
@@ -39,11 +34,8 @@ impl Proposals {
 
     /// False if another command has that index and origin already.
     pub(crate) fn add(&mut self, index: Index, origin: Ballot, ticket: Ticket, deadline: Instant) -> bool {
-        let waiting = self.by_index.entry(index).or_default();
-        if waiting.iter().any(|pending| pending.origin == origin) {
-            return false;
-        }
-        waiting.push(Pending { origin, ticket });
+        let Entry::Vacant(entry) = self.by_index.entry((index, origin)) else { return false };
+        entry.insert(ticket);
         self.deadlines.push_back((deadline, index, origin));
         true
     }
@@ -51,12 +43,12 @@ impl Proposals {
     /// The slot is committed and holds an entry of `origin`.
     pub(crate) fn settle(&mut self, index: Index, origin: Ballot) -> Settled {
         let mut settled = Settled::default();
-        for pending in self.by_index.remove(&index).into_iter().flatten() {
-            if pending.origin == origin {
-                assert!(settled.winner.is_none(), "two proposals at {index}@{origin}");
-                settled.winner = Some(pending.ticket);
+        let slot = (index, Ballot::ZERO)..(index.next(), Ballot::ZERO);
+        for ((_, proposed_in), ticket) in self.by_index.extract_if(slot, |_, _| true) {
+            if proposed_in == origin {
+                settled.winner = Some(ticket);
             } else {
-                settled.losers.push(pending.ticket);
+                settled.losers.push(ticket);
             }
         }
         settled
@@ -64,32 +56,25 @@ impl Proposals {
 
     /// Everything committed up to `index` by other means (a snapshot): the outcomes are not known here.
     pub(crate) fn drain_through(&mut self, index: Index) -> Vec<Ticket> {
-        let later = self.by_index.split_off(&index.next());
+        let later = self.by_index.split_off(&(index.next(), Ballot::ZERO));
         let done = std::mem::replace(&mut self.by_index, later);
-        done.into_values().flatten().map(|pending| pending.ticket).collect()
+        done.into_values().collect()
     }
 
     /// All proposals that still wait.
     pub(crate) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
-        self.by_index.into_values().flatten().map(|pending| pending.ticket)
+        self.by_index.into_values()
     }
 
     /// Proposals that waited too long; they may still be committed later.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Ticket> {
         let mut expired = Vec::new();
         while let Some(&(deadline, index, origin)) = self.deadlines.front() {
-            let waiting = self.by_index.get(&index).is_some_and(|all| all.iter().any(|p| p.origin == origin));
-            if waiting && deadline > now {
+            if deadline > now && self.by_index.contains_key(&(index, origin)) {
                 break;
             }
             self.deadlines.pop_front();
-            if waiting && let Some(all) = self.by_index.get_mut(&index) {
-                let at = all.iter().position(|p| p.origin == origin).expect("found above");
-                expired.push(all.swap_remove(at).ticket);
-                if all.is_empty() {
-                    self.by_index.remove(&index);
-                }
-            }
+            expired.extend(self.by_index.remove(&(index, origin)));
         }
         expired
     }

@@ -184,10 +184,7 @@ impl Colocation {
         let members = &mut status.membership;
         let diverged = || self.diverged.iter().filter_map(|id| Some(turn.groups.get(*id)?.replica.membership()));
         let votes_everywhere = |replica: &ReplicaId| diverged().all(|other| other.voters.contains(replica));
-        let voters = std::mem::take(&mut members.voters);
-        let (voters, pending): (BTreeSet<_>, BTreeSet<_>) = voters.into_iter().partition(votes_everywhere);
-        members.voters = voters;
-        members.learners.extend(pending);
+        members.learners.extend(members.voters.extract_if(.., |replica| !votes_everywhere(replica)));
         for (replica, node) in diverged().flat_map(|other| &other.nodes) {
             if members.nodes.insert(*replica, *node).is_none() {
                 members.learners.insert(*replica);
