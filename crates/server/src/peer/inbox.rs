@@ -14,8 +14,11 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     pub(crate) fn push(&self, event: Event) {
-        self.events.borrow_mut().push(event);
-        self.arrived.notify_one();
+        let mut events = self.events.borrow_mut();
+        events.push(event);
+        if events.len() == 1 {
+            self.arrived.notify_one();
+        }
     }
 
     /// Moves everything that arrived to `into`.
@@ -23,7 +26,28 @@ impl Inbox {
         into.append(&mut self.events.borrow_mut());
     }
 
+    /// Waits until there is an event. A notification may be left over from events that a turn has already taken.
     pub(crate) async fn arrived(&self) {
-        self.arrived.notified().await;
+        while self.events.borrow().is_empty() {
+            self.arrived.notified().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn events_that_were_taken_start_no_further_turn() {
+        let inbox = Inbox::default();
+        inbox.push(Event::Tick);
+        inbox.drain(&mut Vec::new());
+        let mut arrived = std::pin::pin!(inbox.arrived());
+        assert_eq!(arrived.as_mut().now_or_never(), None);
+        inbox.push(Event::Tick);
+        assert_eq!(arrived.now_or_never(), Some(()));
     }
 }

@@ -141,7 +141,7 @@ impl Transport {
             self.shared.metrics.traffic.with(to).failures.add(1);
             return;
         }
-        if self.touched.last() != Some(&to) {
+        if !self.touched.contains(&to) {
             self.touched.push(to);
         }
     }
