@@ -42,9 +42,9 @@ const READ_SELDOM: [u8; 2] = [HISTORY_ROWS, ATTACHMENT_ROWS];
 
 /// Which keys are sorted together: those that begin with the same byte and are of the same replicated group, whose
 /// number follows a capital letter. So they have much in common, and searches look at what differs.
-type Run = u32;
+pub(super) type Run = u32;
 
-const fn run_of(key: &[u8]) -> Run {
+pub(super) const fn run_of(key: &[u8]) -> Run {
     match key {
         [] => 0,
         [tag, high, low, ..] if tag.is_ascii_uppercase() => u32::from_be_bytes([0, *tag, *high, *low]),
@@ -59,7 +59,7 @@ const fn runs(tags: &RangeInclusive<u8>) -> RangeInclusive<Run> {
 }
 
 /// The runs that can have keys between two bounds.
-fn runs_between(from: Bound<&[u8]>, to: Bound<&[u8]>) -> RangeInclusive<Run> {
+pub(super) fn runs_between(from: Bound<&[u8]>, to: Bound<&[u8]>) -> RangeInclusive<Run> {
     let run = |bound, unbounded| match bound {
         Bound::Included(key) | Bound::Excluded(key) => run_of(key),
         Bound::Unbounded => unbounded,

@@ -21,6 +21,7 @@
 //! - `layers`: the write buffers in front of a tree. `buffer`: one of them, made of `sorted_keys` and `arena` (bytes).
 //! - `view`: snapshots. `merge`: their scans.
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
+//!   `sorted_runs`: their keys.
 //! - `disk_full`: handles a full disk.
 //! - `early_writeback`: tables go to the disk while they are written, not all at once.
 //! - `pointer`: which directory is the current tree.
@@ -46,6 +47,7 @@ mod replacement;
 mod resident;
 mod row_cache;
 mod sorted_keys;
+mod sorted_runs;
 mod store;
 mod view;
 

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use mvcc::{ATTACHMENT_ROWS, BUCKET_ROWS, CURRENT_ROWS, LEASE_ROWS};
 
 use super::arena::{Arena, Piece, SpareChunks};
-use super::sorted_keys::{self, SortedKeys};
+use super::sorted_keys;
+use super::sorted_runs::{self, SortedRuns};
 
 /// The first bytes of the keys of each group: in the store of the first replicated group, and in those of all others.
 pub(super) const GROUPS: [RangeInclusive<u8>; 6] = [
@@ -74,7 +75,7 @@ pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 #[derive(Debug)]
 pub(super) struct ResidentGroup {
     tags: RangeInclusive<u8>,
-    keys: SortedKeys,
+    keys: SortedRuns,
     /// What the keys' entries point to.
     values: Vec<Piece>,
     arena: Arena,
@@ -83,7 +84,7 @@ pub(super) struct ResidentGroup {
 impl ResidentGroup {
     /// For keys that begin with one of `tags`, of which there are none.
     pub(super) fn empty(tags: RangeInclusive<u8>, spare: &Arc<SpareChunks>) -> Self {
-        Self { tags, keys: SortedKeys::default(), values: Vec::new(), arena: Arena::new(spare) }
+        Self { tags, keys: SortedRuns::default(), values: Vec::new(), arena: Arena::new(spare) }
     }
 
     /// Appends rows, which come in key order, after the existing ones. `None` if they take more than `bytes_max`.
@@ -143,9 +144,8 @@ impl ResidentGroup {
     /// Adds a row behind the last one.
     fn push(&mut self, key: &[u8], value: &[u8]) {
         let number = u32::try_from(self.values.len()).expect("the memory limit keeps the count far smaller");
-        let at = self.keys.search(&self.arena, key).expect_err("rows come in order, each once");
         let key = self.arena.push(key);
-        self.keys.insert(&self.arena, at, key, number);
+        self.keys.push(&self.arena, key, number);
         self.values.push(self.arena.push(value));
     }
 
@@ -186,7 +186,7 @@ impl ResidentGroup {
 /// Keys and values in order.
 pub(super) struct Rows<'a> {
     resident: &'a ResidentGroup,
-    entries: sorted_keys::Range<'a>,
+    entries: sorted_runs::Range<'a>,
 }
 
 impl<'a> Rows<'a> {

@@ -208,6 +208,18 @@ impl SortedKeys {
         Range { leaves: &self.leaves, from, to }
     }
 
+    /// All entries.
+    pub(super) fn all(&self) -> Range<'_> {
+        Range { leaves: &self.leaves, from: (0, 0), to: self.end() }
+    }
+
+    /// Frees the spare capacity, once no more keys are added.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.leaves.shrink_to_fit();
+        self.leaves.iter_mut().for_each(|leaf| leaf.entries.shrink_to_fit());
+        self.capacity = self.leaves.iter().map(|leaf| leaf.entries.capacity()).sum();
+    }
+
     /// Memory taken, without that of the keys.
     pub(super) const fn bytes(&self) -> usize {
         (self.capacity + self.unsettled.capacity()) * size_of::<Entry>() + self.leaves.capacity() * size_of::<Leaf>()
@@ -215,6 +227,7 @@ impl SortedKeys {
 }
 
 /// Entries in order, from either end.
+#[derive(Default)]
 pub(super) struct Range<'a> {
     leaves: &'a [Leaf],
     from: Position,
