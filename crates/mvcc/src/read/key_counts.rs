@@ -23,6 +23,7 @@ use bytes::Bytes;
 
 use crate::model::outcome::EventKind;
 use crate::model::span::Span;
+use crate::read::multi_partition::has_changed_since;
 use crate::read::scan;
 use crate::store::engine::{Batch, Scan, View, bounds_cross};
 use crate::store::keys;
@@ -195,7 +196,11 @@ pub(crate) fn remove(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
 /// are counted one by one: each has buckets of its own.
 pub(crate) fn count(view: &dyn View, span: &Span, at: Option<i64>) -> Result<u64, Fault> {
     if !view.stores().is_empty() {
-        return view.stores().iter().map(|store| count(&**store, span, at)).sum();
+        let counts = view.stores().iter().map(|store| match at {
+            Some(revision) if has_changed_since(&**store, revision)? => count(&**store, span, at),
+            _ => count_latest(&**store, span),
+        });
+        return counts.sum();
     }
     let now = count_latest(view, span)?;
     let Some(at) = at else { return Ok(now) };

@@ -103,7 +103,8 @@ impl View for Joined {
         if let [only] = &self.stores[..] {
             return only.scan(from, to);
         }
-        merged(self.stores.iter().map(|store| store.scan(from.clone(), to.clone())))
+        let stores = self.stores.iter().filter(|store| may_have_rows(&***store, &from, &to));
+        merged(stores.map(|store| store.scan(from.clone(), to.clone())))
     }
 
     fn stores(&self) -> &[Box<dyn View>] {
@@ -113,6 +114,21 @@ impl View for Joined {
     fn shown_at(&self) -> Option<Revision> {
         self.is_past.then_some(self.state.revision)
     }
+}
+
+/// False only if a scan would be empty. A short range has no key in most of many stores, and this saves their scans.
+pub(crate) fn may_have_rows(store: &dyn View, from: &Bound<Bytes>, to: &Bound<Bytes>) -> bool {
+    match (from, to) {
+        (Bound::Unbounded, _) | (_, Bound::Unbounded) => true,
+        (Bound::Included(first) | Bound::Excluded(first), Bound::Included(last) | Bound::Excluded(last)) => {
+            store.may_have_rows(first, last)
+        }
+    }
+}
+
+/// Whether one of the joined stores may have writes above `revision`. If not, its latest rows show that revision.
+pub(crate) fn has_changed_since(store: &dyn View, revision: i64) -> Result<bool, Fault> {
+    Ok(state(store)?.newest().0 > revision)
 }
 
 /// The rows of several scans in one order.

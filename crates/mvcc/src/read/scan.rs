@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use crate::model::outcome::EventKind;
 use crate::model::span::Span;
+use crate::read::multi_partition::{has_changed_since, may_have_rows};
 use crate::store::engine::{Scan, View};
 use crate::store::keys::{self, HistoryKey, Rank};
 use crate::store::rows;
@@ -86,8 +87,17 @@ fn visit_past(
     };
     let events_max = Threshold::PastEvents.get().div_ceil(stores.len());
     let (mut readers, mut heads) = (Vec::new(), BTreeMap::new());
-    for (number, store) in stores.into_iter().enumerate() {
-        let mut reader = Past::open(store, span, at, events_max)?;
+    let (from, to) = keys::current_bounds(span);
+    for store in stores {
+        // Within a batch, the state row of a single store is older than its other rows.
+        let deleted = if view.stores().is_empty() || has_changed_since(store, at)? {
+            Deleted::open(store, span, at, events_max)?
+        } else if may_have_rows(store, &from, &to) {
+            Deleted::FromEvents(BTreeSet::new())
+        } else {
+            continue;
+        };
+        let (number, mut reader) = (readers.len(), Past::open(store, span, at, deleted)?);
         heads.extend(reader.next_pair()?.map(|(key, row)| ((key, number), row)));
         readers.push(reader);
     }
@@ -111,10 +121,9 @@ struct Past<'a> {
 }
 
 impl<'a> Past<'a> {
-    fn open(store: &'a dyn View, span: &Span, at: i64, events_max: usize) -> Result<Self, Fault> {
+    fn open(store: &'a dyn View, span: &Span, at: i64, mut deleted: Deleted<'a>) -> Result<Self, Fault> {
         let (from, to) = keys::current_bounds(span);
         let mut current = store.scan(from, to);
-        let mut deleted = Deleted::open(store, span, at, events_max)?;
         let (next_current, next_deleted) = (take_current(&mut current)?, deleted.next_key()?);
         Ok(Self { store, at, current, next_current, deleted, next_deleted })
     }

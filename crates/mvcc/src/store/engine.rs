@@ -37,6 +37,11 @@ pub trait View: Send + Sync {
     /// The rows between the bounds in bytewise key order. Bounds that cross give no rows, not a panic.
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a>;
 
+    /// False only if there is no row from `first` through `last`. It must cost much less than a scan.
+    fn may_have_rows(&self, _first: &[u8], _last: &[u8]) -> bool {
+        true
+    }
+
     /// The stores that the view joins (see [`Joined`](crate::Joined)); none if it shows one store.
     fn stores(&self) -> &[Box<dyn View>] {
         &[]
@@ -155,6 +160,10 @@ struct MemView(Arc<Rows>);
 impl View for MemView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         Ok(self.0.get(key).cloned())
+    }
+
+    fn may_have_rows(&self, first: &[u8], last: &[u8]) -> bool {
+        first <= last && self.0.range::<[u8], _>((Bound::Included(first), Bound::Included(last))).next().is_some()
     }
 
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {

@@ -108,9 +108,14 @@ impl Space {
     /// The key under which the shared engine has the row `row_key` of this group.
     #[must_use]
     pub fn placed(self, row_key: &[u8]) -> Bytes {
-        let mut out = Vec::with_capacity(row_key.len() + PREFIX_BYTES);
+        self.placed_vec(row_key).into()
+    }
+
+    /// Above group 0 the vector has no spare capacity, for which `Bytes` would need a second allocation.
+    fn placed_vec(self, row_key: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(row_key.len() + PREFIX_BYTES - 1);
         self.write_placed(&mut out, row_key);
-        out.into()
+        out
     }
 
     /// Whether the group may have a row with this key.
@@ -201,9 +206,15 @@ impl<V: Deref<Target = dyn View> + Send + Sync> View for GroupView<V> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         match self.space.may_have(key) {
             true if self.space.is_first() => self.shared.get(key),
-            true => self.shared.get(&self.space.placed(key)),
+            true => self.shared.get(&self.space.placed_vec(key)),
             false => Ok(None),
         }
+    }
+
+    fn may_have_rows(&self, first: &[u8], last: &[u8]) -> bool {
+        // The rows of other groups are stored between those of two kinds.
+        first.first() != last.first()
+            || self.shared.may_have_rows(&self.space.placed_vec(first), &self.space.placed_vec(last))
     }
 
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
@@ -219,9 +230,18 @@ impl<V: Deref<Target = dyn View> + Send + Sync> View for GroupView<V> {
             };
             return self.shared.scan(from.unwrap_or(Bound::Included(Bytes::from_static(FIRST_ROW))), to);
         }
+        let own_row = |row: Result<(Bytes, Bytes), Fault>| row.map(|(placed, row)| (own_key(&placed), row));
+        if let (Bound::Included(first), Bound::Included(last) | Bound::Excluded(last)) = (&from, &to)
+            && first.first() == last.first()
+            && self.space.may_have(first)
+        {
+            // Most scans stay within one kind.
+            let place = |key: Bytes| self.space.placed(&key);
+            return Box::new(self.shared.scan(from.map(place), to.map(place)).map(own_row));
+        }
         let scans = KINDS.into_iter().filter_map(move |kind| self.space.bounds(kind, &from, &to));
         let rows = scans.flat_map(|(from, to)| self.shared.scan(from, to));
-        Box::new(rows.map(|row| row.map(|(placed, row)| (own_key(&placed), row))))
+        Box::new(rows.map(own_row))
     }
 }
 
@@ -279,6 +299,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::read::multi_partition::may_have_rows;
     use crate::store::engine::MemEngine;
 
     fn space(group: u64) -> Space {
@@ -369,6 +390,7 @@ mod tests {
                 for (from, to) in &scans {
                     let rows = |view: &dyn View| view.scan(from.clone(), to.clone()).collect::<Vec<_>>();
                     prop_assert_eq!(rows(&*view), rows(&*expected));
+                    prop_assert!(rows(&*view).is_empty() || may_have_rows(&*view, from, to));
                     let back = |view: &dyn View| view.scan(from.clone(), to.clone()).rev().collect::<Vec<_>>();
                     prop_assert_eq!(back(&*view), back(&*expected));
                 }

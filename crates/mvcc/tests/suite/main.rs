@@ -19,6 +19,8 @@ mod import;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
+mod multi_partition_cost;
+#[cfg(test)]
 mod multi_partition_reads;
 #[cfg(test)]
 mod past_cost;

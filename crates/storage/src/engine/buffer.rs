@@ -222,6 +222,14 @@ impl Buffer {
         self.bytes() == 0
     }
 
+    /// Whether any snapshot may see a row from `first` through `last` here.
+    pub(super) fn may_have_rows(&self, first: &[u8], last: &[u8]) -> bool {
+        let (run, rows) = (run_of(first), self.rows.read());
+        let (from, to) = (Bound::Included(first), Bound::Included(last));
+        let has_any = |keys: &SortedKeys| !keys.is_settled() || keys.range(&rows.arena, from, to).next().is_some();
+        run != run_of(last) || rows.keys.get(&run).is_some_and(has_any)
+    }
+
     /// The row as the snapshot `seqno` sees it; `None` if it sees none here.
     pub(super) fn get(&self, key: &[u8], seqno: SeqNo) -> Option<Option<Bytes>> {
         let run = run_of(key);

@@ -76,6 +76,12 @@ impl View for NumberedView {
         Ok(row)
     }
 
+    fn may_have_rows(&self, first: &[u8], last: &[u8]) -> bool {
+        let resident = self.layers.resident.with(first).filter(|resident| resident.covers(last));
+        resident.is_none_or(|resident| resident.rows((Bound::Included(first), Bound::Included(last))).next().is_some())
+            || self.layers.newest_first().any(|buffer| buffer.may_have_rows(first, last))
+    }
+
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
         if bounds_cross(&from, &to) {
             return Box::new(std::iter::empty());

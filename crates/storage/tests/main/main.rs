@@ -5,6 +5,7 @@ mod engine_damage;
 mod engine_full;
 mod engine_groups;
 mod engine_model;
+mod engine_probes;
 mod engine_stress;
 mod first_start;
 mod layout;
