@@ -71,6 +71,7 @@ pub use model::validate::Limits;
 pub use read::capped::capped;
 pub use read::hash::{StateHash, append as append_hash, hash};
 pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
+pub use read::list_counts::ListCounts;
 pub use read::multi_partition::{Joined, newest as newest_state};
 pub use read::partial;
 pub use read::range::{RangeResponse, range, range_whole, range_within, stored_bytes};

@@ -7,6 +7,7 @@ pub(crate) mod compare;
 pub mod hash;
 pub mod history;
 pub(crate) mod key_counts;
+pub mod list_counts;
 pub mod multi_partition;
 pub mod partial;
 mod partial_codec;

@@ -77,10 +77,21 @@ pub(crate) fn evaluate(
     bytes_max: usize,
     whole: bool,
 ) -> Result<(RangeResult, Option<Bytes>), Fault> {
+    collect(view, state, at, Collector::new(request, bytes_max, whole), None)
+}
+
+/// Implements [`evaluate`]. The caller may already know the number of keys in the range.
+pub(super) fn collect(
+    view: &dyn View,
+    state: &State,
+    at: Option<i64>,
+    mut collector: Collector<'_>,
+    known_count: Option<u64>,
+) -> Result<(RangeResult, Option<Bytes>), Fault> {
+    let (request, whole) = (collector.request, collector.whole);
     let span = Span::new(&request.key, &request.range_end);
     // The number of all keys is known, so a bounded read of everything need not walk to the end to count.
-    let known_count = (at.is_none() && span.is_everything()).then_some(state.keys);
-    let mut collector = Collector::new(request, bytes_max, whole);
+    let known_count = (at.is_none() && span.is_everything()).then_some(state.keys).or(known_count);
     let mut tally = Tally::default();
     if !(request.count_only && known_count.is_some()) {
         scan::visit(view, &span, at, &mut |key, row| {

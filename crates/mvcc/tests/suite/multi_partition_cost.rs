@@ -4,9 +4,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use base::{Fault, Revision};
+use base::{Fault, GroupId, Prng, Revision};
 use bytes::Bytes;
-use mvcc::{Command, Engine as _, Joined, MemEngine, Scan, View};
+use mvcc::cross_partition::{choose_branches, split};
+use mvcc::{Command, Engine as _, Joined, ListCounts, MemEngine, RangeRequest, Scan, SortOrder, View};
+use txn::{CommitProtocol, Entry, Outcome, Prepare, Txn, TxnId};
 
 use crate::group::Group;
 use crate::store::{at, delete, put, span};
@@ -79,4 +81,68 @@ fn a_short_range_scans_only_the_partitions_that_have_its_keys_or_later_changes()
         let found = mvcc::range(&cluster.view(&cost), &at(revision, span("k00100", "k00149\0"))).unwrap().result;
         assert_eq!((found.kvs.len(), cost.scans.load(Ordering::Relaxed)), (keys, scans), "at revision {revision}");
     }
+}
+
+/// Lists all keys in pages that the members serve in turn, beside deletions. Returns the number of rows read.
+fn rows_of_list(keys: usize, members: usize) -> usize {
+    let (mut cluster, cost) = (Cluster::new(16, keys), Arc::default());
+    let members: Vec<_> = (0..members).map(|_| ListCounts::default()).collect();
+    let mut request = RangeRequest { limit: 100, ..at(cluster.revision, span("k", "l")) };
+    for (number, member) in members.iter().cycle().take(keys / 100).enumerate() {
+        let page = member.range_whole(&cluster.view(&cost), &request, usize::MAX).unwrap().unwrap().result;
+        assert_eq!(page.count as usize, keys - 100 * number);
+        request.key = [&page.kvs[99].key[..], &[0]].concat().into();
+        cluster.write(keys - 1 - number, delete(&name(keys - 1 - number), ""));
+    }
+    cost.rows.load(Ordering::Relaxed)
+}
+
+#[test]
+fn a_paged_list_reads_each_key_a_bounded_number_of_times() {
+    for (keys, members) in [(1000, 1), (6000, 1), (6000, 3)] {
+        let rows = rows_of_list(keys, members);
+        assert!(rows < 3 * members * keys, "{rows} rows for {keys} keys on {members} members");
+    }
+}
+
+#[test]
+fn remembered_counts_never_change_a_response() {
+    let (mut cluster, counts, mut random) = (Cluster::new(4, 60), ListCounts::default(), Prng::new(1));
+    for _ in 0..5000 {
+        let key = random.below(60) as usize;
+        match random.below(60) {
+            0 => cluster.write(key, put(&name(key), "w")),
+            1 => cluster.write(key, delete(&name(key), "")),
+            _ => {}
+        }
+        let revision = [0, cluster.revision, cluster.revision - 1][random.below(3) as usize];
+        let request = RangeRequest {
+            limit: random.below(5) as i64,
+            count_only: random.below(8) == 0,
+            min_mod_revision: Revision(if random.below(8) == 0 { 30 } else { 0 }),
+            sort_order: if random.below(8) == 0 { SortOrder::Descend } else { SortOrder::None },
+            ..at(revision, span(&name(key), ["", "\0", "k00040"][random.below(3) as usize]))
+        };
+        let (view, bytes_max) = (cluster.view(&Arc::default()), 50 + random.below(200) as usize);
+        let expected = mvcc::range_whole(&view, &request, bytes_max).unwrap();
+        assert_eq!(counts.range_whole(&view, &request, bytes_max).unwrap(), expected, "{request:?}");
+    }
+}
+
+#[test]
+fn a_remembered_count_is_not_used_across_the_keys_of_an_open_transaction() {
+    let (mut cluster, counts, group) = (Cluster::new(1, 20), ListCounts::default(), GroupId(1));
+    let part = split(&put("k00005a", "v"), &|_, _| vec![group]).remove(&group).unwrap();
+    let txn = Txn::new(TxnId::default(), Revision(1), [group], CommitProtocol::Parallel, &[]).unwrap();
+    let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+    cluster.write(0, Command::Transaction(Box::new(Entry::Prepare(prepare))));
+    let while_open = cluster.view(&Arc::default());
+    let (revision, branch) = (Revision(cluster.revision), choose_branches([]).unwrap().encode());
+    cluster.groups[0]
+        .apply(&Command::Transaction(Box::new(Entry::Finish(txn, Outcome::Committed { revision, branch }))));
+    let count = |view: &Joined, from| {
+        let request = RangeRequest { limit: 2, ..span(&name(from), "l") };
+        counts.range_whole(view, &request, usize::MAX).unwrap().unwrap().result.count
+    };
+    assert_eq!([count(&cluster.view(&Arc::default()), 0), count(&while_open, 10)], [21, 10]);
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::limits::{ANSWERS_BYTES_MAX, WATCH_HISTORY_READS_MAX};
-use mvcc::View;
+use mvcc::{ListCounts, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::errors::{self, Error};
@@ -33,6 +33,7 @@ pub(crate) struct ResponsePermit(#[expect(dead_code, reason = "held, not used")]
 pub(crate) struct BlockingReads {
     stores: Arc<Stores>,
     permits: ReadPermits,
+    list_counts: Arc<ListCounts>,
 }
 
 /// The permits of one process for expensive reads.
@@ -45,7 +46,12 @@ pub(crate) struct ReadPermits {
 
 impl BlockingReads {
     pub(super) fn new(state: &MemberState) -> Self {
-        Self { stores: Arc::clone(&state.stores), permits: ReadPermits::new() }
+        Self { stores: Arc::clone(&state.stores), permits: ReadPermits::new(), list_counts: Arc::default() }
+    }
+
+    /// The remembered counts that apply to a view: none if it lacks partitions, or while an import writes the past.
+    pub(super) fn list_counts(&self, view: &ReadView) -> Arc<ListCounts> {
+        if view.has_all_keys() && !self.stores.is_importing() { Arc::clone(&self.list_counts) } else { Arc::default() }
     }
 
     /// Runs a read that may be slow or large on a blocking thread.

@@ -33,6 +33,11 @@ impl ReadView {
         }
     }
 
+    /// Whether the view has every key of the cluster.
+    pub(crate) const fn has_all_keys(&self) -> bool {
+        matches!(self, Self::Meta | Self::At(_, Reach::All, _))
+    }
+
     pub(crate) const fn bookmark(&self) -> Bookmark {
         match self {
             Self::Meta => Bookmark(None),
