@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use api::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::client::{get_request, revision};
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::{eventually, run};
 
@@ -55,6 +57,39 @@ async fn write_tables(cluster: &Cluster) {
         if tables(&cluster.nodes[0].data_dir) > 0 { Ok(()) } else { Err(String::from("there are none")) }
     })
     .await;
+}
+
+#[test]
+fn each_large_version_has_one_file_until_it_is_compacted() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        let directory = cluster.nodes[0].data_dir.join("engine/00000001/large");
+        let blobs = || fs::read_dir(&directory).expect("the directory of blobs").count();
+        let mut revisions = Vec::new();
+        for fill in 0..4 {
+            if fill == 2 {
+                cluster.kill(0);
+                cluster.restart(0);
+                cluster.wait_ready().await;
+            }
+            let put = cluster.client(0).put("large", vec![fill; LARGE]).await.expect("a put");
+            revisions.push(revision(put.header.as_ref()));
+            // This flushes, so that the next put replaces a version on disk.
+            cluster.client(0).maintenance().defragment(DefragmentRequest {}).await.expect("a defragmentation");
+        }
+        assert_eq!(blobs(), revisions.len());
+        let client = cluster.client(0);
+        for (fill, &revision) in (0u8..).zip(&revisions) {
+            let past = client.range(RangeRequest { revision, ..get_request("large") }).await.expect("a read");
+            assert!(past.kvs[0].value == vec![fill; LARGE], "the value at revision {revision} has changed");
+        }
+        client.kv().compact(CompactionRequest { revision: revisions[3], physical: true }).await.expect("a compaction");
+        eventually("one blob", || async { if blobs() == 1 { Ok(()) } else { Err(format!("{} blobs", blobs())) } })
+            .await;
+    });
 }
 
 #[test]

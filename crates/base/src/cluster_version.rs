@@ -47,6 +47,8 @@ impl ClusterVersion {
     pub const UNIX_PEER_URLS: Self = Self(3);
     /// A store can import another, with its revisions.
     pub const IMPORT: Self = Self(3);
+    /// The engine stores large values in files of their own.
+    pub const BLOBS: Self = Self(3);
     /// A partition can be split into new groups.
     pub const SPLITS: Self = Self(3);
     /// The highest version that this binary supports.

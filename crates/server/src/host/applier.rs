@@ -283,6 +283,7 @@ impl Applier {
             self.dependencies.quota.alarmed(machine.alarms());
             self.dependencies.member_list.load(mvcc::members(&*view)?);
             self.dependencies.data.raise_format(version)?;
+            self.dependencies.stores.engine().raise_format(version);
             self.dependencies.member_list.reached(version);
             let _between_batches = self.machines.lock();
             events.extend(self.follow_topology(&*view)?);
@@ -359,6 +360,7 @@ impl Applier {
         let version = apply.level();
         if version > version_before && group == GroupId::META {
             self.dependencies.data.raise_format(version)?;
+            self.dependencies.stores.engine().raise_format(version);
             self.dependencies.member_list.reached(version);
             info!(level = %version, "the cluster version was raised: all members support it");
         }

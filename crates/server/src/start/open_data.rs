@@ -73,7 +73,9 @@ pub(super) fn open(
     let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
     let engine = LsmEngine::open(data.engine(), options)?;
     // The state may come from a snapshot with a higher cluster version.
-    data.raise_format(mvcc::level(&*engine.view())?)?;
+    let version = mvcc::level(&*engine.view())?;
+    data.raise_format(version)?;
+    engine.raise_format(version);
     member_list.load(mvcc::members(&*engine.view())?);
     if !data.is_fresh() {
         identity::compare(config, member_list, &identity)?;

@@ -31,11 +31,19 @@ pub struct EngineOptions {
     pub sealed_max: usize,
     /// Whether blocks are compressed (LZ4) below level 0.
     pub compression: bool,
+    /// Current and history rows with larger values get files of their own, see [`super::LsmEngine::raise_format`].
+    pub inline_bytes_max: usize,
 }
 
 impl Default for EngineOptions {
     fn default() -> Self {
-        Self { cache_bytes: 64 << 20, memtable_bytes: 6 << 20, sealed_max: 2, compression: false }
+        Self {
+            cache_bytes: 64 << 20,
+            memtable_bytes: 6 << 20,
+            sealed_max: 2,
+            compression: false,
+            inline_bytes_max: 128 << 10,
+        }
     }
 }
 

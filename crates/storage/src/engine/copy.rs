@@ -5,11 +5,12 @@ use std::path::Path;
 
 use base::Fault;
 
+use super::blobs;
 use super::early_writeback::TABLES;
 use crate::disk::io_fault;
 
-/// Copies the engine in the directory `from`, which nobody uses, into `to`, which must not exist. Tables are never
-/// written again, so both share them where the file system can do that; everything else is copied. The copy is not
+/// Copies the engine in the directory `from`, which nobody uses, into `to`, which must not exist. Tables and blobs
+/// never change, so both share them where the file system can do that; everything else is copied. The copy is not
 /// durable.
 ///
 /// # Errors
@@ -24,7 +25,7 @@ fn copy(from: &Path, to: &Path, shared: bool) -> Result<(), Fault> {
     for entry in entries.map_err(|error| io_fault("list", from, &error))? {
         let (source, target) = (entry.path(), to.join(entry.file_name()));
         if source.is_dir() {
-            copy(&source, &target, entry.file_name() == TABLES)?;
+            copy(&source, &target, entry.file_name() == TABLES || entry.file_name() == blobs::DIRECTORY)?;
         } else if !shared || fs::hard_link(&source, &target).is_err() {
             fs::copy(&source, &target).map_err(|error| io_fault("copy", &source, &error))?;
         }

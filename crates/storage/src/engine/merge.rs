@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lsm_tree::Slice;
 use mvcc::Scan;
 
+use super::blobs::Blobs;
 use super::buffer::{Cursor, Row};
 use super::resident;
 
@@ -95,20 +96,22 @@ impl<'a> Source<'a> {
 /// Merges sources in key order; for equal keys the newest source wins.
 struct Merge<'a> {
     sources: Vec<Source<'a>>,
+    blobs: &'a Blobs,
 }
 
 /// The rows of buffers, newest first, and of what they hide.
-pub(super) fn merge<'a>(buffers: impl Iterator<Item = Cursor<'a>>, below: Rows<'a>) -> Scan<'a> {
+pub(super) fn merge<'a>(buffers: impl Iterator<Item = Cursor<'a>>, below: Rows<'a>, blobs: &'a Blobs) -> Scan<'a> {
     let rows = buffers.map(Rows::Buffer).chain([below]);
-    Box::new(Merge { sources: rows.map(Source::new).collect() })
+    Box::new(Merge { sources: rows.map(Source::new).collect(), blobs })
 }
 
 impl<'a> Merge<'a> {
     fn step(&mut self, backwards: bool) -> Result<Option<(Bytes, Bytes)>, Fault> {
         loop {
             let Some(found) = self.pop(backwards)? else { return Ok(None) };
-            if let Some(row) = found.row() {
-                return Ok(Some(row));
+            if let Some((key, stored)) = found.row() {
+                // Not before the merge: the blob of a hidden row may have been deleted.
+                return self.blobs.resolve(&key, stored).map(|value| Some((key, value)));
             }
         }
     }

@@ -19,6 +19,7 @@
 //! - `store`: one tree: batches, visibility, flush, compaction. `config`: the tree's memory and shape.
 //! - `compaction_strategy`: when the tree compacts. `backpressure`: when writers slow down.
 //! - `layers`: the write buffers in front of a tree. `buffer`: one of them, made of `sorted_keys` and `arena` (bytes).
+//! - `new_tables`: the output of a flush. `blobs`: large values, which are stored outside the tables.
 //! - `view`: snapshots. `merge`: their scans.
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
 //!   `sorted_runs`: their keys.
@@ -31,6 +32,7 @@
 
 mod arena;
 mod backpressure;
+mod blobs;
 mod buffer;
 mod builder;
 mod compaction_strategy;
@@ -42,6 +44,7 @@ mod foreign;
 mod group_sizes;
 mod layers;
 mod merge;
+mod new_tables;
 mod pointer;
 mod replacement;
 mod resident;
@@ -55,7 +58,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base::Fault;
+use base::{ClusterVersion, Fault};
 use bytes::Bytes;
 use kernel::Mark;
 use mvcc::{Batch, Engine, Space, View};
@@ -78,7 +81,7 @@ pub const MARK_KEY: &[u8] = b"mmark";
 /// Statistics for metrics and status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EngineStats {
-    /// Bytes of tables.
+    /// Bytes of tables and blobs.
     pub disk_bytes: u64,
     /// Tables.
     pub tables: u64,
@@ -149,6 +152,14 @@ impl LsmEngine {
 
     fn store(&self) -> Arc<Store> {
         Arc::clone(&self.current.read())
+    }
+
+    /// Allows the formats of a cluster version, which the data directory must have recorded already. Until this is
+    /// called after opening, the engine writes large values in the format that every release can read.
+    pub fn raise_format(&self, version: ClusterVersion) {
+        if version >= ClusterVersion::BLOBS {
+            self.current.read().blobs.enable();
+        }
     }
 
     /// Runs all maintenance: [`Self::flush_sealed`], then [`Self::compact`]. For callers that can wait or have only one
@@ -271,7 +282,9 @@ impl LsmEngine {
         while pointer::tree_path(&self.root, number).exists() {
             number += 1;
         }
-        Ok(EngineBuilder::new(space, Store::create(&self.root, number, self.options, &self.caches)?))
+        let store = Store::create(&self.root, number, self.options, &self.caches)?;
+        store.blobs.enable_like(&self.store().blobs);
+        Ok(EngineBuilder::new(space, store))
     }
 
     /// Replaces all rows of a group with those of a finished builder, atomically and durably: after a crash the engine
@@ -341,6 +354,7 @@ impl LsmEngine {
         assert!(store.number() > current.number(), "a builder of another engine, or an old one");
         assert!(store.root() == self.root, "a builder of another engine");
         pointer::write(&OsDisk::new(&self.root, SyncMode::Durable), store.number())?;
+        store.blobs.enable_like(&current.blobs);
         let old = std::mem::replace(&mut *current, Arc::new(store));
         old.doom();
         Ok(())
@@ -352,14 +366,18 @@ impl LsmEngine {
         self.store().stats()
     }
 
-    /// Estimates the bytes of tables that each group takes, including rows that are deleted but not yet compacted. It
+    /// Estimates the disk space that each group takes, including rows that are deleted but not yet compacted. It
     /// reads the indexes of the tables that are new since the last call.
     ///
     /// # Errors
     /// [`Fault::Corrupt`] if an index is damaged; [`Fault::Io`].
     pub fn group_bytes(&self) -> Result<GroupBytes, Fault> {
         let store = self.store();
-        store.group_sizes.measure(store.tree()).map_err(|error| store.fault("read", &error))
+        let mut sizes = store.group_sizes.measure(store.tree()).map_err(|error| store.fault("read", &error))?;
+        for (space, bytes) in store.blobs.group_bytes() {
+            *sizes.entry(space).or_default() += bytes;
+        }
+        Ok(sizes)
     }
 
     /// The directory.

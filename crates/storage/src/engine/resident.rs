@@ -69,7 +69,7 @@ impl ResidentRows {
 }
 
 /// A row of a write buffer that goes to the tree; no value means that it was deleted.
-pub(super) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+pub(super) type Change<'a, Value> = (&'a [u8], Option<Value>);
 
 /// All rows of the tree whose keys begin with one of `tags`.
 #[derive(Debug)]
@@ -106,7 +106,7 @@ impl ResidentGroup {
     /// The rows after `changes`, which come in key order. `None` if they take more than `bytes_max`.
     pub(super) fn changed<'a>(
         self: &'a Arc<Self>,
-        changes: impl Iterator<Item = Change<'a>>,
+        changes: impl Iterator<Item = Change<'a, impl AsRef<[u8]>>>,
         bytes_max: u64,
     ) -> Option<Arc<Self>> {
         let mut changes = changes.filter(|(key, _)| self.covers(key)).peekable();
@@ -135,9 +135,9 @@ impl ResidentGroup {
         Some(Arc::new(next))
     }
 
-    fn change(&mut self, key: &[u8], value: Option<&[u8]>) {
+    fn change(&mut self, key: &[u8], value: Option<impl AsRef<[u8]>>) {
         if let Some(value) = value {
-            self.push(key, value);
+            self.push(key, value.as_ref());
         }
     }
 
@@ -289,7 +289,7 @@ mod tests {
         let empty = Arc::new(empty());
         assert!(empty.changed(changes(), bytes).is_some() && empty.changed(changes(), bytes - 1).is_none());
         let full = Arc::new(load(bytes).expect("they fit"));
-        assert!(full.changed(changes(), bytes).is_some() && full.changed(std::iter::empty(), bytes - 1).is_none());
+        assert!(full.changed(changes(), bytes).is_some() && full.changed(changes().take(0), bytes - 1).is_none());
     }
 
     #[test]

@@ -16,25 +16,26 @@ use std::time::{Duration, Instant};
 
 use base::Fault;
 use bytes::Bytes;
-use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, SequenceNumberCounter, Table, Tree};
+use lsm_tree::{AbstractTree, Guard, SeqNo, SequenceNumberCounter, Table, Tree};
 use mvcc::{Batch, Scan, Space, View};
 use parking_lot::Mutex;
 
 use super::arena::SpareChunks;
+use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
 use super::compaction_strategy::{TABLE_BYTES, frugal_strategy, strategy};
 use super::config::{Caches, active_version, fault, open_tree, verify_version};
 use super::disk_full::{DiskFullState, Work};
-use super::early_writeback::EarlyWriteback;
 use super::foreign;
 use super::group_sizes::GroupSizes;
-use super::layers::{Layers, newest_first, newest_rows, tree_row};
+use super::layers::{Layers, newest_first, newest_rows};
 use super::merge::copy;
+use super::new_tables::NewTables;
 use super::pointer::tree_path;
 use super::replacement::Changes;
 use super::resident::{GROUPS, ResidentGroup, ResidentRows};
 use super::row_cache::RowCache;
-use super::{EngineOptions, EngineStats, MARK_KEY, Pressure};
+use super::{EngineOptions, EngineStats, MARK_KEY};
 use crate::disk::{io_fault, is_full};
 
 /// In a tree above this size, a compaction waits for the views of the tables that it has replaced, so that it deletes
@@ -60,14 +61,17 @@ struct Snapshots {
     published: SeqNo,
     layers: Arc<Layers>,
     open: BTreeMap<SeqNo, usize>,
+    /// Views that hold their tables themselves, and only need their blobs to be kept.
+    pinned: BTreeMap<SeqNo, usize>,
 }
 
 /// A tree and its bookkeeping. Views hold it, so its files live as long as the last view.
 pub(super) struct Store {
     tree: Tree,
+    pub(super) blobs: Blobs,
     root: PathBuf,
     number: u64,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     pub(super) options: EngineOptions,
     seqno: SequenceNumberCounter,
     snapshots: Mutex<Snapshots>,
@@ -124,6 +128,7 @@ impl Store {
         let seqno = SequenceNumberCounter::new(1);
         let tree = open_tree(&path, options, caches, &seqno)?;
         seqno.fetch_max(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
+        let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max)?;
         let published = seqno.get();
         let persisted = marks(&tree, published).map_err(|error| fault("read", &path, &error))?;
         let buffered_bytes = Arc::default();
@@ -137,13 +142,19 @@ impl Store {
         let layers = Layers { active, sealed: Vec::new(), resident };
         Ok(Self {
             tree,
+            blobs,
             row_cache: RowCache::new(options.row_cache_bytes()),
             root: root.to_owned(),
             number,
             path,
             options,
             seqno,
-            snapshots: Mutex::new(Snapshots { published, layers: Arc::new(layers), open: BTreeMap::new() }),
+            snapshots: Mutex::new(Snapshots {
+                published,
+                layers: Arc::new(layers),
+                open: BTreeMap::new(),
+                pinned: BTreeMap::new(),
+            }),
             writer: Mutex::new(()),
             flusher: Mutex::new(()),
             resident_below: GROUPS.map(|_| AtomicU64::new(u64::MAX)),
@@ -196,6 +207,11 @@ impl Store {
             return Err(Fault::Refused(format!(
                 "a row key of {} bytes cannot be stored: 1 to {ROW_KEY_BYTES_MAX} bytes are possible",
                 key.len()
+            )));
+        }
+        if let Some((key, _)) = batch.rows.iter().find(|(key, value)| blobs::is_reserved(key, value.as_deref())) {
+            return Err(Fault::Refused(format!(
+                "row {key:?} cannot be stored: its encoding is reserved by the engine"
             )));
         }
         let _writer = self.writer.lock();
@@ -301,34 +317,24 @@ impl Store {
     /// Makes the rows of sealed buffers part of the tree, in one durable step.
     fn write_tables(&self, sealed: &[Arc<Buffer>]) -> Result<(), Fault> {
         let rows = newest_first(sealed);
-        let tables = self.tables_with("flush", newest_rows(&rows, &(0..=u8::MAX)).map(tree_row))?;
-        self.register("flush", &tables)
-    }
-
-    /// Writes rows, which come in key order, to tables that are not part of the tree yet.
-    fn tables_with(
-        &self,
-        operation: &'static str,
-        rows: impl Iterator<Item = InternalValue>,
-    ) -> Result<Vec<Table>, Fault> {
-        let mut writeback = EarlyWriteback::new(&self.path);
-        let rows = rows.inspect(|row| {
-            let bytes = row.key.user_key.len() + row.value.len();
-            writeback.written_gently(bytes, || self.pressure() > Pressure::None);
-        });
-        let written = self.tree.flush_to_tables(rows.map(Ok));
-        Ok(written.map_err(|error| self.fault(operation, &error))?.map(|(tables, _)| tables).unwrap_or_default())
+        let tables = NewTables::write(self, "flush", newest_rows(&rows, &(0..=u8::MAX)).map(Ok))?;
+        self.register("flush", tables)
     }
 
     /// Makes tables part of level 0, all in one durable step.
-    fn register(&self, operation: &'static str, tables: &[Table]) -> Result<(), Fault> {
+    fn register(&self, operation: &'static str, NewTables { tables, blobs }: NewTables<'_>) -> Result<(), Fault> {
         // Before the tree has them: a compaction may replace them at once, and views still read them.
         self.disk_full.learn(tables.iter().map(Table::id));
-        let registered = self.tree.register_tables(tables, None, None, &[], self.watermark());
-        registered.map_err(|error| {
+        if let Err(error) = self.tree.register_tables(&tables, None, None, &[], self.watermark()) {
             self.disk_full.forget(tables.iter().map(Table::id));
-            self.fault(operation, &error)
-        })
+            let fault = self.fault(operation, &error);
+            if !(is_full(&fault) && self.knows_its_version()) {
+                blobs.keep_files();
+            }
+            return Err(fault);
+        }
+        blobs.commit();
+        Ok(())
     }
 
     /// Replaces all rows of a replicated group with those of `new`, or removes them, in one durable step. The group
@@ -337,29 +343,26 @@ impl Store {
         // A row in a buffer would hide the new one in the tree.
         self.seal();
         self.flush()?;
-        let bytes = new.map_or(0, |new| new.tree.disk_space());
+        let bytes = new.map_or(0, |new| new.tree.disk_space() + new.blobs.bytes());
         self.run_maintenance(Work::Replacement, || {
             self.disk_full.check("install", bytes)?;
-            let tables = self.tables_with_changes(space, new)?;
-            if tables.is_empty() { Ok(()) } else { self.activate_tables(space, &tables) }
+            let written = self.tables_with_changes(space, new)?;
+            if written.tables.is_empty() { Ok(()) } else { self.activate_tables(space, written) }
         })
     }
 
     /// Tables with what has to be written to get from the rows of a replicated group to those of `new`.
-    fn tables_with_changes(self: &Arc<Self>, space: Space, new: Option<&Arc<Self>>) -> Result<Vec<Table>, Fault> {
+    fn tables_with_changes(self: &Arc<Self>, space: Space, new: Option<&Arc<Self>>) -> Result<NewTables<'_>, Fault> {
         let old = space.view(Box::new(Arc::clone(self).view()));
         let new = new.map(|new| Arc::clone(new).view());
         let seqno = self.seqno.next();
-        let mut complete = Ok(());
         let changes = Changes::new(all_rows(&*old), new.as_ref().map(|new| all_rows(new)));
-        let changes = changes.map_while(|change| change.map_err(|fault| complete = Err(fault)).ok());
-        let rows = changes.map(|(key, value)| tree_row((&space.placed(&key), seqno, value.as_deref())));
-        let tables = self.tables_with("install", rows)?;
-        complete.map(|()| tables)
+        let rows = changes.map(|change| change.map(|(key, value)| (space.placed(&key), seqno, value)));
+        NewTables::write(self, "install", rows)
     }
 
     /// Makes tables with rows of a replicated group part of the tree, and of what views see.
-    fn activate_tables(&self, space: Space, tables: &[Table]) -> Result<(), Fault> {
+    fn activate_tables(&self, space: Space, tables: NewTables<'_>) -> Result<(), Fault> {
         // A flush relies on being the only one to add rows to the tree.
         let flusher = self.flusher.lock();
         // No batch may be published before the caches are empty: the next view would see the tables and old rows.
@@ -387,7 +390,8 @@ impl Store {
         let rows = newest_first(flushed);
         for (group, (resident, tags)) in residents.0.iter_mut().zip(&GROUPS).enumerate() {
             let Some(before) = resident.take() else { continue };
-            let changes = newest_rows(&rows, tags).map(|(key, _, value)| (key, value));
+            let changes =
+                newest_rows(&rows, tags).map(|(key, _, value)| (key, value.map(|value| self.blobs.stored(key, value))));
             *resident = before.changed(changes, self.options.resident_bytes());
             self.note_resident(group, resident.is_some());
         }
@@ -470,6 +474,14 @@ impl Store {
         versions.maintenance(&self.path, watermark).map_err(|error| self.fault("remove old versions", &error))
     }
 
+    /// Deletes the blobs that no view can read. This needs no disk space, but may take too long for the flusher.
+    fn remove_blobs(&self) {
+        self.blobs.remove_obsolete(|readers| {
+            let Snapshots { published, open, pinned, .. } = &*self.snapshots.lock();
+            *published < readers.end || [open, pinned].iter().any(|views| views.range(readers.clone()).next().is_some())
+        });
+    }
+
     /// Records a scan of the tree, so that frequent scans bring the next compaction forward.
     pub(super) fn count_scan(&self) {
         let extra_runs = self.level0_runs.load(Ordering::Relaxed).saturating_sub(1);
@@ -483,6 +495,7 @@ impl Store {
 
     /// Performs one compaction if one is due. Returns whether it did.
     pub(super) fn compact(&self) -> Result<bool, Fault> {
+        self.remove_blobs();
         self.run_maintenance(Work::Compaction, || self.compact_once())
     }
 
@@ -509,6 +522,7 @@ impl Store {
     /// Rewrites all tables without deleted or replaced rows. Takes time proportional to the data, and as much disk
     /// space as the remaining rows.
     pub(super) fn compact_fully(&self) -> Result<(), Fault> {
+        self.remove_blobs();
         self.run_maintenance(Work::FullCompaction, || {
             if self.tree.table_count() == 0 {
                 return Ok(());
@@ -537,12 +551,19 @@ impl Store {
 
     /// Unregisters a view.
     pub(super) fn close_snapshot(&self, seqno: SeqNo) {
+        unregister(&mut self.snapshots.lock().open, seqno);
+    }
+
+    /// Turns a registered view into one that holds its tables itself.
+    pub(super) fn pin_snapshot(&self, seqno: SeqNo) {
         let mut snapshots = self.snapshots.lock();
-        let count = snapshots.open.get_mut(&seqno).expect("the snapshot was opened");
-        *count -= 1;
-        if *count == 0 {
-            snapshots.open.remove(&seqno);
-        }
+        unregister(&mut snapshots.open, seqno);
+        *snapshots.pinned.entry(seqno).or_default() += 1;
+    }
+
+    /// Unregisters a pinned view.
+    pub(super) fn unpin_snapshot(&self, seqno: SeqNo) {
+        unregister(&mut self.snapshots.lock().pinned, seqno);
     }
 
     pub(super) fn groups(&self) -> Vec<Space> {
@@ -569,7 +590,7 @@ impl Store {
     pub(super) fn stats(&self) -> EngineStats {
         let pinned = self.tree.pinned_block_index_size() + self.tree.pinned_filter_size();
         EngineStats {
-            disk_bytes: self.tree.disk_space(),
+            disk_bytes: self.tree.disk_space() + self.blobs.bytes(),
             tables: self.tree.table_count() as u64,
             level0_runs: self.tree.l0_run_count() as u64,
             memtable_bytes: self.buffered_bytes.load(Ordering::Relaxed),
@@ -577,6 +598,14 @@ impl Store {
             resident_bytes: self.layers().resident.bytes(),
             views: self.snapshots.lock().open.values().sum::<usize>() as u64,
         }
+    }
+}
+
+fn unregister(views: &mut BTreeMap<SeqNo, usize>, seqno: SeqNo) {
+    let count = views.get_mut(&seqno).expect("the snapshot was opened");
+    *count -= 1;
+    if *count == 0 {
+        views.remove(&seqno);
     }
 }
 

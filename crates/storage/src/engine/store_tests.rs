@@ -230,7 +230,7 @@ fn the_rows_of_a_group_are_replaced_at_one_moment() {
     let before = Arc::clone(&store).view();
     let tables = store.tables_with_changes(group, Some(&new)).expect("tables");
     assert!(is(&store, "old", 0..300) && is(&left_by_a_crash("before"), "old", 0..300));
-    store.activate_tables(group, &tables).expect("in force");
+    store.activate_tables(group, tables).expect("in force");
     assert!(is(&store, "new", 200..500) && is(&left_by_a_crash("after"), "new", 200..500));
     assert_eq!(before.get(&group.placed(b"c0000")), Ok(Some("old".into())), "a view from before");
     for store in [&store, &left_by_a_crash("others")] {
@@ -247,10 +247,55 @@ fn resident_rows_that_outlive_a_replacement_are_noticed() {
     store.seal();
     assert!(store.flush().expect("flush"));
     let tables = store.tables_with_changes(Space::FIRST, None).expect("tables");
-    store.register("install", &tables).expect("registered");
+    store.register("install", tables).expect("registered");
     store.settle_versions(()).expect("published");
     view(&store, &MemEngine::new(), &mut views);
     assert_eq!(check(&views), Some(0));
+}
+
+/// Writes and seals one row that needs a blob.
+fn seal_large(store: &Store, fill: u8) -> Option<Bytes> {
+    let value = Some(Bytes::from(vec![fill; store.options.inline_bytes_max + 1]));
+    store.blobs.enable();
+    store.write(Batch { rows: vec![("c".into(), value.clone())] }).expect("write");
+    store.seal();
+    value
+}
+
+fn blob_count(store: &Store) -> usize {
+    std::fs::read_dir(store.path.join(blobs::DIRECTORY)).expect("the blobs").count()
+}
+
+#[test]
+fn a_blob_outlives_the_flush_that_replaces_it_until_that_is_published() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let store = store(dir.path());
+    seal_large(&store, 1);
+    store.flush().expect("flush");
+    let value = seal_large(&store, 2).expect("a value");
+    store.write_tables(&store.layers().sealed).expect("write tables");
+    store.remove_blobs();
+    assert_eq!(blob_count(&store), 2);
+    store.settle_versions(()).expect("published");
+    store.remove_blobs();
+    assert_eq!(blob_count(&store), 1);
+    // The resident rows still have the old reference, but the buffer hides it.
+    let view = Arc::clone(&store).view();
+    assert!(view.scan(Bound::Included("c".into()), Bound::Excluded("d".into())).eq([Ok(("c".into(), value))]));
+}
+
+#[test]
+fn a_failed_flush_deletes_its_own_blobs_only() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let store = store(dir.path());
+    let old = seal_large(&store, 1);
+    store.flush().expect("flush");
+    let (new, fault) = (Some(Bytes::from(vec![2; 1 << 20])), Fault::Refused("interrupted".into()));
+    let rows = [Ok(("c".into(), 9, new)), Ok(("h".into(), 9, old.clone())), Err(fault.clone())];
+    assert_eq!(NewTables::write(&store, "flush", rows.into_iter()).err(), Some(fault));
+    store.remove_blobs();
+    assert_eq!(blob_count(&store), 1);
+    assert!(Arc::clone(&store).view().get(b"c") == Ok(old));
 }
 
 const HISTORY_KEYS: u32 = 200;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, Tree};
 use mvcc::{Scan, View, bounds_cross};
 
+use super::blobs::{Blobs, below_index, is_index_key};
 use super::buffer::Cursor;
 use super::layers::Layers;
 use super::merge::{Rows, copy, merge};
@@ -33,7 +34,7 @@ impl Store {
     pub(super) fn pinned_view(self: Arc<Self>) -> impl View {
         let (seqno, layers) = self.open_snapshot();
         let version = self.tree().get_version_history_lock().get_version_for_snapshot(seqno);
-        self.close_snapshot(seqno);
+        self.pin_snapshot(seqno);
         let range = move |from: Bound<Bytes>, to: Bound<Bytes>| -> Versions {
             Box::new(Tree::create_internal_range(version.clone(), &(from, to), seqno, None))
         };
@@ -52,13 +53,14 @@ fn scan<'a>(
     (layers, seqno): (&'a Layers, SeqNo),
     (from, to): (Bound<Bytes>, Bound<Bytes>),
     below: Rows<'a>,
+    blobs: &'a Blobs,
 ) -> Scan<'a> {
-    merge(layers.newest_first().map(|buffer| Cursor::new(buffer, seqno, from.clone(), to.clone())), below)
+    merge(layers.newest_first().map(|buffer| Cursor::new(buffer, seqno, from.clone(), to.clone())), below, blobs)
 }
 
 impl View for NumberedView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        if key.is_empty() || key.len() > ROW_KEY_BYTES_MAX {
+        if key.is_empty() || key.len() > ROW_KEY_BYTES_MAX || is_index_key(key) {
             return Ok(None);
         }
         if let Some(row) = self.store.row_cache.get(key, self.seqno) {
@@ -72,6 +74,7 @@ impl View for NumberedView {
                 row.map(|value| copy(&value))
             }
         };
+        let row = row.map(|stored| self.store.blobs.resolve(key, stored)).transpose()?;
         self.store.row_cache.found(key, self.seqno, row.as_ref());
         Ok(row)
     }
@@ -83,6 +86,7 @@ impl View for NumberedView {
     }
 
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
+        let to = below_index(to);
         if bounds_cross(&from, &to) {
             return Box::new(std::iter::empty());
         }
@@ -96,7 +100,7 @@ impl View for NumberedView {
                 Rows::Tree(Box::new(rows.map(|row| row.into_inner().map_err(|error| self.store.fault("read", &error)))))
             }
         };
-        scan((&self.layers, self.seqno), (from, to), below)
+        scan((&self.layers, self.seqno), (from, to), below, &self.store.blobs)
     }
 }
 
@@ -107,6 +111,12 @@ struct PinnedView {
     range: Box<dyn Fn(Bound<Bytes>, Bound<Bytes>) -> Versions + Send + Sync>,
 }
 
+impl Drop for PinnedView {
+    fn drop(&mut self) {
+        self.store.unpin_snapshot(self.seqno);
+    }
+}
+
 impl View for PinnedView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         let key = Bytes::copy_from_slice(key);
@@ -115,6 +125,7 @@ impl View for PinnedView {
     }
 
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
+        let to = below_index(to);
         if bounds_cross(&from, &to) {
             return Box::new(std::iter::empty());
         }
@@ -123,6 +134,6 @@ impl View for PinnedView {
             Ok(row) => Ok((row.key.user_key, row.value)),
             Err(error) => Err(self.store.fault("read", &error)),
         });
-        scan((&self.layers, self.seqno), bounds, Rows::Tree(Box::new(rows)))
+        scan((&self.layers, self.seqno), bounds, Rows::Tree(Box::new(rows)), &self.store.blobs)
     }
 }

@@ -1,8 +1,9 @@
 //! The engine's contract, one rule per test.
 
 use std::ops::Bound;
+use std::path::PathBuf;
 
-use base::Index;
+use base::{ClusterVersion, Fault, Index};
 use bytes::Bytes;
 use kernel::Mark;
 use mvcc::{Batch, Engine, Space, View};
@@ -11,8 +12,18 @@ use storage::snapshot::{SnapshotReader, SnapshotWriter};
 
 use crate::wal_basic::mark;
 
-pub(crate) const TINY: EngineOptions =
-    EngineOptions { cache_bytes: 1 << 20, memtable_bytes: 8 << 10, sealed_max: 2, compression: true };
+pub(crate) const TINY: EngineOptions = EngineOptions {
+    cache_bytes: 1 << 20,
+    memtable_bytes: 8 << 10,
+    sealed_max: 2,
+    compression: true,
+    inline_bytes_max: 280,
+};
+
+/// Opens an engine that uses the formats of the latest cluster version.
+pub(crate) fn open_latest(root: impl Into<PathBuf>, options: EngineOptions) -> Result<LsmEngine, Fault> {
+    LsmEngine::open(root, options).inspect(|engine| engine.raise_format(ClusterVersion::LATEST))
+}
 
 pub(crate) fn mark_row(mark: &Mark) -> (Bytes, Option<Bytes>) {
     let mut row = Vec::new();

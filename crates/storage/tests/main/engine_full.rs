@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use base::Fault;
+use base::{ClusterVersion, Fault};
 use bytes::Bytes;
 use mvcc::{Batch, Engine};
 use storage::disk::is_full;
@@ -15,8 +15,13 @@ use storage::{FreeSpace, ReserveFile};
 use crate::engine_basic::{mark_row, rows};
 use crate::wal_basic::mark;
 
-const OPTIONS: EngineOptions =
-    EngineOptions { cache_bytes: 1 << 20, memtable_bytes: 512 << 10, sealed_max: 2, compression: false };
+const OPTIONS: EngineOptions = EngineOptions {
+    cache_bytes: 1 << 20,
+    memtable_bytes: 512 << 10,
+    sealed_max: 2,
+    compression: false,
+    inline_bytes_max: 8 << 10,
+};
 const RESERVE_BYTES: u64 = 8 << 20;
 
 struct Mounted(PathBuf);
@@ -53,6 +58,16 @@ fn patiently(mut piece: impl FnMut() -> Result<(), Fault>) {
 
 #[test]
 fn a_full_disk_breaks_nothing_and_is_emptied_with_a_small_reserve() {
+    fill_and_empty(ClusterVersion::SECOND);
+}
+
+#[test]
+fn a_disk_full_of_blobs_breaks_nothing_and_is_emptied() {
+    fill_and_empty(ClusterVersion::LATEST);
+}
+
+#[expect(clippy::print_stderr, reason = "a skipped test must say so")]
+fn fill_and_empty(version: ClusterVersion) {
     let folder = tempfile::tempdir().expect("temporary directory");
     let Some(disk) = Mounted::at(&folder.path().join("disk")) else {
         return eprintln!("SKIPPED: mounting a tmpfs is not permitted here, so no disk can be filled");
@@ -60,6 +75,7 @@ fn a_full_disk_breaks_nothing_and_is_emptied_with_a_small_reserve() {
     let reserve = ReserveFile::of(&disk.0);
     assert!(reserve.take(RESERVE_BYTES).expect("there is space"), "a tmpfs gives space in advance");
     let engine = LsmEngine::open(disk.0.join("engine"), OPTIONS).expect("open");
+    engine.raise_format(version);
     let mut model = BTreeMap::new();
     let mut at = 0;
     let mut write = |engine: &LsmEngine, model: &mut BTreeMap<Bytes, Bytes>, changes: Vec<(Bytes, Option<Bytes>)>| {
@@ -73,7 +89,9 @@ fn a_full_disk_breaks_nothing_and_is_emptied_with_a_small_reserve() {
         }
         engine.write(Batch { rows }).expect("what does not fit the disk stays in memory");
     };
-    let row = |key: u64| (Bytes::from(format!("c{:06}", key * 7919 % 10_000)), Some(vec![key as u8; 16 << 10].into()));
+    let row = |key: u64| {
+        (Bytes::from(format!("c{:06}", key * 7919 % 10_000)), Some(key.to_le_bytes().repeat(2 << 10).into()))
+    };
     let expected = |model: &BTreeMap<Bytes, Bytes>| model.clone().into_iter().collect::<Vec<_>>();
 
     let full = (0..1000u64).find_map(|batch| {

@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use storage::engine::{LsmEngine, MARK_KEY, copy_engine};
 use storage::snapshot::{SnapshotReader, SnapshotWriter};
 
-use crate::engine_basic::{TINY, mark_row, rows};
+use crate::engine_basic::{TINY, mark_row, open_latest, rows};
 use crate::wal_basic::mark;
 
 const GROUPS: [u64; 4] = [0, 1, 2, 513];
@@ -131,7 +131,7 @@ impl Run {
     fn restart(&mut self, root: &Path) {
         self.views.clear();
         self.engine = None;
-        let engine = Arc::new(LsmEngine::open(root, TINY).expect("reopen"));
+        let engine = Arc::new(open_latest(root, TINY).expect("reopen"));
         let marked = GROUPS.map(space).into_iter().filter(|space| engine.persisted_mark(*space) != Ok(None));
         assert_eq!(engine.groups(), marked.collect::<Vec<_>>());
         for (group, at) in GROUPS.into_iter().zip(self.at) {
@@ -156,7 +156,7 @@ proptest! {
     #[test]
     fn every_group_is_as_if_it_were_alone(seed in any::<u64>(), steps in 10u64..100) {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let engine = Some(Arc::new(LsmEngine::open(dir.path(), TINY).expect("open")));
+        let engine = Some(Arc::new(open_latest(dir.path(), TINY).expect("open")));
         let models = [(); GROUPS.len()].map(|()| MemEngine::new());
         let mut run = Run { seed, engine, at: [0; GROUPS.len()], models, views: Vec::new() };
         let mut prng = Prng::new(seed);
@@ -172,7 +172,7 @@ proptest! {
 #[test]
 fn others_write_while_a_group_is_replaced_and_its_own_writers_wait() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let engine = Arc::new(LsmEngine::open(dir.path(), TINY).expect("open"));
+    let engine = Arc::new(open_latest(dir.path(), TINY).expect("open"));
     let over = AtomicBool::new(false);
     let (other, own) = std::thread::scope(|scope| {
         let (engine, over) = (&engine, &over);
@@ -214,7 +214,7 @@ fn others_write_while_a_group_is_replaced_and_its_own_writers_wait() {
 #[test]
 fn a_snapshot_with_rows_that_a_group_cannot_have_is_refused() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let engine = LsmEngine::open(dir.path(), TINY).expect("open");
+    let engine = open_latest(dir.path(), TINY).expect("open");
     for (group, key) in [(1, "uroot"), (1, "a"), (1, "C\0\x02k"), (0, "C\0\x02k"), (1, "")] {
         let mut builder = engine.builder(space(group)).expect("builder");
         let taken = builder.ingest([(Bytes::from(key), Bytes::new())]);
@@ -226,13 +226,13 @@ fn a_snapshot_with_rows_that_a_group_cannot_have_is_refused() {
 fn more_installations_than_level_0_can_record_need_no_other_compaction() {
     const INSTALLATIONS: u64 = 260;
     let dir = tempfile::tempdir().expect("temporary directory");
-    let engine = LsmEngine::open(dir.path(), TINY).expect("open");
+    let engine = open_latest(dir.path(), TINY).expect("open");
     // Each one changes the mark, so all their runs overlap.
     let state = state_at(0, 1, 1);
     (1..=INSTALLATIONS).for_each(|at| install(&engine, 1, &state, at));
     assert!(engine.stats().level0_runs <= u64::from(u8::MAX), "{:?}", engine.stats());
     drop(engine);
-    assert_eq!(persisted(&LsmEngine::open(dir.path(), TINY).expect("open again"), 1), INSTALLATIONS);
+    assert_eq!(persisted(&open_latest(dir.path(), TINY).expect("open again"), 1), INSTALLATIONS);
 }
 
 const CHILD: &str = "SINEW_TEST_GROUPS_DIRECTORY";
@@ -241,7 +241,7 @@ const CHILD: &str = "SINEW_TEST_GROUPS_DIRECTORY";
 #[test]
 fn child_that_installs_until_it_is_killed() {
     let Ok(directory) = std::env::var(CHILD) else { return };
-    let engine = Arc::new(LsmEngine::open(&directory, TINY).expect("open"));
+    let engine = Arc::new(open_latest(&directory, TINY).expect("open"));
     let (mut other, own) = (persisted(&engine, 2), persisted(&engine, 1));
     for at in own + 1.. {
         for _ in 0..20 {
@@ -273,7 +273,7 @@ fn after_kill_nine_in_an_installation_every_group_has_the_state_of_its_mark() {
         child.kill().expect("kill -9");
         child.wait().expect("wait");
         assert_eq!(heard.len(), lines, "the child ended by itself: {heard:?}");
-        let engine = Arc::new(LsmEngine::open(dir.path(), TINY).expect("open after kill -9"));
+        let engine = Arc::new(open_latest(dir.path(), TINY).expect("open after kill -9"));
         for group in [1, 2] {
             let kept = persisted(&engine, group);
             assert_eq!(
@@ -296,14 +296,14 @@ fn a_tree_of_the_first_release_takes_in_other_groups() {
     let root = dir.path().join("engine");
     let left = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/first-release/data/engine");
     copy_engine(&left, &root).expect("copy");
-    let engine = Arc::new(LsmEngine::open(&root, TINY).expect("open"));
+    let engine = Arc::new(open_latest(&root, TINY).expect("open"));
     let (own, kept) = (rows(&*engine.view()), persisted(&engine, 0));
     let machine = Machine::open(&*engine).expect("sound rows");
     assert!(machine.state().keys > 0 && kept > 0 && engine.groups() == [Space::FIRST]);
     install(&engine, 1, &state_at(3, 1, 40), 40);
     engine.compact_fully().expect("compact");
     drop(engine);
-    let engine = Arc::new(LsmEngine::open(&root, TINY).expect("reopen"));
+    let engine = Arc::new(open_latest(&root, TINY).expect("reopen"));
     assert_eq!((persisted(&engine, 0), persisted(&engine, 1)), (kept, 40));
     assert_eq!(rows(&*store(&engine, 0).view()), own);
     assert_eq!(Machine::open(&store(&engine, 0)).expect("sound rows"), machine);
@@ -314,7 +314,7 @@ fn a_tree_of_the_first_release_takes_in_other_groups() {
 #[test]
 fn the_first_group_keeps_its_rows_byte_for_byte() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let engine = Arc::new(LsmEngine::open(dir.path(), TINY).expect("open"));
+    let engine = Arc::new(open_latest(dir.path(), TINY).expect("open"));
     engine.write(batch(1, 0, 1)).expect("write without a group");
     let alone = rows(&*engine.view());
     assert!(alone.iter().any(|(key, _)| key == MARK_KEY));

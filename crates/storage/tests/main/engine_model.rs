@@ -12,7 +12,7 @@ use mvcc::{Batch, Engine, MemEngine, Space, View};
 use proptest::prelude::*;
 use storage::engine::LsmEngine;
 
-use crate::engine_basic::{TINY, mark_row, rows};
+use crate::engine_basic::{TINY, mark_row, open_latest, rows};
 use crate::wal_basic::mark;
 
 /// Keys of the kinds that the state machine has: names, names with a number behind, numbers.
@@ -72,7 +72,7 @@ fn compare(real: &dyn View, model: &dyn View, prng: &mut Prng) {
 fn history(seed: u64, steps: u64) {
     let dir = tempfile::tempdir().expect("temporary directory");
     let mut prng = Prng::new(seed);
-    let mut engine = LsmEngine::open(dir.path(), TINY).expect("open");
+    let mut engine = open_latest(dir.path(), TINY).expect("open");
     let mut model = MemEngine::new();
     let mut at = 0;
     let mut views: Vec<(Box<dyn View>, Box<dyn View>)> = Vec::new();
@@ -107,7 +107,7 @@ fn history(seed: u64, steps: u64) {
             17 => {
                 drop(engine);
                 views.clear();
-                engine = LsmEngine::open(dir.path(), TINY).expect("reopen");
+                engine = open_latest(dir.path(), TINY).expect("reopen");
                 let kept = persisted(&engine);
                 assert!(kept <= at, "mark {kept} was never written");
                 assert_eq!(rows(&*engine.view()), state_at(seed, kept).rows());
@@ -172,7 +172,7 @@ fn old_versions_go_once_no_view_needs_them() {
 #[test]
 fn memory_is_bounded_even_if_nobody_does_the_upkeep() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let engine = LsmEngine::open(dir.path(), TINY).expect("open");
+    let engine = open_latest(dir.path(), TINY).expect("open");
     for at in 1..3000 {
         engine.write(batch(1, at)).expect("write");
         assert!(engine.stats().memtable_bytes < 20 * TINY.memtable_bytes, "{:?}", engine.stats());
@@ -186,7 +186,7 @@ const CHILD: &str = "SINEW_TEST_ENGINE_DIRECTORY";
 #[test]
 fn child_that_writes_until_it_is_killed() {
     let Ok(directory) = std::env::var(CHILD) else { return };
-    let engine = LsmEngine::open(&directory, TINY).expect("open");
+    let engine = open_latest(&directory, TINY).expect("open");
     let start = persisted(&engine);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -220,7 +220,7 @@ fn after_kill_nine_the_state_is_that_of_the_mark() {
     let mut last = 0;
     for round in 0..5 {
         run_and_kill(dir.path(), Duration::from_millis(150 + round * 130));
-        let engine = LsmEngine::open(dir.path(), TINY).expect("open after kill -9");
+        let engine = open_latest(dir.path(), TINY).expect("open after kill -9");
         let kept = persisted(&engine);
         assert!(kept >= last, "the mark went back from {last} to {kept}");
         assert_eq!(rows(&*engine.view()), state_at(7, kept).rows());

@@ -11,7 +11,7 @@ use mvcc::{Batch, Engine, View};
 use parking_lot::Mutex;
 use storage::engine::{EngineOptions, LsmEngine, Pressure};
 
-use crate::engine_basic::TINY;
+use crate::engine_basic::{TINY, open_latest};
 
 const ACCOUNTS: u64 = 400;
 const START: u64 = 1000;
@@ -30,8 +30,8 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 fn amount(value: u64) -> Option<Bytes> {
-    // An empty account has no row.
-    (value > 0).then(|| value.to_be_bytes().repeat(8).into())
+    // An empty account has no row, and a few rows are large enough for blobs.
+    (value > 0).then(|| value.to_be_bytes().repeat(if value % 64 == 1 { 40 } else { 8 }).into())
 }
 
 /// Batch `at`: a few transfers and one entry; the oldest entry goes.
@@ -163,7 +163,7 @@ fn run(engine: &dyn Engine, lsm: &LsmEngine, batches: u64, audits_min: u64) -> R
 }
 
 fn open(directory: &std::path::Path) -> LsmEngine {
-    LsmEngine::open(directory, EngineOptions { memtable_bytes: 64 << 10, ..TINY }).expect("open")
+    open_latest(directory, EngineOptions { memtable_bytes: 64 << 10, ..TINY }).expect("open")
 }
 
 #[test]

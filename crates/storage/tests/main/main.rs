@@ -1,6 +1,7 @@
 //! Tests of the crate's public interface. One binary, so that it links once.
 
 mod engine_basic;
+mod engine_blobs;
 mod engine_damage;
 mod engine_full;
 mod engine_groups;

@@ -1,0 +1,123 @@
+//! Blobs: large current and history rows, each stored in a file of its own. The tree holds a reference instead, so
+//! compactions do not rewrite the value, and a version that moves to history keeps its file. See decision 0030.
+//!
+//! Invariant: a blob is durable before the tables that refer to it. It is deleted only after the removal of its last
+//! reference is durable, and when no view can read it. References never leave the engine.
+//!
+//! - `reference`: what the tree stores. `files`: the directory of blobs.
+//! - `index`: which rows refer to which blob. `update`: the changes that one flush makes to all of these.
+
+mod files;
+mod index;
+mod reference;
+mod update;
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base::Fault;
+use bytes::Bytes;
+use lsm_tree::{SeqNo, SequenceNumberCounter, Tree};
+use parking_lot::{Mutex, RwLock};
+
+use super::group_sizes::GroupBytes;
+use files::Files;
+use index::Index;
+use reference::{Reference, is_version};
+
+pub(super) use files::DIRECTORY;
+pub(super) use index::{below_index, is_index_key};
+pub(super) use update::Update;
+
+/// Rows with longer keys stay in the tree, because the index holds its keys in memory.
+const KEY_BYTES_MAX: usize = 4096;
+
+/// Whether a row qualifies for a blob.
+pub(super) fn is_large(key: &[u8], value: &[u8], inline_bytes_max: usize) -> bool {
+    value.len() > inline_bytes_max && key.len() <= KEY_BYTES_MAX && is_version(key)
+}
+
+/// Whether a row would be mistaken for a reference or an index row. The state machine writes no such rows.
+pub(super) fn is_reserved(key: &[u8], value: Option<&[u8]>) -> bool {
+    is_index_key(key) || value.is_some_and(|value| Reference::in_row(key, value).is_some())
+}
+
+/// The blobs of one tree.
+pub(super) struct Blobs {
+    files: Files,
+    index: RwLock<Index>,
+    /// For each blob without references, the sequence numbers of the views that may still read it. The range starts
+    /// with the blob's own number.
+    obsolete: Mutex<Vec<Range<SeqNo>>>,
+    /// The tree's counter, which also numbers the blobs.
+    seqno: SequenceNumberCounter,
+    inline_bytes_max: usize,
+    is_enabled: AtomicBool,
+}
+
+impl Blobs {
+    /// Loads the index of the tree at `path`, deletes the blobs that a crash has left without references, and advances
+    /// `seqno` past the others.
+    pub(super) fn open(
+        path: &Path,
+        tree: &Tree,
+        seqno: &SequenceNumberCounter,
+        inline_bytes_max: usize,
+    ) -> Result<Self, Fault> {
+        let (files, index) = (Files::new(path), Index::load(path, tree)?);
+        let numbers = index.numbers();
+        files.retain(&numbers)?;
+        seqno.fetch_max(numbers.last().map_or(0, |last| last.saturating_add(1)));
+        Ok(Self {
+            files,
+            index: RwLock::new(index),
+            obsolete: Mutex::default(),
+            seqno: seqno.clone(),
+            inline_bytes_max,
+            is_enabled: AtomicBool::new(false),
+        })
+    }
+
+    /// Allows new blobs. Existing ones are read and deleted in any case.
+    pub(super) fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Release);
+    }
+
+    /// Allows new blobs if `other` does.
+    pub(super) fn enable_like(&self, other: &Self) {
+        self.is_enabled.fetch_or(other.is_enabled.load(Ordering::Acquire), Ordering::Release);
+    }
+
+    /// The value of a row, given what the tree stores for it.
+    pub(super) fn resolve(&self, key: &[u8], stored: Bytes) -> Result<Bytes, Fault> {
+        Reference::in_row(key, &stored).map_or(Ok(stored), |reference| self.files.read(reference))
+    }
+
+    /// What the tree stores for a row that has just been flushed.
+    pub(super) fn stored<'a>(&self, key: &[u8], value: &'a [u8]) -> Cow<'a, [u8]> {
+        if is_large(key, value, self.inline_bytes_max)
+            && let Some(reference) = self.index.read().get(key)
+        {
+            return Cow::Owned(reference.encode());
+        }
+        Cow::Borrowed(value)
+    }
+
+    /// Deletes the blobs without references, except those for whose range of sequence numbers a view `may_exist`.
+    pub(super) fn remove_obsolete(&self, may_exist: impl Fn(&Range<SeqNo>) -> bool) {
+        let unused: Vec<_> = self.obsolete.lock().extract_if(.., |views| !may_exist(views)).collect();
+        unused.into_iter().for_each(|views| self.files.remove(views.start));
+    }
+
+    /// The size of the referenced blobs of each group.
+    pub(super) fn group_bytes(&self) -> GroupBytes {
+        self.index.read().group_bytes().clone()
+    }
+
+    /// The size of all referenced blobs.
+    pub(super) fn bytes(&self) -> u64 {
+        self.index.read().group_bytes().values().sum()
+    }
+}

@@ -1,0 +1,103 @@
+//! Separates the large values from the rows that a flush, or the replacement of a group, writes to tables.
+//!
+//! Invariant: an update has no effect until it is committed, and one that is dropped deletes the blobs that it created.
+//! Concurrent updates concern different groups, so none releases a blob that another is about to reuse.
+
+use std::fs::File;
+use std::sync::atomic::Ordering;
+
+use base::Fault;
+use lsm_tree::{InternalValue, SeqNo};
+use mvcc::Space;
+
+use super::index::{Change, index_row};
+use super::reference::{Reference, is_version};
+use super::{Blobs, is_large};
+use crate::engine::layers::tree_row;
+
+/// Blobs that are written before any of them is synced, so that they share one commit of the file system's journal.
+const UNSYNCED_FILES_MAX: usize = 8;
+
+/// The changes to the blobs that belong to a set of new tables.
+pub(in crate::engine) struct Update<'a> {
+    blobs: &'a Blobs,
+    /// Without references to replace, small rows need no lookup in the index.
+    has_references: bool,
+    /// In key order.
+    changes: Vec<Change>,
+    created: Vec<u64>,
+    unsynced: Vec<File>,
+}
+
+impl<'a> Update<'a> {
+    pub(in crate::engine) fn new(blobs: &'a Blobs) -> Self {
+        let has_references = !blobs.index.read().is_empty();
+        Self { blobs, has_references, changes: Vec::new(), created: Vec::new(), unsynced: Vec::new() }
+    }
+
+    /// Converts a row to what the tree stores. Rows must come in key order.
+    pub(in crate::engine) fn row(&mut self, row: (&[u8], SeqNo, Option<&[u8]>)) -> Result<InternalValue, Fault> {
+        let (key, seqno, value) = row;
+        if let Some(value) = value
+            && is_large(key, value, self.blobs.inline_bytes_max)
+            && self.blobs.is_enabled.load(Ordering::Acquire)
+        {
+            let reference = self.find_or_create(Space::with(key), value)?;
+            self.changes.push((key.to_vec(), Some(reference)));
+            return Ok(tree_row((key, seqno, Some(&reference.encode()))));
+        }
+        if self.has_references && is_version(key) && self.blobs.index.read().get(key).is_some() {
+            self.changes.push((key.to_vec(), None));
+        }
+        Ok(tree_row(row))
+    }
+
+    fn find_or_create(&mut self, space: Space, value: &[u8]) -> Result<Reference, Fault> {
+        let new = Reference::new(self.blobs.seqno.next(), value);
+        let similar = self.blobs.index.read().similar(space, new);
+        if let Some(existing) = similar
+            && self.blobs.files.equals(existing.number, value)?
+        {
+            return Ok(existing);
+        }
+        // Recorded first, because a failed write may leave part of the file.
+        self.created.push(new.number);
+        self.unsynced.push(self.blobs.files.create(new.number, value)?);
+        if self.unsynced.len() >= UNSYNCED_FILES_MAX {
+            self.sync()?;
+        }
+        Ok(new)
+    }
+
+    /// The rows that must follow all others in the same tables.
+    pub(in crate::engine) fn index_rows(&self) -> Vec<InternalValue> {
+        let seqno = self.blobs.seqno.next();
+        self.changes.iter().map(|change| index_row(change, seqno)).collect()
+    }
+
+    /// Makes the new blobs durable. It must be called before the tables are registered.
+    pub(in crate::engine) fn sync(&mut self) -> Result<(), Fault> {
+        if self.unsynced.is_empty() { Ok(()) } else { self.blobs.files.sync(&std::mem::take(&mut self.unsynced)) }
+    }
+
+    /// Records that the tables are registered.
+    pub(in crate::engine) fn commit(mut self) {
+        assert!(self.unsynced.is_empty(), "tables refer to {} blobs that are not durable", self.unsynced.len());
+        self.created.clear();
+        let released = self.blobs.index.write().apply(std::mem::take(&mut self.changes));
+        // Views from this number on see the new tables.
+        let end = self.blobs.seqno.get();
+        self.blobs.obsolete.lock().extend(released.into_iter().map(|number| number..end));
+    }
+
+    /// Keeps the new blobs when it is unknown whether the tables are registered. The next start decides.
+    pub(in crate::engine) fn keep_files(mut self) {
+        self.created.clear();
+    }
+}
+
+impl Drop for Update<'_> {
+    fn drop(&mut self) {
+        self.created.iter().for_each(|number| self.blobs.files.remove(*number));
+    }
+}

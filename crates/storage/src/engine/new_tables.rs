@@ -1,0 +1,47 @@
+//! Writes the output of a flush, or of the replacement of a group: tables, and blobs for their large values.
+//!
+//! Invariant: the output is durable, but neither views nor a restart see it until the store registers it.
+
+use base::Fault;
+use lsm_tree::{AbstractTree, SeqNo, Table};
+
+use super::backpressure::Pressure;
+use super::blobs::Update;
+use super::early_writeback::EarlyWriteback;
+use super::store::Store;
+
+/// Tables that are not part of the tree yet.
+pub(super) struct NewTables<'a> {
+    pub(super) tables: Vec<Table>,
+    pub(super) blobs: Update<'a>,
+}
+
+impl<'a> NewTables<'a> {
+    /// Writes rows, which come in key order.
+    pub(super) fn write<B: AsRef<[u8]>>(
+        store: &'a Store,
+        operation: &'static str,
+        rows: impl Iterator<Item = Result<(B, SeqNo, Option<B>), Fault>>,
+    ) -> Result<Self, Fault> {
+        let mut blobs = Update::new(&store.blobs);
+        let (mut rows, mut index_rows, mut complete) = (rows.fuse(), None, Ok(()));
+        let stored = std::iter::from_fn(|| {
+            let Some(row) = rows.next() else {
+                return index_rows.get_or_insert_with(|| blobs.index_rows().into_iter()).next();
+            };
+            let row =
+                row.and_then(|(key, seqno, value)| blobs.row((key.as_ref(), seqno, value.as_ref().map(B::as_ref))));
+            row.map_err(|fault| complete = Err(fault)).ok()
+        });
+        let mut writeback = EarlyWriteback::new(&store.path);
+        let stored = stored.inspect(|row| {
+            let bytes = row.key.user_key.len() + row.value.len();
+            writeback.written_gently(bytes, || store.pressure() > Pressure::None);
+        });
+        let written = store.tree().flush_to_tables(stored.map(Ok));
+        complete?;
+        let written = written.map_err(|error| store.fault(operation, &error))?;
+        blobs.sync()?;
+        Ok(Self { tables: written.map(|(tables, _)| tables).unwrap_or_default(), blobs })
+    }
+}
