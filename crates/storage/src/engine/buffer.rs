@@ -27,6 +27,7 @@ use mvcc::{ATTACHMENT_ROWS, HISTORY_ROWS, row_kind};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::arena::{Arena, Piece, SpareChunks};
+use super::blobs::is_large;
 use super::sorted_keys::{Entry, SortedKeys};
 
 /// Rows written under one hold of the lock.
@@ -36,6 +37,9 @@ const SCAN_ROWS_MIN: usize = 16;
 const SCAN_ROWS_MAX: usize = 256;
 /// Bytes after which such a piece ends early.
 const SCAN_BYTES: usize = 64 << 10;
+/// Larger current and history rows are shared with the batch and with readers instead of being copied. They fill most
+/// of their allocation, so they keep little else in memory.
+const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// Kinds of rows that are sorted lazily, on the first read.
 const READ_SELDOM: [u8; 2] = [HISTORY_ROWS, ATTACHMENT_ROWS];
@@ -77,10 +81,18 @@ const NONE: u32 = u32::MAX;
 /// A row; no value means that it was deleted.
 pub(super) type Row = (Bytes, Option<Bytes>);
 
+#[derive(Clone, Copy, Debug)]
+enum Value {
+    Deleted,
+    Copied(Piece),
+    /// An index into [`Rows::shared`].
+    Shared(usize),
+}
+
 #[derive(Debug)]
 struct Version {
     seqno: SeqNo,
-    value: Option<Piece>,
+    value: Value,
     older: u32,
 }
 
@@ -92,10 +104,12 @@ pub(super) struct Rows {
     keys_bytes: usize,
     versions: Vec<Version>,
     arena: Arena,
+    shared: Vec<Bytes>,
+    shared_bytes: usize,
 }
 
 impl Rows {
-    fn put(&mut self, key: &[u8], value: Option<&[u8]>, seqno: SeqNo) {
+    fn put(&mut self, key: &[u8], value: Option<&Bytes>, seqno: SeqNo) {
         let newest = u32::try_from(self.versions.len()).expect("a buffer is sealed long before");
         let sorted = self.keys.entry(run_of(key)).or_default();
         self.keys_bytes -= sorted.bytes();
@@ -113,8 +127,32 @@ impl Rows {
             }
         };
         self.keys_bytes += sorted.bytes();
-        let value = value.map(|value| self.arena.push(value));
+        let value = match value {
+            None => Value::Deleted,
+            Some(value) if is_large(key, value, COPIED_BYTES_MAX) => {
+                self.shared_bytes += value.len();
+                self.shared.push(value.clone());
+                Value::Shared(self.shared.len() - 1)
+            }
+            Some(value) => Value::Copied(self.arena.push(value)),
+        };
         self.versions.push(Version { seqno, value, older });
+    }
+
+    fn borrowed(&self, value: Value) -> Option<&[u8]> {
+        match value {
+            Value::Deleted => None,
+            Value::Copied(piece) => Some(self.arena.get(piece)),
+            Value::Shared(index) => Some(&self.shared[index]),
+        }
+    }
+
+    fn owned(&self, value: Value) -> Option<Bytes> {
+        match value {
+            Value::Deleted => None,
+            Value::Copied(piece) => Some(Bytes::copy_from_slice(self.arena.get(piece))),
+            Value::Shared(index) => Some(self.shared[index].clone()),
+        }
     }
 
     /// Whether all rows of some runs are in order.
@@ -124,7 +162,7 @@ impl Rows {
 
     /// Puts rows in order.
     fn settle(&mut self, runs: RangeInclusive<Run>) {
-        let Self { keys, keys_bytes, versions, arena } = self;
+        let Self { keys, keys_bytes, versions, arena, .. } = self;
         for (_, sorted) in keys.range_mut(runs) {
             *keys_bytes -= sorted.bytes();
             sorted.settle(arena, |newest, before| versions[newest as usize].older = before);
@@ -133,12 +171,12 @@ impl Rows {
     }
 
     /// The row as the snapshot `seqno` sees it; `None` if it sees none here.
-    fn visible(&self, entry: &Entry, seqno: SeqNo) -> Option<Option<&[u8]>> {
+    fn visible(&self, entry: &Entry, seqno: SeqNo) -> Option<Option<Bytes>> {
         let mut at = entry.newest;
         while at != NONE {
             let version = &self.versions[at as usize];
             if version.seqno < seqno {
-                return Some(version.value.map(|value| self.arena.get(value)));
+                return Some(self.owned(version.value));
             }
             at = version.older;
         }
@@ -159,13 +197,14 @@ impl Rows {
         let keys = self.keys.range(runs(&tags)).map(|(_, sorted)| sorted);
         keys.flat_map(|sorted| sorted.range(&self.arena, Bound::Unbounded, Bound::Unbounded)).map(|entry| {
             let version = &self.versions[entry.newest as usize];
-            (self.arena.get(entry.key), version.seqno, version.value.map(|value| self.arena.get(value)))
+            (self.arena.get(entry.key), version.seqno, self.borrowed(version.value))
         })
     }
 
     /// Memory taken.
     fn bytes(&self) -> u64 {
-        (self.keys_bytes + self.versions.capacity() * size_of::<Version>() + self.arena.bytes()) as u64
+        (self.keys_bytes + self.versions.capacity() * size_of::<Version>() + self.arena.bytes() + self.shared_bytes)
+            as u64
     }
 }
 
@@ -179,7 +218,14 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) fn new(spare: &Arc<SpareChunks>, total: &Arc<AtomicU64>) -> Self {
-        let rows = Rows { keys: BTreeMap::new(), keys_bytes: 0, versions: Vec::new(), arena: Arena::new(spare) };
+        let rows = Rows {
+            keys: BTreeMap::new(),
+            keys_bytes: 0,
+            versions: Vec::new(),
+            arena: Arena::new(spare),
+            shared: Vec::new(),
+            shared_bytes: 0,
+        };
         Self { rows: RwLock::new(rows), bytes: AtomicU64::new(0), total: Arc::clone(total) }
     }
 
@@ -206,7 +252,7 @@ impl Buffer {
         for rows in rows.chunks(WRITE_ROWS) {
             let mut ours = self.rows.write();
             for (key, value) in rows {
-                ours.put(key, value.as_deref(), seqno);
+                ours.put(key, value.as_ref(), seqno);
             }
             bytes = ours.bytes();
         }
@@ -235,7 +281,7 @@ impl Buffer {
         let run = run_of(key);
         let rows = self.rows(run..=run);
         let entry = rows.keys.get(&run)?.get(&rows.arena, key)?;
-        rows.visible(entry, seqno).map(|value| value.map(Bytes::copy_from_slice))
+        rows.visible(entry, seqno)
     }
 }
 
@@ -285,8 +331,8 @@ impl<'a> Cursor<'a> {
                 let key = rows.arena.get(entry.key);
                 reached = Some(key);
                 if let Some(value) = rows.visible(entry, self.seqno) {
-                    queue.push_back((Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice)));
-                    bytes += key.len() + value.map_or(0, <[u8]>::len);
+                    bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+                    queue.push_back((Bytes::copy_from_slice(key), value));
                     if bytes >= SCAN_BYTES {
                         break;
                     }
@@ -422,6 +468,17 @@ mod tests {
         front.extend(back.into_iter().rev());
         assert_eq!(front, old);
         assert_ne!(rows(&buffer, 5000), old);
+    }
+
+    #[test]
+    fn only_large_versions_are_shared_and_all_are_counted() {
+        for (key, extra, is_shared) in [("c", 0, false), ("c", 1, true), ("h", 1, true), ("t", 1, false)] {
+            let (buffer, value) = (empty(&Arc::default()), Bytes::from(vec![7; COPIED_BYTES_MAX + extra]));
+            buffer.write(&[(key.into(), Some(value.clone()))], 1);
+            assert_eq!(!value.is_unique(), is_shared, "{key}, {extra}");
+            assert!(buffer.bytes() > value.len() as u64);
+            assert!(buffer.get(key.as_bytes(), 2) == Some(Some(value)));
+        }
     }
 
     #[test]

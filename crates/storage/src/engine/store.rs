@@ -201,7 +201,7 @@ impl Store {
         self.doomed.store(false, Ordering::Release);
     }
 
-    /// Writes a batch and publishes it. Rows are copied: their bytes may be slices of much larger buffers.
+    /// Writes a batch and publishes it. Small rows are copied: their bytes may be slices of much larger buffers.
     pub(super) fn write(&self, batch: Batch) -> Result<(), Fault> {
         if let Some((key, _)) = batch.rows.iter().find(|(key, _)| key.is_empty() || key.len() > ROW_KEY_BYTES_MAX) {
             return Err(Fault::Refused(format!(
