@@ -5,19 +5,23 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use base::{NodeId, limits};
 use node::{Event, PeerMessage};
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Counter;
 use crate::peer::frame;
 use crate::peer::inbox::Inbox;
 use crate::peer::socket;
 
-/// A buffer larger than this is freed once it is empty.
-const KEEP_BUFFER_BYTES: usize = 1024 * 1024;
+/// The buffers are freed when no write of this size has needed them for [`LARGE_BUFFER_TIMEOUT`]. Freeing them at once
+/// would make a stream of large entries grow them and fault in their pages for every write.
+const LARGE_WRITE_BYTES: usize = 512 * 1024;
+const LARGE_BUFFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The messages to one peer.
 pub(crate) struct Outgoing {
@@ -136,7 +140,7 @@ impl SendPermit<'_> {
     ) -> Result<(), String> {
         let Self { outgoing, number } = *self;
         socket::send(writer, introduction).await?;
-        let mut buffer = Vec::new();
+        let (mut buffer, mut free_at) = (Vec::new(), None);
         loop {
             if outgoing.gone.get() {
                 return Err(String::from("the peer was removed from the cluster"));
@@ -146,15 +150,23 @@ impl SendPermit<'_> {
             }
             std::mem::swap(&mut *outgoing.queue.borrow_mut(), &mut buffer);
             if buffer.is_empty() {
-                outgoing.ready.notified().await;
+                let ready = outgoing.ready.notified();
+                if let Some(deadline) = free_at {
+                    if timeout_at(deadline, ready).await.is_err() {
+                        (buffer, free_at) = (Vec::new(), None);
+                        outgoing.queue.borrow_mut().shrink_to_fit();
+                    }
+                } else {
+                    ready.await;
+                }
                 continue;
             }
             socket::send(writer, &buffer).await?;
             sent.add(buffer.len() as u64);
-            buffer.clear();
-            if buffer.capacity() > KEEP_BUFFER_BYTES {
-                buffer = Vec::new();
+            if buffer.len() >= LARGE_WRITE_BYTES {
+                free_at = Some(Instant::now() + LARGE_BUFFER_TIMEOUT);
             }
+            buffer.clear();
         }
     }
 }
@@ -163,7 +175,7 @@ impl Drop for SendPermit<'_> {
     fn drop(&mut self) {
         if self.outgoing.sender.get() == self.number {
             self.outgoing.sender.set(0);
-            self.outgoing.queue.borrow_mut().clear();
+            self.outgoing.queue.take();
             self.outgoing.inbox.push(Event::PeerLost(self.outgoing.peer));
             self.outgoing.needed.notify_waiters();
         }
