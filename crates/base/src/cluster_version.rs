@@ -45,6 +45,8 @@ impl ClusterVersion {
     pub const TOPOLOGY: Self = Self(3);
     /// Members can connect to `unix://` and `unixs://` peer URLs.
     pub const UNIX_PEER_URLS: Self = Self(3);
+    /// Cross-partition transactions can run in batches.
+    pub const TRANSACTION_BATCHES: Self = Self(3);
     /// A store can import another, with its revisions.
     pub const IMPORT: Self = Self(3);
     /// The engine stores large values in files of their own.

@@ -317,6 +317,12 @@ defects! {
     LocksNotRebuilt = "X21",
     /// Locks are released although the log has refused the end of their transaction.
     UnlockedWithoutAppend = "X22",
+    /// No revisions are reserved after the prepares of a batch.
+    BlockWithoutPadding = "X25",
+    /// The requests of a batch do not see the writes of the earlier ones.
+    BatchIgnoresOwnWrites = "X26",
+    /// A transaction runs again when the connection to the coordinator of its batch is lost.
+    LostDelegationRetried = "X27",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.

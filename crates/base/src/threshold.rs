@@ -69,6 +69,8 @@ thresholds! {
     FrontierRuns = 4096, 1..=3;
     /// Bytes of waiting writes from which a round starts before the previous one has ended.
     QueuedBytes = 64 * 1024, 64..=2048;
+    /// Undecided cross-partition transactions that a node coordinates itself; with more, they run in batches.
+    ConcurrentTransactions = 4, 0..=1;
 }
 
 const COUNT: usize = Threshold::ALL.len();

@@ -233,3 +233,8 @@ fn x20_refusal_of_a_finished_transaction_is_found() {
 fn x21_new_leader_without_locks_is_found() {
     must_find(Defect::LocksNotRebuilt, CommitProtocol::Parallel, &["O"]);
 }
+
+#[test]
+fn x25_batch_without_padding_is_found() {
+    must_find(Defect::BlockWithoutPadding, CommitProtocol::Parallel, &["O", "W1:"]);
+}

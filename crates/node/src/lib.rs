@@ -18,6 +18,7 @@
 //! | [`revision_oracle`] | the protocol that gives all partitions one sequence of revisions |
 //! | `turn` | what every handler receives: the time, the groups, the connections and the effects |
 //! | `peer_liveness` | which other nodes are connected and alive |
+//! | `forward` | the table of requests that were forwarded to a leader |
 //! | `group` | one replica and the requests that wait for it; the set of all groups and their shared limits |
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //! | [`moves`] | the steps of a move outside the planner, which the model checker shares |
@@ -33,6 +34,7 @@ mod cluster_version;
 mod config;
 pub mod consistency;
 mod elastic;
+mod forward;
 mod group;
 mod lease;
 pub mod moves;
@@ -57,8 +59,8 @@ pub use lease::lease_ttl_min_s;
 pub use node::Node;
 pub use partitioned::TxnCounts;
 pub use protocol::{
-    CommittedCommand, Condition, Effect, Event, ForwardAnswer, KeyStatus, LeaseAsk, LeaseReply, LeaseTimes,
-    PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart,
-    TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
+    BatchMessage, BatchResult, CommittedCommand, Condition, Effect, Event, ForwardAnswer, KeyStatus, LeaseAsk,
+    LeaseReply, LeaseTimes, PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader,
+    TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
 };
 pub use snapshot::SnapshotCounts;

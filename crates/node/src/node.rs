@@ -289,6 +289,9 @@ impl Node {
             (PeerMessage::Transaction(message), Some(partitioned)) => {
                 partitioned.transactions.on_message(turn, from, message);
             }
+            (PeerMessage::Batch(message), Some(partitioned)) => {
+                partitioned.transactions.on_batch_message(turn, from, message);
+            }
             (PeerMessage::Quiesce(offers), Some(Partitioned { quiescence, colocation, .. })) => {
                 quiescence.on_quiesce(turn, colocation, from, offers);
             }
@@ -306,7 +309,7 @@ impl Node {
             (PeerMessage::Holder(message), Some(partitioned)) => partitioned.on_holder_message(turn, from, message),
             // A cluster with one partition sends none of these.
             (PeerMessage::Ping | PeerMessage::Pong { .. } | PeerMessage::Holder(_), None) => {}
-            (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_), None) => {}
+            (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_) | PeerMessage::Batch(_), None) => {}
             (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. }, None) => {}
         }
     }
@@ -348,6 +351,7 @@ impl Node {
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.quiescence.lose_contact(&mut self.turn, &partitioned.colocation, node);
             partitioned.colocation.balance.on_peer_lost(node);
+            partitioned.transactions.on_peer_lost(&mut self.turn, node);
             partitioned.resend();
         }
         self.turn.peers.on_lost(node);

@@ -125,6 +125,8 @@ counters! {
     SinglePartitionReads = "reads of one partition",
     /// Cross-partition transactions committed.
     CrossPartitionWrites = "transactions over partitions",
+    /// Prepares of batches with several transactions.
+    BatchPrepares = "prepares of batches",
     /// Revisions from the revision oracle that were checked when a partition's leader used them.
     RevisionsChecked = "revisions of the clock judged",
     /// Serializable reads served.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use base::{Ballot, GroupId, Index, Revision};
 use bytes::Bytes;
+use mvcc::cross_partition::batch::BatchPart;
 
 use crate::trace::hash_bytes;
 
@@ -66,6 +67,18 @@ impl Revisions {
             return Err(format!("revision {revision} is assigned to both {position:?} and {first:?}"));
         }
         Ok(())
+    }
+
+    /// Checks the revision of a batch's prepare, and the padding after it.
+    pub(crate) fn assign_batch(
+        &mut self,
+        revision: Revision,
+        position: LogPosition,
+        batch: &BatchPart,
+    ) -> Result<(), String> {
+        let mut padding = (1..i64::from(batch.size)).filter(|_| batch.is_padded);
+        padding.try_for_each(|offset| self.assign_internal(Revision(revision.0 + offset), position))?;
+        batch.requests.iter().try_for_each(|(_, part)| self.assign(revision, position, part))
     }
 
     /// Checks the revision of a client's command that a leader appends.

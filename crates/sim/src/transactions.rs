@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
+use mvcc::cross_partition::batch::{BatchPart, is_batch, replay};
 use mvcc::cross_partition::{Evaluation, build_response};
 use mvcc::{Command, Outcome, TxnStep};
 use txn::{Answer, Entry, Outcome as End, TxnId};
@@ -30,6 +31,34 @@ impl TxnState {
     fn ends_leases(&self) -> bool {
         self.parts.values().any(|(operations, _)| is_end(operations))
     }
+
+    /// The requests that a commit at `revision` has applied: one, unless this is a batch.
+    fn requests(&self, revision: Revision) -> Result<Vec<Request>, String> {
+        let votes = self.parts.values().map(|(_, evaluation)| evaluation);
+        if !self.parts.values().any(|(operations, _)| is_batch(operations)) {
+            let parts = self.parts.iter().map(|(group, (operations, _))| (*group, operations.clone())).collect();
+            let evaluations: Result<_, _> = votes.cloned().map(Evaluation::decode).collect();
+            return Ok(vec![Request { parts, evaluations: evaluations.map_err(|error| error.to_string())?, revision }]);
+        }
+        let replayed = replay(votes, revision).ok_or("a partition has refused the batch")?;
+        let mut slots = vec![Parts::new(); replayed.len()];
+        for (group, (operations, _)) in &self.parts {
+            for (slot, part) in BatchPart::decode(operations.clone()).map_err(|error| error.to_string())?.requests {
+                slots[usize::from(slot)].insert(*group, part);
+            }
+        }
+        let requests = slots.into_iter().zip(replayed).filter_map(|(parts, replayed)| {
+            replayed.map(|it| Request { parts, evaluations: it.evaluations, revision: it.revision })
+        });
+        Ok(requests.collect())
+    }
+}
+
+/// A client's request that was applied.
+struct Request {
+    parts: Parts,
+    evaluations: Vec<Evaluation>,
+    revision: Revision,
 }
 
 /// The operations of a transaction, by partition.
@@ -110,22 +139,21 @@ impl Transactions {
             if state.ends_leases() {
                 continue;
             }
-            let (command, outcome) = self
-                .outcome(state, *revision)
-                .map_err(|reason| format!("{id} is committed at {revision}, but {reason}"))?;
-            committed.push(Committed { command, outcome, at: *at });
+            let invalid = |reason| format!("{id} is committed at {revision}, but {reason}");
+            for request in state.requests(*revision).map_err(invalid)? {
+                let (command, outcome) = self.outcome(&request).map_err(invalid)?;
+                committed.push(Committed { command, outcome, at: *at });
+            }
         }
         committed.sort_by_key(|committed| committed.at);
         Ok(committed)
     }
 
-    fn outcome(&self, state: &TxnState, revision: Revision) -> Result<(Command, Outcome), String> {
-        let parts = state.parts.iter().map(|(group, (operations, _))| (*group, operations.clone())).collect();
+    fn outcome(&self, request: &Request) -> Result<(Command, Outcome), String> {
+        let Request { parts, evaluations, revision } = request;
         let command =
-            self.commands.get(&parts).ok_or("no client requested it, or not all of its partitions prepared")?;
-        let evaluations = state.parts.values().map(|(_, evaluation)| Evaluation::decode(evaluation.clone()));
-        let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-        let outcome = build_response(command, &evaluations, revision).map_err(|fault| fault.to_string())?;
+            self.commands.get(parts).ok_or("no client requested it, or not all of its partitions prepared")?;
+        let outcome = build_response(command, evaluations, *revision).map_err(|fault| fault.to_string())?;
         Ok((command.clone(), outcome))
     }
 }

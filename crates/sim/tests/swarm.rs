@@ -19,6 +19,7 @@ fn every_protocol_survives_every_profile() {
     let installs = [Counter::AppliesInInstalls];
     let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost, Counter::RemoteReads];
     let levels = [Counter::SessionReads, Counter::BoundedReads];
+    assert!(tally.counters.get(Counter::BatchPrepares) > 0, "no run has a batch of transactions");
     let placed = [Counter::AbsentTransactions, Counter::AbsentWatchEvents];
     for counter in faults.into_iter().chain(installs).chain(calls).chain(levels).chain(placed) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());

@@ -23,6 +23,7 @@
 //! are the host's, and requests to a single partition, except that they queue for the same locks.
 
 mod apply;
+mod block;
 mod codec;
 pub mod coordinator;
 mod entry;
@@ -38,6 +39,7 @@ mod transaction;
 mod visibility;
 
 pub use apply::apply;
+pub use block::Block;
 pub use coordinator::{BranchRule, Coordinator, Verdict};
 pub use entry::{Answer, Entry, Message, Prepare, To};
 pub use footprint::{Footprint, Span};

@@ -536,7 +536,7 @@ impl State {
         for action in actions {
             match action {
                 Action::Send(to, message) => self.send(at, to, message)?,
-                Action::Append(group, revision, write) => {
+                Action::Append(group, revision, write) | Action::AppendPadded(group, revision, write) => {
                     let group = &mut self.groups[usize::try_from(group.0).expect("few groups")];
                     // Without a leader here the host gives the command back to its client.
                     if group.led_on_by(id_of(at)).is_some() {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use ::txn::coordinator::Effect as Coordinating;
 use ::txn::participant::Effect as Participating;
 use ::txn::{
-    Coordinator, Entry as TxnEntry, Message, Outcome, Participant, Progress, Role, To, Txn, TxnId, Verdict, Work,
+    Block, Coordinator, Entry as TxnEntry, Message, Outcome, Participant, Progress, Role, To, Txn, TxnId, Verdict, Work,
 };
 use base::Revision;
 
-use super::store::judge;
+use super::store::{Part, judge};
 use super::world::{Command, Job, Log, Packet, Situation, State, group_id, id_of, index_of};
 use crate::fingerprint::fingerprint;
 use crate::shared::Shared;
@@ -142,20 +142,32 @@ impl State {
         }
     }
 
+    /// Requests revisions. If the last is for a batch that is next in another partition too, they share its padding.
     pub(super) fn ask(&mut self, node: usize, group: usize) {
         let replica = &mut *self.nodes[node].replicas[group];
         let works = std::mem::take(&mut replica.to_stamp);
         let first = self.clock + 1;
-        self.clock += i64::try_from(works.len()).expect("few");
+        self.clock += works.iter().map(revisions).sum::<i64>();
+        let last = works.last().and_then(block);
         replica.asked = Some((works, first));
+        let Some(last) = last else { return };
+        let mut replicas = self.nodes[node].replicas.iter();
+        if let Some(next) =
+            replicas.position(|it| it.asked.is_none() && it.to_stamp.first().and_then(block) == Some(last))
+        {
+            self.clock -= i64::from(last.padding());
+            self.ask(node, next);
+        }
     }
 
     pub(super) fn stamp(&mut self, node: usize, group: usize) -> Result<(), String> {
         let partition_state = Arc::clone(self.partition_state(node, group));
         let replica = &mut *self.nodes[node].replicas[group];
-        let (works, first) = replica.asked.take().expect("a revision request is in flight");
+        let (works, mut next) = replica.asked.take().expect("a revision request is in flight");
         let mut effects = Vec::new();
-        for (work, revision) in works.into_iter().zip(first..) {
+        for work in works {
+            let revision = next;
+            next += revisions(&work);
             let stamped = replica.participant.stamped(Revision(revision), work, &*partition_state, &mut effects);
             stamped.map_err(|fault| fault.to_string())?;
         }
@@ -219,4 +231,15 @@ impl State {
         }
         self.nodes[node].jobs.clear();
     }
+}
+
+fn block(work: &Work<u8>) -> Option<Block> {
+    let Work::Prepare(prepare) = work else { return None };
+    let repeats = Part::decode(&prepare.operations).repeats;
+    (repeats > 0).then_some(Block { id: prepare.txn.id, size: 1 + repeats })
+}
+
+/// The revisions that a work takes, including its padding.
+fn revisions(work: &Work<u8>) -> i64 {
+    1 + i64::from(block(work).map_or(0, Block::padding))
 }

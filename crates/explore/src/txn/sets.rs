@@ -10,7 +10,7 @@ const NOTHING: Budget = Budget { elections: 0, crashes: 0, recoveries: 0, forget
 
 /// Counts the keys of `reads`, and writes `writes`.
 fn part(reads: &[(u8, u8)], writes: &[u8]) -> Part {
-    Part { reads: reads.to_vec(), writes: writes.to_vec(), is_odd: false }
+    Part { reads: reads.to_vec(), writes: writes.to_vec(), ..Part::default() }
 }
 
 /// A request that arrives at a node, with its parts.
@@ -26,6 +26,13 @@ fn both(node: usize) -> Request {
 /// Reads a range of keys in each of two partitions.
 fn read(from: u8, to: u8) -> Request {
     request(0, &[(0, part(&[(from, to)], &[])), (1, part(&[(from, to)], &[]))])
+}
+
+/// Like [`both`], at two consecutive revisions.
+fn batch(node: usize) -> Request {
+    let mut batch = both(node);
+    batch.parts.iter_mut().for_each(|(_, part)| part.repeats = 1);
+    batch
 }
 
 fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Budget) -> Config {
@@ -65,7 +72,7 @@ pub fn small(protocol: CommitProtocol) -> Vec<Config> {
         search("crash", vec![both(0)], Budget { crashes: 1, recoveries: 1, ..NOTHING }, recovered),
         search("duplicates", vec![both(0)], Budget { recoveries: 1, duplicates: 1, ..NOTHING }, recovered),
         search("forgets", vec![both(0)], Budget { forgets: 2, duplicates: 1, ..NOTHING }, &[Committed, Forgotten]),
-        search("conflict", vec![both(0), both(1)], NOTHING, &[Committed]),
+        search("conflict", vec![batch(0), both(1)], NOTHING, &[Committed]),
         search("reads", vec![both(0), read(0, 2), read(1, 2)], NOTHING, &[Committed, Situation::Read]),
     ]
 }

@@ -18,6 +18,8 @@ pub(super) struct Part {
     pub(super) writes: Vec<u8>,
     /// What the number of found keys is to be modulo two.
     pub(super) is_odd: bool,
+    /// Like a batch, it writes its keys again at this many further revisions.
+    pub(super) repeats: u8,
 }
 
 impl Part {
@@ -41,16 +43,16 @@ impl Part {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = vec![u8::from(self.is_odd), u8::try_from(self.reads.len()).expect("few")];
+        let mut out = vec![u8::from(self.is_odd) | self.repeats << 1, u8::try_from(self.reads.len()).expect("few")];
         out.extend(self.reads.iter().flat_map(|(from, to)| [*from, *to]));
         out.extend(&self.writes);
         out.into()
     }
 
-    fn decode(bytes: &Bytes) -> Self {
+    pub(super) fn decode(bytes: &Bytes) -> Self {
         let (reads, writes) = bytes[2..].split_at(2 * usize::from(bytes[1]));
         let reads = reads.chunks(2).map(|ends| (ends[0], ends[1])).collect();
-        Self { reads, writes: writes.to_vec(), is_odd: bytes[0] == 1 }
+        Self { reads, writes: writes.to_vec(), is_odd: bytes[0] & 1 == 1, repeats: bytes[0] >> 1 }
     }
 }
 
@@ -131,14 +133,16 @@ impl Data for Keys {
     }
 
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {
-        self.last = self.last.max(revision.0);
-        for key in Part::decode(operations).writes {
+        let part = Part::decode(operations);
+        let block = revision.0..=revision.0 + i64::from(part.repeats);
+        self.last = self.last.max(*block.end());
+        for key in part.writes {
             let versions = self.versions.entry(key).or_default();
             if let Some(last) = versions.last().filter(|last| last.revision >= revision.0) {
                 let detail = format!("O2: revision {revision} of key {key} follows {}", last.revision);
                 return Err(Fault::Corrupt { place: "the store".into(), detail });
             }
-            versions.push(Version { revision: revision.0, is_put: branch[0] == 1 });
+            versions.extend(block.clone().map(|revision| Version { revision, is_put: branch[0] == 1 }));
         }
         Ok(())
     }

@@ -136,12 +136,13 @@ fn config(protocol: CommitProtocol, has_log_matching: bool, random: &mut Prng) -
     }
 }
 
-/// Half of the requests are transactions over several partitions.
+/// Half of the requests are transactions over several partitions, and a third of those are batches.
 fn request(random: &mut Prng) -> Request {
     let mut below = |bound: u64| random.below(bound) as usize;
     let count = [1, 2, 2, 3][below(4)];
     let first = below(PARTITIONS as u64);
     let (only_reads, is_odd) = (below(5) == 0, below(2) == 1);
+    let repeats = if count > 1 && first == 0 { 2 } else { 0 };
     let mut part = || {
         let key = |at: usize| u8::try_from(at).expect("few keys");
         let reads = match below(4) {
@@ -150,7 +151,7 @@ fn request(random: &mut Prng) -> Request {
             _ => vec![below(KEYS)].into_iter().map(|at| (key(at), key(at + 1))).collect(),
         };
         let writes = (0..KEYS as usize).filter(|_| !only_reads && below(3) == 0).map(key).collect();
-        Part { reads, writes, is_odd }
+        Part { reads, writes, is_odd, repeats }
     };
     let parts = (0..count).map(|nth| ((first + nth) % PARTITIONS, part())).collect();
     Request { node: below(NODES as u64), parts }

@@ -40,18 +40,22 @@ pub(crate) fn evaluate(view: &dyn View, compare: &Compare) -> Result<(bool, bool
         passed = pair_passes(compare, &rows::read_version(key, &row)?);
         Ok(if passed { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    if found {
-        return Ok((true, passed));
+    Ok((found, if found { passed } else { key_passes(compare, None) }))
+}
+
+/// Whether the condition holds for one key, which may be missing.
+pub(crate) fn key_passes(compare: &Compare, kv: Option<&KeyValue>) -> bool {
+    if let Some(kv) = kv {
+        return pair_passes(compare, kv);
     }
-    let passed = match compare.target {
+    match compare.target {
         // There is no value to compare with, and an empty one would be a different claim.
         CompareTarget::Value(_) => false,
         CompareTarget::Version(_)
         | CompareTarget::CreateRevision(_)
         | CompareTarget::ModRevision(_)
         | CompareTarget::Lease(_) => pair_passes(compare, &KeyValue::default()),
-    };
-    Ok((false, passed))
+    }
 }
 
 fn pair_passes(compare: &Compare, kv: &KeyValue) -> bool {

@@ -104,6 +104,11 @@ impl World {
         self.write_whole(self.revision, command);
     }
 
+    /// Applies a command without a revision to all stores.
+    pub(crate) fn apply_everywhere(&mut self, command: &Command) {
+        self.parts.iter_mut().chain([&mut self.whole]).for_each(|store| drop(store.apply(command)));
+    }
+
     /// Does it in the one store.
     pub(crate) fn write_whole(&mut self, revision: i64, command: &Command) -> Outcome {
         let outcome = self.whole.apply_at(revision, command.clone());
@@ -129,10 +134,7 @@ impl World {
                 let txn = Txn { success: vec![Op::Put(put.clone()), delete], ..Txn::default() };
                 self.write(&Command::Txn(txn), store..store + 1);
             }
-            Step::Compact(below) => {
-                let command = compact(self.revision - below);
-                self.parts.iter_mut().chain([&mut self.whole]).for_each(|store| drop(store.apply(&command)));
-            }
+            Step::Compact(below) => self.apply_everywhere(&compact(self.revision - below)),
             Step::Sweep(store) => self.parts.get(*store).unwrap_or(&self.whole).sweep(2),
             Step::Gap(revisions) => self.revision += revisions,
             Step::Across(txn, meanwhile) => return self.across(txn, meanwhile),
@@ -156,6 +158,13 @@ impl World {
         let saved = mvcc::Saved::new(Space::FIRST.view(self.shared.view()), joined).unwrap();
         let (saved, expected) = (mvcc::state(&saved).unwrap().keys, self.whole.machine.state().keys);
         assert_eq!(saved, expected, "the keys of a snapshot while a transaction is open");
+    }
+
+    /// The pairs at `revision` are those that the one store has now.
+    pub(crate) fn check_pairs(&self, revision: i64) -> Result<(), TestCaseError> {
+        let pairs = |view: &dyn View| mvcc::range(view, &span("\0", "\0")).unwrap().result;
+        prop_assert_eq!(pairs(&self.joined(revision, Defect::None).unwrap()), pairs(&*self.whole.view()));
+        Ok(())
     }
 
     fn floor(&self) -> i64 {

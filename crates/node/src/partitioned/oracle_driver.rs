@@ -10,6 +10,7 @@ use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, Revision};
 use bytes::Bytes;
 use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
 use mvcc::cross_partition::Part;
+use mvcc::cross_partition::batch::BatchPart;
 use mvcc::{Command, LeaseCheckpoint};
 
 use super::read_gate::{Barrier, ReadGate};
@@ -40,6 +41,12 @@ pub(crate) enum Write {
 }
 
 impl Write {
+    /// The revisions that the prepare of a batch needs.
+    fn block(&self) -> Option<txn::Block> {
+        let Self::Prepare(part) = self else { return None };
+        BatchPart::size_of(&split_authorized(&part.operations).1).map(|size| txn::Block { id: part.txn.id, size })
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Client(queued) => queued.payload.len(),
@@ -140,7 +147,10 @@ impl OracleDriver {
     /// Queues a command that holds its locks, for a partition that this node leads.
     pub(super) fn write(&mut self, now: Instant, group: GroupId, write: Write) {
         self.pace.wait(now);
-        self.oracle.write(group, write);
+        match write.block() {
+            Some(block) => self.oracle.write_block(group, block, write),
+            None => self.oracle.write(group, write),
+        }
     }
 
     /// Starts a read of these partitions, or of some of their keys.
@@ -387,10 +397,11 @@ impl OracleDriver {
                 break;
             }
             for action in std::mem::take(&mut self.actions) {
+                let is_padded = matches!(action, Action::AppendPadded(..));
                 match action {
                     Action::Send(to, message) => self.send(turn, to, message),
-                    Action::Append(group, revision, write) => {
-                        let unproposed = self.append(turn, transactions, group, revision, write);
+                    Action::Append(group, revision, write) | Action::AppendPadded(group, revision, write) => {
+                        let unproposed = self.append(turn, transactions, group, revision, write, is_padded);
                         returned.extend(unproposed.map(|write| (group, write)));
                     }
                     Action::ReportEnd { to, number, group } => self.report_end(turn, to, number, group),
@@ -435,6 +446,7 @@ impl OracleDriver {
         id: GroupId,
         revision: Revision,
         write: Write,
+        is_padded: bool,
     ) -> Option<Queued> {
         self.release(&write);
         let Some(group) = turn.groups.touch(id) else {
@@ -452,6 +464,7 @@ impl OracleDriver {
                 let (operations, is_outdated) = self.auth.check(&part.operations);
                 // The refusal becomes this partition's vote, so that any node that ends the transaction finds it.
                 let operations = if is_outdated { Part::unauthorized().encode() } else { operations };
+                let operations = if is_padded { BatchPart::padded(operations) } else { operations };
                 transactions.on_stamped(turn, id, revision, txn::Prepare { operations, ..*part });
             }
             Write::Internal(payload) => {

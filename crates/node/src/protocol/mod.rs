@@ -7,6 +7,7 @@
 //! - `holder_message`: the messages about partitions of which one side has no replica.
 //! - `transaction`: cross-partition transactions, as clients submit them and as operators see them.
 
+mod batch_message;
 mod effect;
 mod event;
 mod holder_message;
@@ -14,6 +15,7 @@ mod oracle_message;
 mod transaction;
 mod wire;
 
+pub use batch_message::{BatchResult, Message as BatchMessage};
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
 pub use event::{Condition, Event, KeyStatus, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket, Usage};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 use placement::Report;
 
-use super::{HolderMessage, LeaseAsk, LeaseTimes, OracleMessage, SnapshotId};
+use super::{BatchMessage, HolderMessage, LeaseAsk, LeaseTimes, OracleMessage, SnapshotId};
 
 /// The id of a forwarded command whose sender wants no response. No request has this id.
 pub(crate) const NO_REPLY: u64 = u64::MAX;
@@ -100,6 +100,8 @@ pub enum PeerMessage {
     },
     /// About a transaction over several partitions. A cluster with one partition sends none.
     Transaction(txn::Message),
+    /// About a transaction that runs in a batch.
+    Batch(BatchMessage),
     /// The sender leads these groups, and the receiver has their whole logs: it may stop their election timers. A
     /// cluster with one partition sends none.
     Quiesce(Vec<Idle>),
@@ -182,6 +184,7 @@ const ORACLE: u8 = 9;
 const TRANSACTION: u8 = 10;
 const QUIESCE: u8 = 11;
 const QUIESCED: u8 = 12;
+const BATCH: u8 = 13;
 const PING: u8 = 16;
 const PONG: u8 = 17;
 const HOLDER: u8 = 18;
@@ -259,6 +262,10 @@ impl PeerMessage {
                 put_varint(out, awake.len() as u64);
                 awake.iter().for_each(|group| put_varint(out, group.0));
             }
+            Self::Batch(message) => {
+                out.push(BATCH);
+                message.encode(out);
+            }
             Self::Holder(message) => {
                 out.push(HOLDER);
                 message.encode(out);
@@ -335,6 +342,7 @@ impl PeerMessage {
                 auth_index: Index(reader.varint("auth index")?),
                 message: OracleMessage::decode(&mut reader)?,
             },
+            BATCH => Self::Batch(BatchMessage::decode(&mut reader)?),
             HOLDER => Self::Holder(HolderMessage::decode(&mut reader)?),
             REPORT => Self::Report(Box::new(Report::decode(&mut reader)?)),
             PING => Self::Ping,
@@ -567,6 +575,17 @@ mod tests {
         let node = [19, 1, b'a', 1, 100, 7, 90, 40, 1, 50];
         let (replica, leader) = ([1, 5, 0xac, 0x02, 30, 2, 9], [1, 1, 8, 1, 0xac, 0x02, 3, 1, 1, 4, 6]);
         check(PeerMessage::Report(Box::new(report)), &[&node[..], &replica, &leader].concat());
+    }
+
+    #[test]
+    fn messages_about_batches_have_these_bytes() {
+        use crate::protocol::BatchResult::{Committed, Returned, Unknown};
+        let (protocol, parts) = (txn::CommitProtocol::TwoPhase, vec![(GroupId(5), Bytes::from_static(b"p"))]);
+        check(PeerMessage::Batch(BatchMessage::Request { id: 7, protocol, parts }), &[13, 7, 1, 2, 1, 5, 1, b'p']);
+        let response = |result| PeerMessage::Batch(BatchMessage::Response { id: 7, result });
+        check(response(Committed(Revision(3), vec![Bytes::from_static(b"e")])), &[13, 7, 2, 6, 1, 1, b'e']);
+        check(response(Returned), &[13, 7, 3]);
+        check(response(Unknown), &[13, 7, 4]);
     }
 
     #[test]

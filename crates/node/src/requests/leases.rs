@@ -8,7 +8,7 @@ use base::{GroupId, Index, Instant, LeaseId, NodeId};
 use kernel::{ReadId, Refusal, Role};
 use mvcc::{Lease, LeaseChange};
 
-use super::forward::{Forwarded, Forwards};
+use crate::forward::{Forwarded, Forwards};
 use crate::group::Groups;
 use crate::lease::{self, FinishedRound, LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::Partitioned;

@@ -4,13 +4,11 @@
 //! - `reads`: confirms leadership for linearizable reads.
 //! - `leases`: renewals and other lease requests, and the expiry of leases.
 //! - `membership`: membership changes and leadership transfers.
-//! - `forward`: the table of requests that were forwarded to a leader.
 //!
 //! Cross-partition reads and transactions are handled in `partitioned`.
 //!
 //! Invariant: each request of a local client gets exactly one response.
 
-mod forward;
 mod leases;
 pub(crate) mod membership;
 pub(crate) mod reads;

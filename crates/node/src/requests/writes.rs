@@ -5,7 +5,7 @@
 use base::{GroupId, NodeId, limits};
 use kernel::Refusal;
 
-use super::forward::{Forwarded, Forwards};
+use crate::forward::{Forwarded, Forwards};
 use crate::group::{LocalWrite, Queued};
 use crate::partitioned::{Partitioned, Write};
 use crate::protocol::{ForwardAnswer, PeerMessage, ReplyTo, Response, Uncertainty};

@@ -6,6 +6,7 @@
 //!
 //! - `allocator`: issues revisions on the leader of group 0.
 //! - `partition`: on a partition's leader, commands wait for their revisions and are then appended.
+//! - `blocks`: consecutive revisions for batches of transactions.
 //! - `reads`: reads over several partitions at one revision.
 //! - `grants`: the last revision of each partition, with which most reads need no partition's leader.
 //! - `frontier`: the revision at which they can be read without a leader.
@@ -27,6 +28,7 @@
 
 mod allocator;
 mod auth;
+mod blocks;
 mod confirmation;
 mod frontier;
 mod grants;
@@ -79,6 +81,8 @@ pub enum Action<W, R> {
     Send(To, Message),
     /// Append the command to the log of the group that this node leads, with its revision.
     Append(GroupId, Revision, W),
+    /// The same for a prepare whose revision is followed by the padding of its [`txn::Block`].
+    AppendPadded(GroupId, Revision, W),
     /// Respond with [`End::of_log`], after all earlier actions are appended.
     ReportEnd {
         /// The requesting node.
@@ -310,7 +314,8 @@ impl<W, R> RevisionOracle<W, R> {
             }
         }
         let reads = std::mem::take(&mut self.waiting);
-        let carried = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX);
+        let commands = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX);
+        let carried = commands + self.ask_blocks(number, &mut shares, &mut count, count_max);
         if carried == 0 && reads.is_empty() {
             return 0;
         }
@@ -381,6 +386,7 @@ impl<W, R> RevisionOracle<W, R> {
 
     fn on_time(&mut self, number: u64, mut before: Revision, actions: &mut Vec<Action<W, R>>) {
         let Some(shares) = self.in_flight.remove(&number) else { return };
+        let start = before;
         if let Some(round) = self.rounds.get_mut(&number) {
             before.0 = before.0.saturating_add(i64::from(round.skipped));
             round.revision = Some(before);
@@ -391,9 +397,9 @@ impl<W, R> RevisionOracle<W, R> {
         }
         for (group, count) in shares {
             // The revisions of a partition that was removed meanwhile stay unused.
-            let partition = self.partitions.get_mut(&group);
-            let appends = partition.map_or_else(Vec::new, |partition| partition.answered(number, before));
-            actions.extend(appends.into_iter().map(|(revision, command)| Action::Append(group, revision, command)));
+            if let Some(requested) = self.partitions.get_mut(&group).and_then(|partition| partition.answered(number)) {
+                actions.extend(requested.appends(group, start, before));
+            }
             before.0 = before.0.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }

@@ -9,11 +9,12 @@
 use std::collections::VecDeque;
 
 use base::planted::{Defect, planted};
-use base::{Ballot, Index, NodeId, Revision};
+use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
+use txn::Block;
 
 use super::confirmation::Confirmations;
-use super::{End, Leadership};
+use super::{Action, End, Leadership};
 
 /// A request for the end of the log that contains every write up to some revision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -35,15 +36,47 @@ impl End {
 
 /// The commands of the request in flight.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Requested<W> {
+pub(super) struct Requested<W> {
     number: u64,
     commands: Vec<W>,
+    blocks: Vec<(Placed, W)>,
+}
+
+/// The position of a batch's prepare in a request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Placed {
+    pub(super) block: Block,
+    /// The number of revisions before it in the whole request.
+    pub(super) offset: u64,
+    pub(super) is_padded: bool,
+}
+
+impl<W> Requested<W> {
+    /// The appends in order. The revisions of the whole request follow `start`, and those of the commands `before`.
+    pub(super) fn appends<R>(
+        self,
+        group: GroupId,
+        start: Revision,
+        before: Revision,
+    ) -> impl Iterator<Item = Action<W, R>> {
+        let commands = self.commands.into_iter().zip(1..).map(move |(command, nth)| {
+            // With revision 0, the state machine counts on from the one before.
+            let is_omitted = planted(Defect::OneRevisionPerRound) && nth > 1;
+            Action::Append(group, Revision(if is_omitted { 0 } else { before.0.saturating_add(nth) }), command)
+        });
+        commands.chain(self.blocks.into_iter().map(move |(placed, command)| {
+            let append = if placed.is_padded { Action::AppendPadded } else { Action::Append };
+            append(group, Revision(start.0.saturating_add_unsigned(placed.offset + 1)), command)
+        }))
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Partition<W> {
     leads: Option<Leadership>,
     waiting: VecDeque<W>,
+    /// The waiting prepares of batches.
+    blocks: Vec<(Block, W)>,
     asked: Option<Requested<W>>,
     requests: Confirmations<Settle>,
     /// Confirmed requests that wait for the request for revisions that was in flight.
@@ -61,6 +94,7 @@ impl<W> Partition<W> {
         Self {
             leads: None,
             waiting: VecDeque::new(),
+            blocks: Vec::new(),
             asked: None,
             requests: Confirmations::default(),
             confirmed: Vec::new(),
@@ -84,49 +118,57 @@ impl<W> Partition<W> {
             return Vec::new();
         }
         self.abandon_request();
-        self.waiting.drain(..).collect()
+        self.waiting.drain(..).chain(self.blocks.drain(..).map(|(_, command)| command)).collect()
     }
 
     pub(super) fn write(&mut self, command: W) {
         self.waiting.push_back(command);
     }
 
+    pub(super) fn write_block(&mut self, block: Block, command: W) {
+        self.blocks.push((block, command));
+    }
+
     /// Whether commands wait for which revisions can be requested now.
     pub(super) fn wants_revisions(&self) -> bool {
         let is_active = |leads: Leadership| leads.is_active || planted(Defect::AskBeforeEpochStart);
-        self.leads.is_some_and(is_active) && self.asked.is_none() && !self.waiting.is_empty()
+        self.leads.is_some_and(is_active) && self.asked.is_none() && !self.is_empty()
     }
 
     /// Moves at most `count_max` commands into a request, and returns their number.
     pub(super) fn ask(&mut self, number: u64, count_max: u64) -> u64 {
-        if !self.wants_revisions() || count_max == 0 {
+        if !self.wants_revisions() || self.waiting.is_empty() || count_max == 0 {
             return 0;
         }
         let count = usize::try_from(count_max).unwrap_or(usize::MAX).min(self.waiting.len());
         let commands = self.waiting.drain(..count).collect();
-        self.asked = Some(Requested { number, commands });
+        self.asked = Some(Requested { number, commands, blocks: Vec::new() });
         count as u64
     }
 
-    /// Takes the response, and returns the commands to append in order. There are none if the request was abandoned or
-    /// belongs to another ballot.
-    pub(super) fn answered(&mut self, number: u64, before: Revision) -> Vec<(Revision, W)> {
-        let asked = self.asked.take_if(|asked| asked.number == number);
-        let commands = asked.map_or_else(Vec::new, |asked| asked.commands);
-        let first = before.0.saturating_add(1);
-        let revision = |nth: i64| match planted(Defect::OneRevisionPerRound) && nth > 0 {
-            // The state machine counts on from the one before.
-            true => Revision(0),
-            false => Revision(first.saturating_add(nth)),
-        };
-        commands.into_iter().zip(0..).map(|(command, nth)| (revision(nth), command)).collect()
+    /// The blocks whose prepares may join request `number`. They must not overtake other commands.
+    pub(super) fn blocks_for(&self, number: u64) -> impl Iterator<Item = Block> {
+        let is_open = self.asked.as_ref().map_or_else(|| self.wants_revisions(), |asked| asked.number == number);
+        self.blocks.iter().filter(move |_| is_open && self.waiting.is_empty()).map(|(block, _)| *block)
+    }
+
+    /// Moves one of those prepares into the request.
+    pub(super) fn ask_block(&mut self, number: u64, placed: Placed) {
+        let index = self.blocks.iter().position(|(block, _)| *block == placed.block).expect("listed by `blocks_for`");
+        let asked = self.asked.get_or_insert(Requested { number, commands: Vec::new(), blocks: Vec::new() });
+        asked.blocks.push((placed, self.blocks.remove(index).1));
+    }
+
+    /// Takes the commands of a request that has its response, unless it was abandoned or belongs to another ballot.
+    pub(super) fn answered(&mut self, number: u64) -> Option<Requested<W>> {
+        self.asked.take_if(|asked| asked.number == number)
     }
 
     /// Abandons the request in flight. Its commands go into the next one.
     pub(super) fn abandon_request(&mut self) {
-        for command in self.asked.take().into_iter().flat_map(|asked| asked.commands).rev() {
-            self.waiting.push_front(command);
-        }
+        let Some(asked) = self.asked.take() else { return };
+        asked.commands.into_iter().rev().for_each(|command| self.waiting.push_front(command));
+        self.blocks.extend(asked.blocks.into_iter().map(|(placed, command)| (placed.block, command)));
     }
 
     /// Removes and returns the commands that match, wherever they wait.
@@ -137,7 +179,9 @@ impl<W> Partition<W> {
         }
         if let Some(asked) = &mut self.asked {
             taken.extend(asked.commands.extract_if(.., |command| matches(command)));
+            taken.extend(asked.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         }
+        taken.extend(self.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         taken
     }
 
@@ -147,7 +191,7 @@ impl<W> Partition<W> {
 
     /// Whether no command is in here.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.asked.is_none()
+        self.waiting.is_empty() && self.blocks.is_empty() && self.asked.is_none()
     }
 
     /// Whether neither a command nor a request is pending.

@@ -52,8 +52,11 @@ pub(crate) struct Cluster {
 /// The step of a lease that a message brings to a partition.
 fn step(message: &PeerMessage) -> Option<LeaseStep> {
     if let PeerMessage::Transaction(txn::Message::Propose(_, txn::Entry::Prepare(part))) = message {
-        let part =
-            mvcc::cross_partition::Part::decode(node::revision_oracle::split_authorized(&part.operations).1).unwrap();
+        let operations = node::revision_oracle::split_authorized(&part.operations).1;
+        if mvcc::cross_partition::batch::is_batch(&operations) {
+            return None;
+        }
+        let part = mvcc::cross_partition::Part::decode(operations).unwrap();
         return Some(LeaseStep::End(part.ends().to_vec()));
     }
     let PeerMessage::Forward { payload, .. } = message else { return None };

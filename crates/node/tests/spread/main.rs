@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
 mod absent;
+mod batches;
 mod chaos;
 mod finishes;
 #[path = "../harness/mod.rs"]

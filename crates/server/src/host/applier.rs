@@ -355,6 +355,7 @@ impl Applier {
             replies.extend(task.reply.zip(outcome));
         }
         let compacted = apply.state().compacted;
+        let is_stamped = apply.stamped() == count;
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
         let (members_changed, topology_changed) = (apply.members_changed(), apply.topology_changed());
         let version = apply.level();
@@ -371,7 +372,7 @@ impl Applier {
         }
         let (batch, changes) = apply.finish(encoded.into());
         store.write(batch)?;
-        if let Some(first_stamp) = revisions.first().filter(|_| revisions.len() == count) {
+        if let Some(first_stamp) = revisions.first().filter(|_| is_stamped) {
             self.dependencies.publisher.stamped(group, &machine.state(), *first_stamp);
         }
         stores.applied(group, &revisions, &machine.state());

@@ -30,6 +30,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
             format!("{group} on {id}: {}", describe_answer(answer))
         }
         PeerMessage::Oracle { promised, message, .. } => format!("revision oracle {promised} {message:?}"),
+        PeerMessage::Batch(message) => format!("batch {message:?}"),
         PeerMessage::Holder(message) => format!("{message:?}"),
         PeerMessage::Report(report) => format!("report of topology {}", report.topology_version),
         PeerMessage::Ping => "ping".to_owned(),

@@ -550,12 +550,12 @@ impl World<'_> {
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
         let topology_changed = apply.topology_changed();
         let (state_after, level) = (apply.state(), apply.level());
-        let revisions = apply.take_revisions();
+        let (revisions, is_stamped) = (apply.take_revisions(), apply.stamped() == count);
         let (batch, changes) = apply.finish(encode_mark(mark));
         store.write(batch)?;
         if group != GroupId::META {
             process.freshness.applied(group, &revisions, &running.state.state());
-            let first_stamp = revisions.first().copied().filter(|_| revisions.len() == count);
+            let first_stamp = revisions.first().copied().filter(|_| is_stamped);
             process.watches.feed.holder.borrow_mut().applied(group, &state_after, first_stamp);
             self.leases.saw(group, &changes, now);
         }

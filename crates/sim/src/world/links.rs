@@ -51,6 +51,7 @@ impl World<'_> {
             | PeerMessage::Transaction(_) => true,
             PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Batch(_)
             | PeerMessage::Understands(_)
             | PeerMessage::Host(_) => false,
         };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base::{GroupId, Revision};
 use kernel::Record;
+use mvcc::cross_partition::batch::BatchPart;
 use mvcc::{Joined, ReadError, Reject};
 use node::remote::read::Subject;
 use node::{Event, Request, Ticket};
@@ -69,6 +70,9 @@ impl World<'_> {
                 let result = if is_internal(&entry.payload) {
                     self.leases.record_internal(revision);
                     self.revisions.assign_internal(revision, position)
+                } else if let Ok(batch) = BatchPart::decode(command.clone()) {
+                    self.counters.add(Counter::BatchPrepares, u64::from(batch.size > 1));
+                    self.revisions.assign_batch(revision, position, &batch)
                 } else {
                     self.revisions.assign(revision, position, &command)
                 };

@@ -13,15 +13,20 @@
 //! - `part`: the compares and operations of one partition, and their positions in the transaction.
 //! - `evaluation`: what a partition reads for its part, before anything is written.
 //! - `response`: replays the whole transaction in a store built from the evaluations.
+//! - `batch`: many small transactions as one.
+//! - `decision`: the branch of a transaction or a batch, from its votes.
 //! - `codec`: the encoding of parts and evaluations.
 //! - `salvage`: a view of single replicas of the partitions that contains no partial transaction.
 
+pub mod batch;
 mod codec;
+mod decision;
 mod evaluation;
 mod part;
 mod response;
 mod salvage;
 
+pub use decision::decide;
 pub(crate) use evaluation::evaluate;
 pub use evaluation::{Chosen, Evaluation, choose_branches};
 pub use part::{GroupsOf, Part, footprint, locked, split};

@@ -10,7 +10,7 @@ use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use txn::{Entry, Outcome, Progress, Record, Txn};
 
-use super::evaluation::{Evaluation, choose_branches};
+use super::decision::decide;
 use crate::apply::machine::{Machine, TxnRecords, txn_records};
 use crate::metadata::import::import_state;
 use crate::metadata::split::without_split;
@@ -108,8 +108,7 @@ impl RecordsByGroup {
     fn voted(&self, txn: &Txn) -> Option<Outcome> {
         let vote = |group: &GroupId| self.record(*group, txn)?.vote.as_ref();
         let votes: Vec<_> = txn.participants().iter().map(vote).collect::<Option<_>>()?;
-        let found = votes.iter().map(|vote| Evaluation::decode(vote.evaluation.clone()).ok());
-        let branch = choose_branches(&found.collect::<Option<Vec<_>>>()?).ok()?.encode();
+        let branch = decide(votes.iter().copied())?;
         Some(Outcome::Committed { revision: votes.iter().map(|vote| vote.revision).max()?, branch })
     }
 

@@ -181,6 +181,7 @@ impl Machine {
             changes: (!prepared.is_empty()).then(Vec::new),
             prepared,
             revisions: Vec::new(),
+            stamped: 0,
             txn_steps: Vec::new(),
             txn_changes: TxnChanges::default(),
             lease_changes,
@@ -208,6 +209,7 @@ pub struct Apply<'a> {
     changes: Option<Vec<Change>>,
     prepared: Prepared,
     revisions: Vec<Revision>,
+    stamped: usize,
     txn_steps: Vec<TxnStep>,
     txn_changes: TxnChanges,
     lease_changes: Vec<LeaseChange>,
@@ -241,7 +243,14 @@ impl Apply<'_> {
         std::mem::take(&mut self.lease_changes)
     }
 
-    /// The revisions of the stamped commands since the last call, whether or not they wrote anything.
+    /// The number of stamped commands so far.
+    #[must_use]
+    pub const fn stamped(&self) -> usize {
+        self.stamped
+    }
+
+    /// The revisions of the stamped commands since the last call, whether or not they wrote anything, and the
+    /// [padding](txn::Block) after them.
     pub fn take_revisions(&mut self) -> Vec<Revision> {
         std::mem::take(&mut self.revisions)
     }
@@ -331,6 +340,7 @@ impl Apply<'_> {
             return Err(self.out_of_order(&format!("has revision {revision}")).into());
         }
         self.revisions.push(revision);
+        self.stamped += 1;
         self.at(revision, |apply| {
             if apply.have_moved(stamped.rules, || stamped.command.needs()) {
                 return Err(Reject::Moved.into());

@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::{Fault, Revision};
+use base::{DecodeError, Fault, Revision};
 use bytes::Bytes;
 use txn::{Decision, Entry, Progress, Record, Store, TxnId};
 
 use super::Apply;
 use super::txn_table::{Location, TxnTable, decoded};
-use crate::apply::cross_partition::{self, Chosen, Part};
+use crate::apply::cross_partition::batch::{self, BatchPart, Branches, is_batch};
+use crate::apply::cross_partition::{self, Chosen, Evaluation, Part};
 use crate::metadata::lease;
 use crate::model::command::Op;
 use crate::model::outcome::{Change, OutcomeResult};
@@ -24,6 +25,9 @@ use crate::read::history;
 use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::state::State;
+
+const PREPARED: &[u8] = b"of a prepared transaction";
+const COMMITTED: &[u8] = b"of a committed transaction";
 
 /// What one entry did about a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +115,10 @@ impl Apply<'_> {
 
     pub(super) fn transaction(&mut self, entry: &Entry) -> Result<OutcomeResult, Fault> {
         let revision = Revision(self.stamp.map_or(0, |(revision, _)| revision));
+        if let Entry::Prepare(part) = entry {
+            let padding = 1..=i64::from(BatchPart::padding_of(&part.operations));
+            self.revisions.extend(padding.map(|offset| Revision(revision.0 + offset)));
+        }
         let answer = txn::apply(&mut Records(self), entry, revision)?;
         let record = entry.txn().map(|txn| Records(self).record(txn.id)).transpose()?.flatten();
         let floor = Records(self).floor();
@@ -138,6 +146,15 @@ impl Apply<'_> {
     fn place(&mut self, newest: Revision) {
         self.state.revision = self.prepared.complete_to(newest);
         self.state.ahead = (newest.0 - self.state.revision.0).unsigned_abs();
+    }
+
+    fn commit(&mut self, part: &Part, chosen: &Chosen, revision: Revision) -> Result<(), Fault> {
+        if self.state.is_retired() {
+            // Only after a recovery has lost the end of the log: the targets have these writes.
+            return Ok(());
+        }
+        self.drain(Some(revision));
+        self.at(revision, |apply| apply.write_chosen(part, chosen))
     }
 
     fn write_chosen(&mut self, part: &Part, chosen: &Chosen) -> Result<(), Fault> {
@@ -181,7 +198,7 @@ impl Records<'_, '_> {
     }
 
     /// Reads a row that the table lists.
-    fn read<T>(&self, row_key: &[u8], decode: fn(Bytes) -> Result<T, base::DecodeError>) -> Result<T, Fault> {
+    fn read<T>(&self, row_key: &[u8], decode: fn(Bytes) -> Result<T, DecodeError>) -> Result<T, Fault> {
         let missing = || Fault::Corrupt { place: format!("row {}", row_key.escape_ascii()), detail: "missing".into() };
         decoded(row_key, self.0.staged.get(row_key)?.ok_or_else(missing)?, decode)
     }
@@ -247,21 +264,41 @@ impl Store for Records<'_, '_> {
     }
 
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault> {
-        let part = decoded(b"of a prepared transaction", operations.clone(), Part::decode)?;
-        if self.0.refuses_prepares() || self.0.have_moved(part.rules(), || part.needs()) {
-            return Ok(cross_partition::Evaluation::refusing(&part, Reject::Moved).encode());
+        let has_moved = |part: &Part| self.0.refuses_prepares() || self.0.have_moved(part.rules(), || part.needs());
+        if is_batch(operations) {
+            let (size, parts) = decoded(PREPARED, operations.clone(), decode_batch)?;
+            if parts.iter().any(|(_, part)| has_moved(part)) {
+                return Ok(Evaluation::refusing(&Part::default(), Reject::Moved).encode());
+            }
+            return batch::vote(&self.0.staged, size, parts);
+        }
+        let part = decoded(PREPARED, operations.clone(), Part::decode)?;
+        if has_moved(&part) {
+            return Ok(Evaluation::refusing(&part, Reject::Moved).encode());
         }
         Ok(cross_partition::evaluate(&self.0.staged, &self.0.state, &part)?.encode())
     }
 
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {
-        let part = decoded(b"of a prepared transaction", operations.clone(), Part::decode)?;
-        let chosen = decoded(b"of a committed transaction", branch.clone(), Chosen::decode)?;
-        if self.0.state.is_retired() {
-            // Only after a recovery has lost the end of the log: the targets have these writes.
-            return Ok(());
+        if !is_batch(operations) {
+            let part = decoded(PREPARED, operations.clone(), Part::decode)?;
+            return self.0.commit(&part, &decoded(COMMITTED, branch.clone(), Chosen::decode)?, revision);
         }
-        self.0.drain(Some(revision));
-        self.0.at(revision, |apply| apply.write_chosen(&part, &chosen))
+        let corrupt =
+            |error: DecodeError| Fault::Corrupt { place: "a committed batch".into(), detail: error.to_string() };
+        let branches = Branches::decode(branch.clone()).map_err(corrupt)?;
+        for (slot, part) in decode_batch(operations.clone()).map_err(corrupt)?.1 {
+            if let Some(chosen) = branches.of(slot).map_err(corrupt)? {
+                self.0.commit(&part, &chosen, Revision(revision.0.saturating_add(slot.into())))?;
+            }
+        }
+        Ok(())
     }
+}
+
+/// The size of a batch, and the parts of its requests by slot.
+fn decode_batch(operations: Bytes) -> Result<(u8, Vec<(u8, Part)>), DecodeError> {
+    let BatchPart { size, requests, .. } = BatchPart::decode(operations)?;
+    let parts = requests.into_iter().map(|(slot, part)| Ok((slot, Part::decode(part)?)));
+    Ok((size, parts.collect::<Result<_, _>>()?))
 }

@@ -4,16 +4,18 @@
 //! aborted because it blocked an older one restarts with its original age.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use base::{GroupId, Instant, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::Evaluation;
+use mvcc::cross_partition::batch::BatchPart;
 use txn::coordinator::Effect;
 use txn::{Answer, Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 
 use super::counts::TxnCounts;
 use crate::protocol::{Response, Ticket, Transact, TxnCourse, Uncertainty};
+use crate::revision_oracle::split_authorized;
 
 /// How long a message waits for its response before it is resent. It doubles each time.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
@@ -21,18 +23,30 @@ const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The resend timeout after a leader change. A new leader ignores messages until it knows all locks.
 const TAKEOVER_RESEND_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a client waits past its deadline for the outcome of the abort.
-const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time without a client, the transaction is left to the partition leaders.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of transactions whose timings are kept.
 pub(super) const COURSES_MAX: usize = 4096;
 
+/// Who receives the outcome of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Requester {
+    /// Nobody: it is a transaction of the node itself.
+    Node,
+    Client(Ticket),
+    /// The requests of the batch with this number.
+    Batch(u64),
+}
+
 /// The client that waits for the outcome.
 #[derive(Debug)]
 pub(super) struct Client {
-    /// `None` for a transaction of the node itself.
-    pub(super) ticket: Option<Ticket>,
+    pub(super) requester: Requester,
+    /// When the transaction is ended if it is still undecided.
     pub(super) deadline: Instant,
+    /// When its outcome is reported as unknown.
+    unknown_at: Instant,
     pub(super) transact: Transact,
     received: Instant,
     tries: u32,
@@ -40,8 +54,15 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) const fn new(ticket: Option<Ticket>, now: Instant, deadline: Instant, transact: Transact) -> Self {
-        Self { ticket, deadline, transact, received: now, tries: 0, rounds: 0 }
+    pub(super) fn new(requester: Requester, now: Instant, deadline: Instant, transact: Transact) -> Self {
+        Self { requester, deadline, unknown_at: deadline + ABORT_TIMEOUT, transact, received: now, tries: 0, rounds: 0 }
+    }
+
+    /// The revisions at which it writes if it commits at `first`.
+    fn revisions(&self, first: Revision) -> Range<Revision> {
+        let part = self.transact.parts.values().next();
+        let size = part.and_then(|part| BatchPart::size_of(&split_authorized(&part.operations).1)).unwrap_or(1);
+        first..Revision(first.0.saturating_add(size.into()))
     }
 
     fn course(&self, now: Instant) -> TxnCourse {
@@ -66,7 +87,7 @@ pub(super) enum Action {
     /// Send this.
     Send(txn::To, txn::Message),
     /// Respond to the client.
-    Reply(Option<Ticket>, Response),
+    Reply(Requester, Response),
     /// Restart the transaction.
     Restart(Txn, Client),
 }
@@ -76,13 +97,18 @@ pub(super) enum Action {
 pub(super) struct Coordinators {
     running: BTreeMap<TxnId, Box<Running>>,
     /// The most recent client transactions, with their timings and commit revisions.
-    courses: BTreeMap<TxnId, (Txn, TxnCourse, Option<Revision>)>,
+    courses: BTreeMap<TxnId, (Txn, TxnCourse, Range<Revision>)>,
     pub(super) counts: TxnCounts,
 }
 
 impl Coordinators {
     pub(super) fn is_empty(&self) -> bool {
         self.running.is_empty()
+    }
+
+    /// The transactions for which a client waits.
+    pub(super) fn undecided(&self) -> impl Iterator<Item = &Client> {
+        self.running.values().rev().filter_map(|running| running.client.as_ref())
     }
 
     pub(super) fn has(&self, id: TxnId) -> bool {
@@ -103,7 +129,7 @@ impl Coordinators {
 
     /// The client's transaction that was committed at a revision.
     pub(super) fn committed_at(&self, revision: Revision) -> Option<TxnId> {
-        self.courses.iter().find(|(_, (.., at))| *at == Some(revision)).map(|(id, _)| *id)
+        self.courses.iter().find(|(_, (.., at))| at.contains(&revision)).map(|(id, _)| *id)
     }
 
     /// Begins a client's transaction.
@@ -202,11 +228,10 @@ impl Coordinators {
                 running.is_ending = true;
                 ending.push(*id);
             }
-            if deadline.is_some_and(|deadline| deadline + ABORT_TIMEOUT <= now)
-                && let Some(client) = running.client.take()
-            {
-                self.counts.unknown += 1;
-                actions.push(Action::Reply(client.ticket, Response::Unknown(Uncertainty::Timeout)));
+            if let Some(client) = running.client.take_if(|client| client.unknown_at <= now) {
+                let reply = Action::Reply(client.requester, Response::Unknown(Uncertainty::Timeout));
+                self.counts.count(&reply);
+                actions.push(reply);
             }
             running.client.is_some() || now < running.since + FINISH_TIMEOUT
         });
@@ -236,11 +261,11 @@ impl Coordinators {
                     let running = self.running.get_mut(&id).expect("a coordinator decides before it is removed");
                     running.since = now;
                     if let Some(client) = running.client.take() {
-                        let revision = match &verdict {
-                            Verdict::Decided(Outcome::Committed { revision, .. }) => Some(*revision),
-                            _ => None,
+                        let revisions = match &verdict {
+                            Verdict::Decided(Outcome::Committed { revision, .. }) => client.revisions(*revision),
+                            _ => Range::default(),
                         };
-                        self.courses.insert(id, (running.coordinator.txn().clone(), client.course(now), revision));
+                        self.courses.insert(id, (running.coordinator.txn().clone(), client.course(now), revisions));
                         if self.courses.len() > COURSES_MAX {
                             self.courses.pop_first();
                         }
@@ -274,12 +299,10 @@ fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Ver
         // Another node committed it and has the evaluations, or its record was deleted.
         Verdict::Decided(Outcome::Committed { .. }) | Verdict::Unknown => Response::Unknown(Uncertainty::LeaderFailed),
     };
-    Action::Reply(client.ticket, response)
+    Action::Reply(client.requester, response)
 }
 
 /// Which lists of operations run; nothing if the transaction cannot.
 fn choose_branches(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
-    let evaluations = votes.values().map(|vote| Evaluation::decode(vote.evaluation.clone()));
-    let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().ok()?;
-    mvcc::cross_partition::choose_branches(&evaluations).ok().map(|chosen| chosen.encode())
+    mvcc::cross_partition::decide(votes.values())
 }

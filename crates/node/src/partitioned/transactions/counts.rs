@@ -1,7 +1,7 @@
 //! The counters of cross-partition transactions, for metrics.
 
 use super::Transactions;
-use super::coordinators::Action;
+use super::coordinators::{Action, Requester};
 use crate::protocol::Response;
 
 /// Totals since this node started, and gauges for the partitions that it leads.
@@ -9,6 +9,8 @@ use crate::protocol::Response;
 pub struct TxnCounts {
     /// Committed for clients of this node.
     pub committed: u64,
+    /// Those of them that ran in a batch.
+    pub batched: u64,
     /// Certainly not applied.
     pub aborted: u64,
     /// Reported to the client with an unknown outcome.
@@ -25,6 +27,8 @@ pub struct TxnCounts {
     pub open: usize,
     /// Requests that wait for locks now.
     pub waiting: usize,
+    /// Whether transactions wait for a batch that this node coordinates.
+    pub has_batches: bool,
 }
 
 impl TxnCounts {
@@ -32,6 +36,8 @@ impl TxnCounts {
     pub(super) fn count(&mut self, next: &Action) {
         match next {
             Action::Restart(..) => self.restarted += 1,
+            // Each request is counted on the node of its client.
+            Action::Reply(Requester::Batch(_), _) => {}
             Action::Reply(_, Response::Committed { .. }) => self.committed += 1,
             Action::Reply(_, Response::Unknown(_)) => self.unknown += 1,
             Action::Reply(..) => self.aborted += 1,
@@ -44,6 +50,7 @@ impl Transactions {
     pub(crate) fn counts(&self) -> TxnCounts {
         TxnCounts {
             waits: self.waits,
+            has_batches: !self.batches.is_empty(),
             open: self.led_sites().map(|site| site.known.open.len()).sum(),
             waiting: self.led_sites().map(|site| site.participant.waiting()).sum(),
             ..self.coordinators.counts

@@ -36,11 +36,11 @@ impl Transactions {
             Finishes::None if self.is_busy() => Finishes::Delayed(now + DELAY_MAX),
             Finishes::None | Finishes::Delayed(_) | Finishes::Due => Finishes::Due,
         };
-        self.next_deadline().is_some()
+        self.finishes_deadline().is_some()
     }
 
     /// When the delayed outcomes are due.
-    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+    pub(super) const fn finishes_deadline(&self) -> Option<Instant> {
         if let Finishes::Delayed(until) = self.finishes { Some(until) } else { None }
     }
 

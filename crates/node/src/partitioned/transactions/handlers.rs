@@ -11,12 +11,12 @@ use txn::participant::Effect as ParticipantEffect;
 use txn::{CommitProtocol, Entry, Message, Prepare, Role, To, Txn, Work};
 
 use super::Transactions;
-use super::coordinators::{Action, Client};
+use super::coordinators::{Action, Client, Requester};
 use super::finish_batching::Finishes;
 use super::site::Site;
 use super::unapplied::Unapplied;
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
-use crate::protocol::{Effect, HolderMessage, PeerMessage, Response, Ticket, Transact, TxnPart};
+use crate::protocol::{HolderMessage, PeerMessage, Response, Ticket, Transact, TxnPart};
 use crate::revision_oracle::split_authorized;
 use crate::turn::Turn;
 
@@ -26,7 +26,10 @@ impl Transactions {
         if transact.parts.keys().any(|group| turn.load.refuses_writes(*group) && !turn.is_absent(*group)) {
             return turn.reply(ticket, Response::Refused(Refusal::Overloaded));
         }
-        self.parked.push_back(Client::new(Some(ticket), turn.now, turn.request_deadline(), transact));
+        let client = Client::new(Requester::Client(ticket), turn.now, turn.request_deadline(), transact);
+        if let Some(client) = self.maybe_delegate(turn, client) {
+            self.parked.push_back(client);
+        }
     }
 
     /// Ends leases in several partitions at one revision. There is no response: the state machines show the result.
@@ -39,7 +42,7 @@ impl Transactions {
     ) {
         let parts = ends.into_iter().map(|(group, ends)| (group, TxnPart::from(&Part::ending(ends)))).collect();
         let transact = Transact { protocol: CommitProtocol::ThreePhase, parts };
-        self.begin(turn, Client::new(None, turn.now, deadline, transact));
+        self.begin(turn, Client::new(Requester::Node, turn.now, deadline, transact));
     }
 
     fn begin(&mut self, turn: &mut Turn, client: Client) {
@@ -57,7 +60,7 @@ impl Transactions {
         match Txn::new(id, self.newest, participants, protocol, &partitions) {
             Ok(txn) if !locate(turn, &txn) => self.unlocated.push(client),
             Ok(txn) => self.coordinators.begin(turn.now, txn, client, &mut actions),
-            Err(_) => actions.push(Action::Reply(client.ticket, Response::Refused(Refusal::TooLarge))),
+            Err(_) => actions.push(Action::Reply(client.requester, Response::Refused(Refusal::TooLarge))),
         }
         self.run_actions(turn, actions);
     }
@@ -116,9 +119,9 @@ impl Transactions {
             for action in std::mem::take(&mut actions) {
                 match action {
                     Action::Send(to, message) => self.outbox.push_back((to, message)),
-                    Action::Reply(ticket, response) => {
-                        turn.effects.extend(ticket.map(|ticket| Effect::Reply(ticket, response)));
-                    }
+                    Action::Reply(Requester::Node, _) => {}
+                    Action::Reply(Requester::Client(ticket), response) => turn.reply(ticket, response),
+                    Action::Reply(Requester::Batch(number), response) => self.on_batch_decided(turn, number, &response),
                     Action::Restart(txn, client) => {
                         let restarted = txn.again(self.new_id(), self.newest);
                         self.coordinators.begin(turn.now, restarted, client, &mut actions);
@@ -222,6 +225,7 @@ impl Transactions {
             self.coordinators.resend(turn.now, true, &mut actions);
             self.run_actions(turn, actions);
         }
+        self.maybe_start_batches(turn);
         if std::mem::take(&mut self.must_locate) && turn.can_reach_oracle() {
             std::mem::take(&mut self.unlocated).into_iter().for_each(|client| self.begin(turn, client));
         }

@@ -26,10 +26,10 @@ impl Transactions {
     pub(crate) fn expire(&mut self, turn: &mut Turn) {
         let (now, mut actions) = (turn.now, Vec::new());
         while let Some(client) = self.parked.pop_front_if(|client| client.deadline <= now) {
-            actions.push(Action::Reply(client.ticket, Response::TimedOut));
+            actions.push(Action::Reply(client.requester, Response::TimedOut));
         }
         for client in self.unlocated.extract_if(.., |client| client.deadline <= now) {
-            actions.push(Action::Reply(client.ticket, Response::TimedOut));
+            actions.push(Action::Reply(client.requester, Response::TimedOut));
         }
         self.must_locate = true;
         self.coordinators.expire(now, &mut actions);
@@ -55,6 +55,7 @@ impl Transactions {
         let abandoned_after = ABANDON_TIMEOUT.min(response_timeout);
         self.recover(now, abandoned_after, is_connected, is_unresponsive, &mut actions);
         self.run_actions(turn, actions);
+        self.expire_delegated(turn);
         self.forget(turn);
     }
 

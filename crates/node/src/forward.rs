@@ -53,6 +53,10 @@ impl<R> Forwards<R> {
         self.bytes
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.open.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }

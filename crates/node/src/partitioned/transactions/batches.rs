@@ -1,0 +1,204 @@
+//! On the leader of group 0: runs the transactions that busy nodes [delegate](super::delegation) in batches.
+//!
+//! A batch is one transaction to the commit protocol (see [`mvcc::cross_partition::batch`]). Its requests share its
+//! locks, entries and messages, so conflicts among them cost nothing.
+//!
+//! Invariant: a request is returned to its node only if it was never started, was skipped, or its batch was aborted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use base::{ClusterVersion, GroupId, Index, Instant, NodeId};
+use bytes::Bytes;
+use mvcc::cross_partition::batch::{BatchPart, Replayed, replay};
+use mvcc::cross_partition::{Evaluation, Part};
+use txn::{CommitProtocol, Footprint};
+
+use super::Transactions;
+use super::coordinators::{Client, Requester};
+use crate::group::Pace;
+use crate::protocol::{BatchMessage, BatchResult, Response, Transact, TxnPart};
+use crate::revision_oracle::{authorized_at, split_authorized};
+use crate::turn::Turn;
+
+/// The most requests in a batch.
+const SIZE_MAX: usize = 128;
+/// The largest request. This limits the prepare of a batch to about 2 MiB, including its footprint.
+const REQUEST_BYTES_MAX: usize = 8 * 1024;
+/// The most undecided batches. Further requests are returned.
+const RUNNING_MAX: usize = 64;
+/// A batch that is undecided for this long is aborted, so that a blocked request does not delay the others further.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The node that has delegated a request, and the id that it gave it.
+type Origin = (NodeId, u64);
+
+/// One partition's part of a request.
+#[derive(Debug)]
+pub(super) struct RequestPart {
+    group: GroupId,
+    authorized: Option<Index>,
+    encoded: Bytes,
+    part: Part,
+}
+
+#[derive(Debug)]
+struct Request {
+    origin: Origin,
+    protocol: CommitProtocol,
+    parts: Vec<RequestPart>,
+}
+
+/// The batches that this node coordinates.
+#[derive(Debug)]
+pub(super) struct Batches {
+    queue: Vec<Request>,
+    pace: Pace,
+    /// The requests of the undecided batches, by slot.
+    running: BTreeMap<u64, Vec<Origin>>,
+    next_number: u64,
+    /// Whether all partitions have the same voters; `None` after a change of the topology.
+    is_uniform: Option<bool>,
+}
+
+impl Batches {
+    pub(super) fn new() -> Self {
+        Self { queue: Vec::new(), pace: Pace::of_batches(), running: BTreeMap::new(), next_number: 0, is_uniform: None }
+    }
+
+    pub(super) const fn on_topology(&mut self) {
+        self.is_uniform = None;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty() && self.running.is_empty()
+    }
+
+    /// When the next batch is due.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.pace.due()
+    }
+
+    /// Decodes a transaction, if it can run in a batch now.
+    ///
+    /// A batch that has lost one partition may keep the keys of all its requests locked. So there are batches only
+    /// while all partitions have the same voters, and thus lose their majority together.
+    pub(super) fn admit(&mut self, turn: &Turn, parts: &[(GroupId, Bytes)]) -> Option<Vec<RequestPart>> {
+        let is_ready = |id: GroupId| {
+            let is_supported = turn.groups.get(id).is_some_and(|it| it.version >= ClusterVersion::TRANSACTION_BATCHES);
+            is_supported && turn.groups.leader(id).is_some() && !turn.is_absent(id) && !turn.load.refuses_writes(id)
+        };
+        let is_admitted = *self.is_uniform.get_or_insert_with(|| has_same_voters(turn))
+            && parts.iter().map(|(_, operations)| operations.len()).sum::<usize>() <= REQUEST_BYTES_MAX
+            && parts.first().is_some_and(|(group, _)| *group != GroupId::META)
+            && parts.is_sorted_by(|one, next| one.0 < next.0)
+            && parts.iter().map(|(group, _)| *group).chain([GroupId::META]).all(is_ready);
+        let decode = |(group, operations): &(GroupId, Bytes)| {
+            let (authorized, encoded) = split_authorized(operations);
+            let part = Part::decode(encoded.clone()).ok().filter(Part::is_batchable)?;
+            Some(RequestPart { group: *group, authorized, encoded, part })
+        };
+        if is_admitted { parts.iter().map(decode).collect() } else { None }
+    }
+}
+
+impl Transactions {
+    /// Queues a request for the next batch, or returns it.
+    pub(super) fn enqueue(
+        &mut self,
+        turn: &mut Turn,
+        origin: Origin,
+        protocol: CommitProtocol,
+        parts: &[(GroupId, Bytes)],
+    ) {
+        let accepts = turn.groups.leader(GroupId::META) == Some(self.me) && self.batches.running.len() < RUNNING_MAX;
+        let Some(parts) = self.batches.admit(turn, parts).filter(|_| accepts) else {
+            return self.send_result(turn, origin, BatchResult::Returned);
+        };
+        self.batches.queue.push(Request { origin, protocol, parts });
+        self.batches.pace.wait(turn.now);
+        if self.batches.queue.len() == SIZE_MAX {
+            self.start_batches(turn);
+        }
+    }
+
+    pub(super) fn maybe_start_batches(&mut self, turn: &Turn) {
+        if self.batches.pace.due().is_some_and(|due| due <= turn.now) {
+            self.start_batches(turn);
+        }
+    }
+
+    /// Turns the queue into one transaction for each commit protocol.
+    fn start_batches(&mut self, turn: &Turn) {
+        let Batches { queue, pace, running, next_number, .. } = &mut self.batches;
+        pace.start(turn.now, queue.len());
+        while let Some(protocol) = queue.first().map(|request| request.protocol) {
+            let requests: Vec<_> = queue.extract_if(.., |request| request.protocol == protocol).collect();
+            *next_number += 1;
+            running.insert(*next_number, requests.iter().map(|request| request.origin).collect());
+            let transact = Transact { protocol, parts: merge(requests) };
+            let mut client = Client::new(Requester::Batch(*next_number), turn.now, turn.request_deadline(), transact);
+            client.deadline = client.deadline.min(turn.now + DECISION_TIMEOUT);
+            self.unlocated.push(client);
+            self.must_locate = true;
+        }
+    }
+
+    /// Sends each request of a batch its result.
+    pub(super) fn on_batch_decided(&mut self, turn: &mut Turn, number: u64, response: &Response) {
+        let origins = self.batches.running.remove(&number).expect("a batch is decided once");
+        if self.batches.running.is_empty() {
+            self.batches.pace.finish(turn.now);
+        }
+        let (replayed, otherwise) = match response {
+            Response::Committed { revision, evaluations } => (replay(evaluations, *revision), BatchResult::Unknown),
+            Response::Aborted { .. } | Response::TimedOut | Response::Refused(_) => (None, BatchResult::Returned),
+            _ => (None, BatchResult::Unknown),
+        };
+        let mut results = replayed.into_iter().flatten().map(|request| match request {
+            Some(Replayed { revision, evaluations, .. }) => {
+                BatchResult::Committed(revision, evaluations.iter().map(Evaluation::encode).collect())
+            }
+            None => BatchResult::Returned,
+        });
+        for origin in origins {
+            self.send_result(turn, origin, results.next().unwrap_or_else(|| otherwise.clone()));
+        }
+    }
+
+    fn send_result(&mut self, turn: &mut Turn, (node, id): Origin, result: BatchResult) {
+        self.send_batch_message(turn, node, BatchMessage::Response { id, result });
+    }
+}
+
+fn has_same_voters(turn: &Turn) -> bool {
+    let mut live = turn.config.topology.rows.iter().filter(|(group, _)| !turn.is_retired(**group));
+    let voters = |row: &placement::Row| row.voters().collect::<BTreeSet<_>>();
+    live.next().map(|(_, row)| voters(row)).is_none_or(|first| live.all(|(_, row)| voters(row) == first))
+}
+
+/// The parts of a batch. It counts as authorized when the earliest of its requests was.
+fn merge(requests: Vec<Request>) -> BTreeMap<GroupId, TxnPart> {
+    let size = u8::try_from(requests.len()).expect("a batch has at most SIZE_MAX requests");
+    let authorized = requests.iter().flat_map(|request| &request.parts).filter_map(|part| part.authorized).min();
+    let mut groups: BTreeMap<GroupId, (Footprint, Vec<(u8, Bytes)>)> = BTreeMap::new();
+    for (slot, request) in (0..size).zip(requests) {
+        for RequestPart { group, encoded, part, .. } in request.parts {
+            let ((footprint, slots), locks) = (groups.entry(group).or_default(), part.footprint());
+            footprint.shared.extend(locks.shared);
+            footprint.exclusive.extend(locks.exclusive);
+            slots.push((slot, encoded));
+        }
+    }
+    let parts = groups.into_iter().map(|(group, (mut footprint, requests))| {
+        for spans in [&mut footprint.shared, &mut footprint.exclusive] {
+            spans.sort_unstable();
+            spans.dedup();
+        }
+        footprint.shared.retain(|span| footprint.exclusive.binary_search(span).is_err());
+        let encoded = BatchPart { size, is_padded: false, requests }.encode();
+        let operations = authorized.map(|index| authorized_at(index, &encoded)).unwrap_or(encoded);
+        (group, TxnPart { footprint, operations })
+    });
+    parts.collect()
+}

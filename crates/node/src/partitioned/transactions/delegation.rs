@@ -1,0 +1,115 @@
+//! On a client's node: chooses the transactions that run in [batches](super::batches), and waits for their results.
+//!
+//! Invariant: a delegated transaction runs again only after its batch has returned it as not applied.
+
+use std::time::Duration;
+
+use base::planted::{Defect, planted};
+use base::{GroupId, Instant, NodeId, Threshold};
+
+use super::Transactions;
+use super::coordinators::{ABORT_TIMEOUT, Action, Client};
+use crate::forward::{Forwarded, Forwards};
+use crate::protocol::{BatchMessage, BatchResult, PeerMessage, Response, Uncertainty};
+use crate::turn::Turn;
+
+/// How long a node keeps delegating after it had many transactions. The clients of a batch get their responses
+/// together, so the count often drops to zero under a steady load.
+const BUSY_PERIOD: Duration = Duration::from_millis(500);
+
+/// The transactions of local clients that wait for a batch, here or on another node.
+#[derive(Debug)]
+pub(super) struct Delegation {
+    clients: Forwards<Client>,
+    busy_until: Instant,
+}
+
+impl Delegation {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { clients: Forwards::new(seed), busy_until: Instant::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+}
+
+impl Transactions {
+    /// Delegates a transaction to the leader of group 0, or returns it if this node is to coordinate it.
+    pub(super) fn maybe_delegate(&mut self, turn: &mut Turn, client: Client) -> Option<Client> {
+        let threshold = Threshold::ConcurrentTransactions;
+        let undecided = self.parked.len() + self.coordinators.undecided().take(threshold.get() + 1).count();
+        if threshold.is_exceeded_by(1 + undecided + self.delegation.clients.len()) {
+            self.delegation.busy_until = turn.now + BUSY_PERIOD;
+        }
+        let is_reachable = |node: &NodeId| *node == self.me || turn.peers.is_alive(turn.now, *node);
+        let leader = turn.groups.leader(GroupId::META).filter(is_reachable);
+        let Some(node) = leader.filter(|_| turn.now < self.delegation.busy_until) else { return Some(client) };
+        let parts: Vec<_> = client.transact.parts.iter().map(|(id, part)| (*id, part.operations.clone())).collect();
+        if self.batches.admit(turn, &parts).is_none() {
+            return Some(client);
+        }
+        let (protocol, deadline) = (client.transact.protocol, client.deadline + ABORT_TIMEOUT);
+        let forwarded = Forwarded { group: GroupId::META, node, deadline, bytes: 0, request: client };
+        let id = self.delegation.clients.add(forwarded);
+        self.send_batch_message(turn, node, BatchMessage::Request { id, protocol, parts });
+        None
+    }
+
+    /// Sends a message, or delivers it at once if it is for this node.
+    pub(super) fn send_batch_message(&mut self, turn: &mut Turn, to: NodeId, message: BatchMessage) {
+        if to == self.me {
+            self.on_batch_message(turn, to, message);
+        } else {
+            turn.send(to, PeerMessage::Batch(message));
+        }
+    }
+
+    pub(crate) fn on_batch_message(&mut self, turn: &mut Turn, from: NodeId, message: BatchMessage) {
+        match message {
+            BatchMessage::Request { id, protocol, parts } => self.enqueue(turn, (from, id), protocol, &parts),
+            BatchMessage::Response { id, result } => {
+                let Some(Forwarded { request: client, .. }) = self.delegation.clients.take(id, from) else { return };
+                match result {
+                    BatchResult::Committed(revision, evaluations) => {
+                        self.coordinators.counts.batched += 1;
+                        self.respond(turn, &client, Response::Committed { revision, evaluations });
+                    }
+                    BatchResult::Returned => self.run_alone(turn, client),
+                    BatchResult::Unknown => self.respond(turn, &client, Response::Unknown(Uncertainty::Timeout)),
+                }
+            }
+        }
+    }
+
+    /// Responds to the clients whose transactions were delegated to a node that is lost.
+    pub(crate) fn on_peer_lost(&mut self, turn: &mut Turn, node: NodeId) {
+        for Forwarded { request: client, .. } in self.delegation.clients.lost(node) {
+            if planted(Defect::LostDelegationRetried) {
+                self.run_alone(turn, client);
+            } else {
+                self.respond(turn, &client, Response::Unknown(Uncertainty::ConnectionLost));
+            }
+        }
+    }
+
+    pub(super) fn expire_delegated(&mut self, turn: &mut Turn) {
+        for Forwarded { request: client, .. } in self.delegation.clients.expire(turn.now) {
+            self.respond(turn, &client, Response::Unknown(Uncertainty::Timeout));
+        }
+    }
+
+    fn run_alone(&mut self, turn: &mut Turn, client: Client) {
+        if client.deadline <= turn.now {
+            return self.respond(turn, &client, Response::TimedOut);
+        }
+        self.unlocated.push(client);
+        self.must_locate = true;
+    }
+
+    fn respond(&mut self, turn: &mut Turn, client: &Client, response: Response) {
+        let reply = Action::Reply(client.requester, response);
+        self.coordinators.counts.count(&reply);
+        self.run_actions(turn, vec![reply]);
+    }
+}
