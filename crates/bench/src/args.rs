@@ -23,8 +23,8 @@ const CLIENTS_MAX: u64 = 10_000;
 const CONNECTIONS_MAX: u64 = 1_000;
 /// Longest key in bytes.
 const KEY_BYTES_MAX: u64 = 4_096;
-/// Longest value in bytes: two of them and their keys fit a request of the etcd limit.
-const VALUE_BYTES_MAX: u64 = 700 * 1024;
+/// Maximum size of all values of a request. With their keys, they fit etcd's default request limit.
+const VALUE_BYTES_MAX: u64 = 1400 * 1024;
 /// Maximum number of keys; twelve digits.
 const KEYS_MAX: u64 = 1_000_000_000_000;
 /// Maximum number of keys for compare-and-swap, which remembers eight bytes for each.
@@ -239,6 +239,12 @@ impl Plan {
         if has(Workload::Txn) && args.keys < 2 {
             return Err("--workload txn writes two keys: --keys must be at least 2".to_owned());
         }
+        if has(Workload::Txn) && args.value_size > VALUE_BYTES_MAX / 2 {
+            return Err(format!(
+                "--workload txn writes two values: --value-size must be at most {}",
+                VALUE_BYTES_MAX / 2
+            ));
+        }
         if has(Workload::Cas) && args.keys > KEYS_REMEMBERED_MAX {
             return Err(format!(
                 "--workload cas tracks the revision of every key: --keys must be at most {KEYS_REMEMBERED_MAX}"
@@ -395,6 +401,14 @@ mod tests {
     fn a_total_is_still_bounded_in_time() {
         assert_eq!(plan("--total 5").unwrap().drive.duration, Duration::from_secs(600));
         assert_eq!(plan("--total 5 --duration 3s").unwrap().drive.duration, Duration::from_secs(3));
+    }
+
+    #[test]
+    fn the_values_of_a_request_fit_the_request_limit() {
+        assert_eq!(plan("--value-size 1000000").unwrap().shape.value_bytes, 1_000_000);
+        assert_eq!(plan("--workload txn --value-size 716800").unwrap().shape.value_bytes, 716_800);
+        refused("--workload put,txn --value-size 716801", "at most 716800");
+        refused("--value-size 1433601", "not in 0..=1433600");
     }
 
     #[test]
