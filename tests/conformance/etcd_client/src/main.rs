@@ -104,11 +104,14 @@ async fn keys(client: &mut Client, checks: &mut Checks) -> Result<(), Error> {
     let descending = GetOptions::new().with_prefix().with_sort(SortTarget::Key, SortOrder::Descend);
     let all = checks.show("get descending", client.get("rs/", Some(descending)).await?);
     checks.same("sorted", vec![pair("rs/b", "b"), pair("rs/a", "2")], pairs(all.kvs()));
-    let past = checks.show("get at a revision", client.get("rs/a", Some(GetOptions::new().with_revision(first))).await?);
+    let past =
+        checks.show("get at a revision", client.get("rs/a", Some(GetOptions::new().with_revision(first))).await?);
     checks.same("past", vec![pair("rs/a", "1")], pairs(past.kvs()));
-    let limited = checks.show("get with a limit", client.get("rs/", Some(GetOptions::new().with_prefix().with_limit(1))).await?);
+    let limited =
+        checks.show("get with a limit", client.get("rs/", Some(GetOptions::new().with_prefix().with_limit(1))).await?);
     checks.same("more", (true, 2), (limited.more(), limited.count()));
-    let gone = checks.show("delete", client.delete("rs/", Some(DeleteOptions::new().with_prefix().with_prev_key())).await?);
+    let gone =
+        checks.show("delete", client.delete("rs/", Some(DeleteOptions::new().with_prefix().with_prev_key())).await?);
     checks.same("deleted", (2, 2), (gone.deleted(), gone.prev_kvs().len()));
     checks.refused("empty key", "etcdserver: key is not provided", client.put("", "x", None).await);
     checks.show("compact", client.compact(first, Some(CompactionOptions::new().with_physical())).await?);
@@ -211,7 +214,10 @@ async fn elections(client: &mut Client, checks: &mut Checks) -> Result<(), Error
     let leader = won.leader().expect("a leader").clone();
     checks.same("lease of the leader", lease, leader.lease());
     let found = client.leader("rs/election").await?;
-    checks.show("leader: its revisions", (found.header().map(|header| header.revision()), found.kv().map(KeyValue::create_revision)));
+    checks.show(
+        "leader: its revisions",
+        (found.header().map(|header| header.revision()), found.kv().map(KeyValue::create_revision)),
+    );
     checks.same("leader", Some(&b"one"[..]), found.kv().map(KeyValue::value));
     let mut observed = client.observe("rs/election").await?;
     let first = observed.message().await?.expect("the observer hears");
