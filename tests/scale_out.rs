@@ -19,7 +19,7 @@ use api::sinew::v1::nodes_client::NodesClient;
 use api::sinew::v1::partitions_client::PartitionsClient;
 use api::sinew::v1::{ConfigureNodesRequest, ListNodesRequest, ListNodesResponse, ListPartitionsRequest};
 use futures_util::future::join_all;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::cluster::{Cluster, binary};
@@ -105,13 +105,13 @@ async fn report_busiest(cluster: &Cluster, label: &str, keys: &str, rate: usize)
     say(&format!("{size} nodes, {label}: {cpu:.0} us, {flushes:.2} flushes, {bytes:.0} bytes sent per put"));
 }
 
-/// Prints the rate of a closed loop while each node has a CPU quota, if cgroups can be created here.
-async fn report_throttled(cluster: &Cluster, label: &str, keys: &str) {
+/// Measures a closed loop while each node has a CPU quota, and returns one point of the chart.
+async fn measure_throttled(cluster: &Cluster, label: &str, keys: &str) -> Value {
     let set = |group: &Path, file: &str, value: String| std::fs::write(group.join(file), value).expect("a cgroup file");
     let name = |at| Path::new(CPU_CGROUPS).join(format!("sinew-bench-{}-{at}", std::process::id()));
     let groups: Vec<PathBuf> = cluster.running().into_iter().map(name).collect();
     if let Err(error) = groups.iter().try_for_each(std::fs::create_dir) {
-        return say(&format!("no CPU quota: cannot create a cgroup in {CPU_CGROUPS}: {error}"));
+        panic!("cannot create a cgroup in {CPU_CGROUPS}: {error}; this benchmark needs root and cgroup version 1");
     }
     for (at, group) in groups.iter().enumerate() {
         set(group, "cpu.cfs_quota_us", QUOTA_US.to_string());
@@ -120,16 +120,40 @@ async fn report_throttled(cluster: &Cluster, label: &str, keys: &str) {
     let size = cluster.nodes.len();
     let load = format!("{keys} --clients={} --duration=5s", 256 * size);
     let rate = async || number(&bench(cluster.endpoints(), &load).await["ops_per_second"]);
-    let rounds = [rate().await, rate().await, rate().await];
+    let mut rounds = [rate().await, rate().await, rate().await];
     say(&format!("{size} nodes, {label}, with a CPU quota: {rounds:.0?} puts per second"));
     for (at, group) in groups.iter().enumerate() {
         set(Path::new(CPU_CGROUPS), "cgroup.procs", cluster.pid(at).to_string());
         std::fs::remove_dir(group).expect("an empty cgroup");
     }
+    rounds.sort_by(f64::total_cmp);
+    json!({"series": label, "nodes": size, "ops_per_second": rounds[1].round(), "rounds": rounds.map(f64::round)})
+}
+
+/// Writes the file from which `cargo xtask charts` draws the chart of scale-out.
+#[test]
+#[ignore = "a benchmark of four minutes that needs root; see the head of this file"]
+fn throughput_with_cpu_quota() {
+    let folder = xtask::root().join("docs/benchmarks");
+    std::fs::create_dir_all(&folder).expect("the directory of the results");
+    measure(async {
+        let mut points = Vec::new();
+        for size in [3, 6, 9] {
+            let cluster = start(size, &[PARTITIONS, "--replication-factor=3"]).await;
+            points.push(measure_throttled(&cluster, "replication factor 3", SPREAD).await);
+            points.push(measure_throttled(&cluster, "all keys in one directory", "--directories=1").await);
+            drop(cluster);
+            let cluster = start(size, &[PARTITIONS, "--replication-factor=all"]).await;
+            points.push(measure_throttled(&cluster, "replication factor all", SPREAD).await);
+        }
+        points.push(measure_throttled(&start(3, &[]).await, "one partition", SPREAD).await);
+        let results = json!({"cores_per_node": QUOTA_US as f64 / 100_000.0, "points": points});
+        std::fs::write(folder.join("scale-out.json"), format!("{results:#}\n")).expect("the file of the results");
+    });
 }
 
 #[test]
-#[ignore = "a benchmark of ten minutes; see the head of this file"]
+#[ignore = "a benchmark of three minutes; see the head of this file"]
 fn work_per_node() {
     measure(async {
         for size in [3, 6, 9] {
@@ -138,16 +162,12 @@ fn work_per_node() {
             report_busiest(&cluster, "factor 3", SPREAD, rate).await;
             report_busiest(&cluster, "factor 3, the load of 3 nodes", SPREAD, PUTS_PER_NODE * 3).await;
             report_busiest(&cluster, "one directory", "--directories=1", rate).await;
-            report_throttled(&cluster, "factor 3", SPREAD).await;
-            report_throttled(&cluster, "one directory", "--directories=1").await;
             drop(cluster);
             let cluster = start(size, &[PARTITIONS, "--replication-factor=all"]).await;
             report_busiest(&cluster, "factor all", SPREAD, rate).await;
-            report_throttled(&cluster, "factor all", SPREAD).await;
         }
         let cluster = start(3, &[]).await;
         report_busiest(&cluster, "one partition", SPREAD, PUTS_PER_NODE * 3).await;
-        report_throttled(&cluster, "one partition", SPREAD).await;
     });
 }
 
