@@ -7,7 +7,6 @@
 //! for revisions. A script checks its responses and writes them to a transcript, which must match the one from etcd. A
 //! client that cannot be installed fails the run, so that the check never silently tests less.
 
-mod cluster;
 mod compare;
 mod faults;
 mod jobs;
@@ -15,12 +14,13 @@ mod lint;
 mod scenarios;
 mod security;
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::cluster::Cluster;
 use crate::{say, target};
-use cluster::Cluster;
 use compare::{KnownDifferences, without_revisions};
 use security::Security;
 
@@ -43,7 +43,7 @@ const CLIENTS: &[Client] = &[
     Client { name: "aetcd", folder: "aetcd", install: install_aetcd, drive: drive_aetcd },
     Client { name: "node", folder: "node", install: install_node, drive: drive_node },
     Client { name: "clientv3", folder: "clientv3", install: install_clientv3, drive: drive_clientv3 },
-    Client { name: "etcd-client", folder: "etcd-client", install: install_etcd_client, drive: drive_etcd_client },
+    Client { name: "etcd-client", folder: RUST_CLIENT, install: install_etcd_client, drive: drive_etcd_client },
     Client { name: "curl", folder: PYTHON, install: install_requirements, drive: drive_curl },
     Client { name: "etcd3gw", folder: PYTHON, install: install_requirements, drive: drive_etcd3gw },
 ];
@@ -64,6 +64,8 @@ const CHECKS: &[(&str, Check)] = &[
 
 /// The folder of the packages in `tests/conformance/requirements.txt`.
 const PYTHON: &str = "python";
+/// The folder of protoc and of the build of the Rust client.
+const RUST_CLIENT: &str = "etcd-client";
 /// The reference implementation.
 const REFERENCE: &str = "etcd";
 /// The client that Sinew's command-line tool is compared with, and the name of that comparison.
@@ -152,6 +154,29 @@ fn install(name: &str, work: &Path, put: impl Fn(&Path) -> Result<(), String>) -
     fs::write(&ready, "").map_err(|cause| format!("writing {}: {cause}", ready.display()))
 }
 
+/// Starts Sinew with the consensus protocol `protocol` and further `flags`, or etcd if there is no protocol. With
+/// `security` the members accept only TLS, and serve only its user.
+fn start_cluster(
+    binary: &Path,
+    folder: &Path,
+    protocol: Option<&str>,
+    flags: &[&str],
+    security: Option<&Security>,
+) -> Result<Cluster, String> {
+    let mut arguments =
+        protocol.map_or_else(Vec::new, |protocol| [&["serve", "--consensus", protocol], flags].concat());
+    if protocol == Some(PARTITIONED) {
+        arguments.extend(["--partitions", "16", "--partition-rule", "=keys"]);
+    }
+    let mut arguments: Vec<OsString> = arguments.into_iter().map(OsString::from).collect();
+    arguments.extend(security.into_iter().flat_map(Security::flags));
+    let cluster = Cluster::start(binary, folder, &arguments, security.is_some())?;
+    if let Some(security) = security {
+        security.enable_authentication(&cluster.endpoints())?;
+    }
+    Ok(cluster)
+}
+
 /// Runs the script of `client` on a fresh cluster, so that clients cannot affect each other, and returns the
 /// transcript. `protocol` is `None` for etcd.
 fn run_script(
@@ -174,7 +199,7 @@ fn run_script(
         Some(SECURED) => Some(Security::make(binary, &work.join("certificates"))?),
         _ => None,
     };
-    let cluster = Cluster::start(binary, &work.join("cluster"), protocol, flags, security.as_ref())?;
+    let cluster = start_cluster(binary, &work.join("cluster"), protocol, flags, security.as_ref())?;
     let mut command = (client.drive)(&work.join(client.folder), scripts);
     command.envs(security.iter().flat_map(Security::environment));
     command.arg(cluster.endpoints()).env("ANSWERS", &transcript).env("UNUSED_PORTS", cluster.unused_ports());
@@ -210,7 +235,7 @@ fn compare_tools(
         say(&format!("==> {OWN_TOOL}: {} on etcd", tool.display()));
         let transcript = work.join(format!("{OWN_TOOL}.{}.answers", printed.len()));
         fs::write(&transcript, "").map_err(|cause| format!("writing {}: {cause}", transcript.display()))?;
-        let cluster = Cluster::start(reference, &work.join("cluster"), None, &[], None)?;
+        let cluster = start_cluster(reference, &work.join("cluster"), None, &[], None)?;
         let mut command = Command::new("bash");
         command.arg(scripts.join("etcdctl.sh")).arg(cluster.endpoints()).env("UNUSED_PORTS", cluster.unused_ports());
         command.env("ETCDCTL", tool).env("ANSWERS", &transcript).env("WORDS_DIFFER", "yes");
@@ -387,6 +412,13 @@ fn install_etcd_client(folder: &Path) -> Result<(), String> {
 }
 
 fn drive_etcd_client(folder: &Path, scripts: &Path) -> Command {
+    let mut command = etcd_client_cargo("run", folder, scripts);
+    command.arg("--");
+    command
+}
+
+/// A subcommand of cargo for the package that uses the Rust client.
+fn etcd_client_cargo(subcommand: &str, folder: &Path, scripts: &Path) -> Command {
     let libraries = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command
@@ -394,9 +426,8 @@ fn drive_etcd_client(folder: &Path, scripts: &Path) -> Command {
         .env("PROTOC_INCLUDE", folder.join("usr/include"))
         .env("LD_LIBRARY_PATH", folder.join(libraries))
         .env("CARGO_TARGET_DIR", folder.join("target"))
-        .args(["run", "--quiet", "--manifest-path"])
-        .arg(scripts.join("etcd_client/Cargo.toml"))
-        .arg("--");
+        .args([subcommand, "--quiet", "--manifest-path"])
+        .arg(scripts.join("etcd_client/Cargo.toml"));
     command
 }
 

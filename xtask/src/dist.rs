@@ -1,13 +1,16 @@
 //! `cargo xtask dist`: builds binary packages in `target/dist`.
 //!
 //! It produces a Debian package, a tarball for other Linux distributions, and an archive of the debug symbols for both.
-//! The binary itself generates the manual pages and shell completions. Only Rust is required, not `dpkg-deb` or
+//! The binary itself generates the manual pages and shell completions. Packaging needs neither `dpkg-deb` nor
 //! `strip`. Files that are packaged unchanged are in `packaging/`.
 
 mod archive;
 mod debian;
 mod elf;
 mod licences;
+mod optimized;
+pub mod rustc_wrapper;
+mod training;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,6 +19,7 @@ use std::process::Command;
 use crate::{cargo, say, target};
 use archive::{Item, tar_gz};
 use elf::Architecture;
+use optimized::Pgo;
 
 /// The pages of `docs/` that are included in the packages.
 const GUIDES: &[&str] = &[
@@ -38,7 +42,7 @@ const GUIDES: &[&str] = &[
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Program {
     /// A fresh build for users.
-    Release,
+    Release(Pgo),
     /// The debug build, for testing the packages rather than distributing them.
     Debug,
     /// A build from elsewhere, for example for another architecture.
@@ -60,17 +64,16 @@ struct Release {
 /// The arguments are invalid, the binary is missing or has an unsupported architecture, or a tool or I/O fails.
 pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     let program = parse(arguments)?;
+    // These come first, so that they cannot fail after a long build.
+    let (seconds, date) = commit_time(root)?;
+    let licences = licences::of_libraries(root)?;
     let binary = match &program {
-        Program::Release => {
-            cargo(root, &["build", "--locked", "--profile", "profiling", "--package", "sinew"], &[])?;
-            target(root).join("profiling/sinew")
-        }
+        Program::Release(pgo) => optimized::build(root, pgo)?,
         Program::Debug => debug_build(root)?,
         Program::Given(binary) => binary.clone(),
     };
     let suffix = if program == Program::Debug { "~debug" } else { "" };
     let bytes = read(&binary)?;
-    let (seconds, date) = commit_time(root)?;
     let version = format!("{}{suffix}", env!("CARGO_PKG_VERSION"));
     let architecture = Architecture::of(&bytes).map_err(|cause| format!("{}: {cause}", binary.display()))?;
     let release = Release { version, architecture, seconds, date };
@@ -81,7 +84,6 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     let (stripped, symbols) = elf::split(&binary, &scratch)?;
     let generator = if release.architecture.is_native() { binary } else { debug_build(root)? };
     let pages = Pages::generate(&generator, &scratch.join("manual"))?;
-    let licences = licences::of_libraries(root)?;
     fs::remove_dir_all(&scratch).map_err(|cause| format!("removing {}: {cause}", scratch.display()))?;
 
     let (version, architecture) = (&release.version, release.architecture.debian());
@@ -96,10 +98,12 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
 
 fn parse(arguments: &[&str]) -> Result<Program, String> {
     match arguments {
-        [] => Ok(Program::Release),
+        [] => Ok(Program::Release(Pgo::Train)),
+        ["--no-pgo"] => Ok(Program::Release(Pgo::Off)),
+        ["--pgo-data", path] => Ok(Program::Release(Pgo::Reuse(path.into()))),
         ["--debug"] => Ok(Program::Debug),
         ["--binary", path] => Ok(Program::Given(path.into())),
-        _ => Err("usage: cargo xtask dist [--debug | --binary FILE]".to_owned()),
+        _ => Err("usage: cargo xtask dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]".to_owned()),
     }
 }
 

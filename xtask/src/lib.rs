@@ -1,10 +1,18 @@
 //! Developer tasks. The black-box suite also calls the cheap ones, so that plain `cargo test` covers them.
 //!
-//! All tasks need only Rust, except `conformance`, which installs third-party clients in `target/`.
+//! Most tasks need only Rust. `conformance` installs third-party clients in `target/`, `dist` needs `llvm-profdata`,
+//! and `bench` needs etcd and `protoc`.
 
+#[cfg(feature = "bench")]
+pub mod bench;
+#[cfg(feature = "bench")]
+pub mod charts;
+pub mod cluster;
 #[cfg(feature = "codegen")]
 pub mod codegen;
 pub mod conformance;
+#[cfg(any(feature = "bench", feature = "dist"))]
+mod deployment;
 #[cfg(feature = "dist")]
 pub mod dist;
 pub mod reflow;
@@ -17,11 +25,13 @@ pub mod verify;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The root of the workspace this was built from.
+/// The root of the workspace that contains the current directory, or else of the one that this was built from.
 #[must_use]
 pub fn root() -> PathBuf {
-    let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    here.parent().expect("xtask is in the workspace root").to_path_buf()
+    let current = std::env::current_dir().unwrap_or_default();
+    let enclosing = current.ancestors().find(|folder| folder.join("crates/sinew/Cargo.toml").exists());
+    let built_from = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace root");
+    enclosing.unwrap_or(built_from).to_path_buf()
 }
 
 /// Cargo's target directory for the workspace at `root`.
@@ -42,6 +52,22 @@ pub fn cargo(root: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> R
     command.args(arguments).envs(environment.iter().copied()).current_dir(root);
     let status = command.status().map_err(|cause| format!("{line} could not be started: {cause}"))?;
     if status.success() { Ok(()) } else { Err(format!("{line} failed: {status}")) }
+}
+
+/// Runs a command and returns its standard output.
+///
+/// # Errors
+/// The command could not be started or failed. The message includes its standard error.
+pub fn output_of(command: &mut Command) -> Result<String, String> {
+    let output = command.output().map_err(|cause| format!("{command:?} could not be started: {cause}"))?;
+    if !output.status.success() {
+        return Err(format!(
+            "{command:?} failed ({}): {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim()
+        ));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Prints a line to standard error.

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use xtask::{codegen, conformance, dist, release, root, say, soak, tidy, verify};
+use xtask::{bench, charts, codegen, conformance, dist, release, root, say, soak, tidy, verify};
 
 const USAGE: &str = "usage: cargo xtask TASK
   verify              check formatting, lints, tidy and generated code, then run the tests; changes no files
@@ -15,9 +15,12 @@ const USAGE: &str = "usage: cargo xtask TASK
   conformance --only lint|jobs|faults|patroni|round-trip|switch
                       run one of its other checks
   release COMMIT      build the binary of an earlier commit, for upgrade tests
-  dist [--debug | --binary FILE]
-                      build a Debian package, a tarball and debug symbols in target/dist, from a release build,
-                      a debug build, or an existing binary
+  dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]
+                      build a Debian package, a tarball and debug symbols in target/dist, from a build with
+                      profile-guided optimization, one without it, one with an earlier profile, a debug build,
+                      or an existing binary
+  bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
+  charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
   soak --minutes N    simulate clusters for N minutes, then test every planted defect
   soak --ci [--turn WORD]
                       run the CI subset: fixed seeds, and ten planted defects selected by WORD";
@@ -25,6 +28,9 @@ const USAGE: &str = "usage: cargo xtask TASK
 fn main() -> ExitCode {
     let command_line: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = command_line.iter().map(String::as_str).collect();
+    if let Some(exit_code) = dist::rustc_wrapper::maybe_run(&arguments) {
+        return exit_code;
+    }
     let root = root();
     let outcome = match arguments.as_slice() {
         ["verify"] => verify::verify(&root),
@@ -35,6 +41,9 @@ fn main() -> ExitCode {
         ["conformance"] => conformance::run(&root, None),
         ["release", commit] => release::build(&root, commit).map(|program| say(&program.display().to_string())),
         ["dist", arguments @ ..] => dist::run(&root, arguments),
+        ["bench", arguments @ ..] => bench::run(&root, arguments),
+        ["charts"] => charts::run(&root.join("docs/benchmarks")),
+        ["charts", folder] => charts::run(folder.as_ref()),
         ["soak", arguments @ ..] => soak::run(&root, arguments),
         ["conformance", "--only", name] => conformance::run(&root, Some(name)),
         _ => Err(USAGE.to_owned()),

@@ -4,8 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::cluster::Cluster;
-use super::{GO_ROOT, PARTITIONED, go, install, install_clientv3, run_command};
+use super::{GO_ROOT, PARTITIONED, go, install, install_clientv3, run_command, start_cluster};
 use crate::say;
 
 /// Its name on the command line.
@@ -24,7 +23,7 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     run_command(go(&folder).arg("vet").arg(&program))?;
     for protocol in ["raft", PARTITIONED] {
         say(&format!("==> clientv3 {protocol} under faults"));
-        let cluster = Cluster::start(binary, &work.join("cluster"), Some(protocol), &[], None)?;
+        let cluster = start_cluster(binary, &work.join("cluster"), Some(protocol), &[], None)?;
         run_command(go(&folder).arg("run").arg(&program).args([cluster.endpoints(), cluster.process_ids()]))
             .map_err(|cause| format!("clientv3 failed under faults: {cause}\n{}", cluster.logs()))?;
     }

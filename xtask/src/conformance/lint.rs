@@ -1,9 +1,12 @@
-//! Lints the scripts of the conformance tests and of CI: Python with ruff and mypy, and shell with ShellCheck.
+//! Lints the scripts of the conformance tests and of CI: Python with ruff and mypy, and shell with ShellCheck. Also
+//! lints the load generator that shares a package with the Rust client's script.
 
 use std::path::Path;
 use std::process::Command;
 
-use super::{PYTHON, install, install_requirements, run_command, unpack};
+use super::{
+    PYTHON, RUST_CLIENT, etcd_client_cargo, install, install_etcd_client, install_requirements, run_command, unpack,
+};
 use crate::say;
 
 /// Its name on the command line.
@@ -25,5 +28,16 @@ pub(super) fn run(root: &Path, work: &Path) -> Result<(), String> {
     run_command(tool("ruff").args(["check", "--quiet", "--no-cache"]))?;
     run_command(tool("ruff").args(["format", "--diff", "--quiet", "--no-cache"]))?;
     run_command(tool("mypy").arg("--cache-dir").arg(work.join(PYTHON).join("mypy")).args(["--no-error-summary", "."]))?;
-    run_command(Command::new(work.join(SHELLCHECK).join("usr/bin/shellcheck")).args(SHELL_SCRIPTS).current_dir(root))
+    run_command(Command::new(work.join(SHELLCHECK).join("usr/bin/shellcheck")).args(SHELL_SCRIPTS).current_dir(root))?;
+    lint_load_generator(root, work)
+}
+
+fn lint_load_generator(root: &Path, work: &Path) -> Result<(), String> {
+    install(RUST_CLIENT, work, install_etcd_client)?;
+    say("==> rustfmt and clippy");
+    let scripts = root.join("tests/conformance");
+    let cargo = |subcommand| etcd_client_cargo(subcommand, &work.join(RUST_CLIENT), &scripts);
+    run_command(cargo("fmt").arg("--check"))?;
+    // Unlike `cargo clippy`, this shares the compiled dependencies with the client's script.
+    run_command(cargo("build").arg("--bin=load").env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"))
 }

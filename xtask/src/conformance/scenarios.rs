@@ -5,11 +5,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::cluster::{Cluster, clear, free_ports, joined};
 use super::{
     PARTITIONED, PYTHON, REFERENCE, drive_python, etcd_program, install, install_etcd, install_requirements,
-    missing_packages, run_command, unpack,
+    missing_packages, run_command, start_cluster, unpack,
 };
+use crate::cluster::{clear, free_ports, joined};
 use crate::say;
 
 /// Their names on the command line.
@@ -40,7 +40,7 @@ pub(super) fn patroni(root: &Path, work: &Path, binary: &Path) -> Result<(), Str
         run_command(pip.arg(folder.join("packages")).arg("-r").arg(root.join("tests/conformance/patroni.txt")))
     })?;
     say(&format!("==> Patroni with PostgreSQL, {PARTITIONED} with 16 partitions"));
-    let cluster = Cluster::start(binary, &work.join("cluster"), Some(PARTITIONED), &["--bcrypt-cost=4"], None)?;
+    let cluster = start_cluster(binary, &work.join("cluster"), Some(PARTITIONED), &["--bcrypt-cost=4"], None)?;
     let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/patroni_failover.py"));
     command.arg(work.join(PATRONI)).arg(SYSTEM_PYTHON);
     command.args([cluster.endpoints(), cluster.process_ids(), joined(&free_ports(PATRONI_PORTS)?)]);
@@ -53,7 +53,7 @@ pub(super) fn haproxy(root: &Path, work: &Path, binary: &Path) -> Result<(), Str
     install(HAPROXY, work, |folder| unpack_with_libraries(folder, &[HAPROXY]))?;
     say("==> HAProxy in front of three members and an edge");
     let data = work.join("cluster");
-    let cluster = Cluster::start(binary, &data, Some("raft"), &[], None)?;
+    let cluster = start_cluster(binary, &data, Some("raft"), &[], None)?;
     let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/haproxy_routes.py"));
     command.arg(work.join(HAPROXY)).arg(root.join("deploy/haproxy/haproxy.cfg")).arg(binary).arg(data.join("edge"));
     command.args([cluster.endpoints(), cluster.process_ids(), joined(&free_ports(HAPROXY_PORTS)?)]);

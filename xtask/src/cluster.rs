@@ -1,6 +1,7 @@
-//! Starts and stops a three-node cluster for the conformance clients. Unlike the more capable harness of the black-box
-//! suite, it needs no async runtime and polls for readiness over plain HTTP.
+//! Starts and stops three members of Sinew or etcd, for the conformance clients and the benchmarks. Unlike the more
+//! capable harness of the black-box suite, it needs no async runtime and polls for readiness over plain HTTP.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -10,18 +11,22 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::security::Security;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// How long three nodes may take to elect a leader on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a graceful shutdown may take.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The ports for servers. They are below those of the black-box suite, and below those of outgoing connections, which
 /// could otherwise take a port between its selection and its use.
 const PORTS: Range<u16> = 10_000..12_000;
+/// The environment variable that replaces [`PORTS`], as in `20000..21000`.
+const PORTS_VARIABLE: &str = "XTASK_PORTS";
 
 /// A running cluster; dropping it kills the nodes.
-pub(super) struct Cluster {
+pub struct Cluster {
     nodes: Vec<Child>,
     clients: Vec<u16>,
     /// Each node's plain HTTP port for health checks.
@@ -32,26 +37,19 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three fresh nodes of `binary` with their data below `folder` and the consensus protocol `protocol` (none
-    /// for the reference implementation, which has one) and further `flags`, and waits until each is healthy. With
-    /// `security` they speak TLS alone, and serve only its user.
-    pub(super) fn start(
-        binary: &Path,
-        folder: &Path,
-        protocol: Option<&str>,
-        flags: &[&str],
-        security: Option<&Security>,
-    ) -> Result<Self, String> {
+    /// Starts three fresh nodes with their data below `folder`, and waits until each is healthy. `arguments` precede
+    /// the flags for names and addresses, and must name the certificates if `has_tls` is set.
+    pub fn start(binary: &Path, folder: &Path, arguments: &[OsString], has_tls: bool) -> Result<Self, String> {
         clear(folder)?;
         let ports = free_ports(11)?;
         let (clients, rest) = ports.split_at(3);
         let (peers, rest) = rest.split_at(3);
         let (metrics, unused) = rest.split_at(3);
-        let scheme = if security.is_some() { "https" } else { "http" };
+        let scheme = if has_tls { "https" } else { "http" };
         let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
         let members: Vec<String> =
             peers.iter().enumerate().map(|(at, port)| format!("node{at}={}", url(*port))).collect();
-        let health = if security.is_some() { metrics } else { clients }.to_vec();
+        let health = if has_tls { metrics } else { clients }.to_vec();
         let mut cluster =
             Self { nodes: Vec::new(), clients: clients.to_vec(), health, unused: unused.to_vec(), logs: Vec::new() };
         for at in 0..3 {
@@ -59,19 +57,13 @@ impl Cluster {
             let output = File::create(&log).map_err(|cause| format!("creating {}: {cause}", log.display()))?;
             let errors = output.try_clone().map_err(|cause| format!("sharing {}: {cause}", log.display()))?;
             let mut command = Command::new(binary);
-            // The reference implementation takes the same flags without the subcommand.
-            if let Some(protocol) = protocol {
-                command.args(["serve", "--consensus", protocol]).args(flags);
-                if protocol == super::PARTITIONED {
-                    command.args(["--partitions", "16", "--partition-rule", "=keys"]);
-                }
-            }
+            command.args(arguments);
             command.arg("--name").arg(format!("node{at}")).arg("--data-dir").arg(folder.join(format!("node{at}")));
             command.args(["--listen-client-urls", &url(clients[at]), "--advertise-client-urls", &url(clients[at])]);
             command.args(["--listen-peer-urls", &url(peers[at]), "--initial-advertise-peer-urls", &url(peers[at])]);
             command.args(["--initial-cluster", &members.join(",")]);
-            if let Some(security) = security {
-                command.args(security.flags()).arg(format!("--listen-metrics-urls=http://127.0.0.1:{}", metrics[at]));
+            if has_tls {
+                command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{}", metrics[at]));
             }
             command.stdin(Stdio::null()).stdout(output).stderr(errors);
             let child = command.spawn().map_err(|cause| format!("starting {}: {cause}", binary.display()))?;
@@ -79,33 +71,54 @@ impl Cluster {
             cluster.logs.push(log);
         }
         cluster.wait_ready()?;
-        if let Some(security) = security {
-            security.enable_authentication(&cluster.endpoints())?;
-        }
         Ok(cluster)
     }
 
     /// `host:port` of each node, comma separated.
-    pub(super) fn endpoints(&self) -> String {
+    pub fn endpoints(&self) -> String {
         let each: Vec<String> = self.clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         each.join(",")
     }
 
     /// Two free ports for members that never start, comma separated.
-    pub(super) fn unused_ports(&self) -> String {
+    pub fn unused_ports(&self) -> String {
         joined(&self.unused)
     }
 
+    /// The process id of each node.
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
+        self.nodes.iter().map(Child::id)
+    }
+
     /// The process id of each node, comma separated.
-    pub(super) fn process_ids(&self) -> String {
-        let each: Vec<String> = self.nodes.iter().map(|node| node.id().to_string()).collect();
+    pub fn process_ids(&self) -> String {
+        let each: Vec<String> = self.pids().map(|pid| pid.to_string()).collect();
         each.join(",")
     }
 
     /// What the nodes printed, for the report of a failure.
-    pub(super) fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         let read = |path: &PathBuf| fs::read_to_string(path).unwrap_or_else(|cause| cause.to_string());
         self.logs.iter().map(|path| format!("--- {}\n{}", path.display(), read(path))).collect()
+    }
+
+    /// Shuts the nodes down gracefully, and fails unless each exits with status 0.
+    pub fn stop(mut self) -> Result<(), String> {
+        for node in &self.nodes {
+            kill_process(Pid::from_child(node), Signal::TERM).map_err(|cause| format!("stopping a node: {cause}"))?;
+        }
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        for at in 0..self.nodes.len() {
+            loop {
+                match self.nodes[at].try_wait().map_err(|cause| cause.to_string())? {
+                    Some(status) if status.success() => break,
+                    Some(status) => return Err(format!("node{at} failed ({status})\n{}", self.logs())),
+                    None if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                    None => return Err(format!("node{at} still runs after {STOP_TIMEOUT:?}\n{}", self.logs())),
+                }
+            }
+        }
+        Ok(())
     }
 
     fn wait_ready(&mut self) -> Result<(), String> {
@@ -138,19 +151,20 @@ impl Drop for Cluster {
 
 /// `GET /health` says 200 only when a linearizable read goes through.
 fn is_healthy(port: u16) -> bool {
-    let ask = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        Ok(response)
-    };
-    ask().is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+    get_health(port).is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
+}
+
+fn get_health(port: u16) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 /// Makes `folder` an empty directory.
-pub(super) fn clear(folder: &Path) -> Result<(), String> {
+pub fn clear(folder: &Path) -> Result<(), String> {
     if folder.exists() {
         fs::remove_dir_all(folder).map_err(|cause| format!("clearing {}: {cause}", folder.display()))?;
     }
@@ -158,21 +172,30 @@ pub(super) fn clear(folder: &Path) -> Result<(), String> {
 }
 
 /// Unused ports, which differ from those of earlier calls.
-pub(super) fn free_ports(count: usize) -> Result<Vec<u16>, String> {
+pub fn free_ports(count: usize) -> Result<Vec<u16>, String> {
     static TRIED: AtomicUsize = AtomicUsize::new(0);
     // Concurrent runs start at different ports.
     let start = std::process::id() as usize * 97;
-    let candidates = PORTS.cycle().skip((start + TRIED.load(Ordering::Relaxed)) % PORTS.len());
+    let range = port_range()?;
+    let candidates = range.clone().cycle().skip((start + TRIED.load(Ordering::Relaxed)) % range.len());
     let is_free = |port: &u16| {
         TRIED.fetch_add(1, Ordering::Relaxed);
         TcpListener::bind(("127.0.0.1", *port)).is_ok()
     };
-    let ports: Vec<u16> = candidates.take(PORTS.len()).filter(is_free).take(count).collect();
-    if ports.len() == count { Ok(ports) } else { Err(format!("fewer than {count} of the ports {PORTS:?} are free")) }
+    let ports: Vec<u16> = candidates.take(range.len()).filter(is_free).take(count).collect();
+    if ports.len() == count { Ok(ports) } else { Err(format!("fewer than {count} of the ports {range:?} are free")) }
+}
+
+fn port_range() -> Result<Range<u16>, String> {
+    let Some(text) = std::env::var_os(PORTS_VARIABLE) else { return Ok(PORTS) };
+    let text = text.to_string_lossy();
+    let range = text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
+    let range = range.filter(|range: &Range<u16>| !range.is_empty());
+    range.ok_or_else(|| format!("{PORTS_VARIABLE}={text}: expected a range such as {PORTS:?}"))
 }
 
 /// Ports as scripts take them: comma separated.
-pub(super) fn joined(ports: &[u16]) -> String {
+pub fn joined(ports: &[u16]) -> String {
     let each: Vec<String> = ports.iter().map(u16::to_string).collect();
     each.join(",")
 }

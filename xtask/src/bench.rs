@@ -1,0 +1,160 @@
+//! `cargo xtask bench`: measures the comparisons of `docs/performance.md` on local clusters.
+//!
+//! `cases` lists them, `side` measures one cluster, and `tables` formats the results. The two sides of a comparison
+//! run at the same time and take the load alternately, so that a change in the machine's speed affects both.
+
+mod cases;
+mod figures;
+mod options;
+mod side;
+mod tables;
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use procfs::{CpuInfo, Current, Meminfo};
+use serde_json::{Value, json};
+
+use crate::cluster::clear;
+use crate::deployment::Setup;
+use crate::{cargo, output_of, say, target};
+use cases::{Case, Group, Load, Reference};
+use figures::Figures;
+use options::Options;
+use side::Side;
+pub(crate) use tables::format_number;
+
+/// The length of the unmeasured round that precedes the others, relative to theirs.
+const WARMUP_SHARE: f64 = 0.2;
+
+/// The result of one case.
+struct Comparison {
+    table: &'static str,
+    case: &'static Case,
+    /// The name of the second side.
+    reference: &'static str,
+    round_seconds: f64,
+    ours: Figures,
+    theirs: Figures,
+}
+
+/// Measures the cases that the arguments select, writes the results file and prints the tables.
+///
+/// # Errors
+/// The arguments are invalid, a program is missing, or a case could not be measured. In the last event, the other
+/// results are still reported. A missed target is not an error.
+pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
+    if arguments == ["--help"] {
+        return print(&options::usage());
+    }
+    let mut options = Options::parse(&target(root), arguments)?;
+    let selected = cases::select(&options.only)?;
+    let mut results = describe_run(&options, selected.iter().any(|(group, _)| group.reference == Reference::Etcd))?;
+    let work = target(root).join("bench");
+    let uses_library = selected.iter().flat_map(|(_, cases)| cases).any(|case| matches!(case.load, Load::Library(_)));
+    if uses_library && options.library_load.is_none() {
+        options.library_load = Some(build_library_load(root, &work)?);
+    }
+    let (started, data) = (Instant::now(), work.join("clusters"));
+    let (mut comparisons, mut errors) = (Vec::new(), Vec::new());
+    for (group, cases) in selected {
+        let names = cases.iter().map(|case| case.name).collect::<Vec<_>>().join(",");
+        say(&format!("==> {names} (at {} s)", started.elapsed().as_secs()));
+        if let Err(cause) = measure_group(&options, group, &cases, &data, &mut comparisons) {
+            say(&cause);
+            errors.push(names);
+        }
+        results["comparisons"] = comparisons.iter().map(Comparison::json).collect();
+        write(&options.output, &results)?;
+    }
+    print(&tables::markdown(&comparisons, options.against.is_none()))?;
+    say(&format!("wrote {} after {} s", options.output.display(), started.elapsed().as_secs()));
+    clear(&data)?;
+    if errors.is_empty() { Ok(()) } else { Err(format!("incomplete, see the errors above: {}", errors.join(","))) }
+}
+
+fn measure_group(
+    options: &Options,
+    group: &Group,
+    cases: &[&'static Case],
+    data: &Path,
+    comparisons: &mut Vec<Comparison>,
+) -> Result<(), String> {
+    let (reference, server, setup) = match (&options.against, group.reference) {
+        (Some(other), _) => ("other binary", other, group.setup),
+        (None, Reference::Etcd) => ("etcd", &options.etcd, Setup { arguments: "", ..group.setup }),
+        (None, Reference::Sinew(name, setup)) => (name, &options.binary, setup),
+    };
+    let (ours, theirs) = std::thread::scope(|scope| {
+        let theirs = scope.spawn(|| Side::start(options, server, setup, group.data, &data.join("reference")));
+        let ours = Side::start(options, &options.binary, group.setup, group.data, &data.join("sinew"));
+        (ours, theirs.join().expect("starting a cluster does not panic"))
+    });
+    let (ours, theirs) = (ours?, theirs?);
+    let round_seconds = options.round_seconds.unwrap_or(group.round_seconds());
+    for case in cases {
+        let their_load = if options.against.is_some() { case.load } else { case.load.without_metadata() };
+        let round = |seed, seconds| -> Result<_, String> {
+            Ok((ours.measure(case.load, seed, seconds)?, theirs.measure(their_load, seed, seconds)?))
+        };
+        round(0, round_seconds * WARMUP_SHARE)?;
+        let rounds = (1..=options.rounds).map(|seed| round(seed, round_seconds));
+        let (ours, theirs): (Vec<_>, Vec<_>) = rounds.collect::<Result<_, _>>()?;
+        let (ours, theirs) = (Figures::median(&ours), Figures::median(&theirs));
+        comparisons.push(Comparison { table: group.table, case, reference, round_seconds, ours, theirs });
+    }
+    Ok(())
+}
+
+impl Comparison {
+    fn json(&self) -> Value {
+        json!({
+            "table": self.table,
+            "name": self.case.name,
+            "label": self.case.label,
+            "compared_with": self.reference,
+            "round_seconds": self.round_seconds,
+            "sinew": self.ours.json(),
+            "reference": self.theirs.json(),
+        })
+    }
+}
+
+/// Describes the machine and the programs, and thereby checks that the programs start.
+fn describe_run(options: &Options, has_etcd_cases: bool) -> Result<Value, String> {
+    let version = |program: &Path, advice: &str| -> Result<String, String> {
+        let output = output_of(Command::new(program).arg("--version")).map_err(|cause| format!("{cause}; {advice}"))?;
+        Ok(output.lines().next().unwrap_or_default().replace(" Version:", ""))
+    };
+    let sinew = version(&options.binary, "run `cargo xtask dist`, or pass --binary")?;
+    let reference = match &options.against {
+        Some(other) => Some(version(other, "--against takes a Sinew binary")?),
+        None => has_etcd_cases.then(|| version(&options.etcd, "install etcd, or pass --etcd")).transpose()?,
+    };
+    let unreadable = |cause| format!("reading /proc: {cause}");
+    let (cpu, memory) = (CpuInfo::current().map_err(unreadable)?, Meminfo::current().map_err(unreadable)?);
+    let machine = json!({"cpu": cpu.model_name(0), "cores": cpu.num_cores(), "memory_mib": memory.mem_total >> 20});
+    Ok(json!({"sinew": sinew, "reference": reference, "machine": machine, "rounds": options.rounds}))
+}
+
+fn build_library_load(root: &Path, work: &Path) -> Result<PathBuf, String> {
+    let folder = root.join(work).join("etcd-client");
+    let manifest = "--manifest-path=tests/conformance/etcd_client/Cargo.toml";
+    let arguments = ["build", "--release", "--locked", "--no-default-features", "--bin=load", manifest];
+    cargo(root, &arguments, &[("CARGO_TARGET_DIR", &folder.to_string_lossy())])
+        .map_err(|cause| format!("{cause}; the etcd-client library needs protoc"))?;
+    Ok(folder.join("release/load"))
+}
+
+fn write(path: &Path, results: &Value) -> Result<(), String> {
+    let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+    let written = created.and_then(|()| fs::write(path, format!("{results:#}\n")));
+    written.map_err(|cause| format!("writing {}: {cause}", path.display()))
+}
+
+fn print(text: &str) -> Result<(), String> {
+    io::stdout().write_all(text.as_bytes()).map_err(|cause| format!("writing to standard output: {cause}"))
+}

@@ -1,0 +1,209 @@
+//! The comparisons that `cargo xtask bench` measures, and their targets.
+//!
+//! Unless a case says otherwise, the load is the default of `sinew bench`: 64 clients on 8 connections, 10,000 keys and
+//! values of 256 bytes.
+
+use crate::deployment::{BY_DIRECTORY, BY_KEY, ONE_PARTITION, REMOTE, SECURED, Setup};
+use Load::{AtFollower, Bench, Library, WithMetadata};
+use Reference::{Etcd, Sinew};
+use Target::{Cpu, Memory, P50, Rate};
+
+/// Cases that run one after another on the same two fresh clusters.
+pub(super) struct Group {
+    pub(super) table: &'static str,
+    pub(super) setup: Setup,
+    pub(super) reference: Reference,
+    /// The flags of `sinew bench` that describe the keys and values.
+    pub(super) data: &'static str,
+    pub(super) cases: &'static [Case],
+}
+
+/// One row of a table.
+pub(super) struct Case {
+    pub(super) name: &'static str,
+    pub(super) label: &'static str,
+    pub(super) load: Load,
+    pub(super) targets: &'static [Target],
+}
+
+/// The second side of a comparison.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Reference {
+    Etcd,
+    /// The same binary with this name and configuration.
+    Sinew(&'static str, Setup),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Load {
+    /// A workload of `sinew bench`, followed by further flags. The first connection goes to the leader.
+    Bench(&'static str),
+    /// The same, but the first connection goes to a follower.
+    AtFollower(&'static str),
+    /// The same as `Bench`, with gRPC metadata that the reference does not receive.
+    WithMetadata(&'static str, &'static str),
+    /// A workload of the load generator on the `etcd-client` library.
+    Library(&'static str),
+}
+
+/// A bound on the ratio to the reference: a minimum for the rate, and a maximum for the others.
+pub(super) enum Target {
+    Rate(f64),
+    Cpu(f64),
+    P50(f64),
+    Memory(f64),
+}
+
+const UNPARTITIONED: Reference = Sinew("one partition", ONE_PARTITION);
+const MANY_PARTITIONS: Setup = Setup::plain("serve --partitions=256 --partition-rule==keys");
+const DIRECTORIES: &str = "--directories=64";
+const TWO_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys --commit-protocol=two-phase");
+const THREE_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys --commit-protocol=three-phase");
+const BOUNDED: Load = WithMetadata("get", "sinew-consistency=bounded=1s");
+const SESSION: Load = WithMetadata("get", "sinew-consistency=session=1");
+const EVENTUAL: Load = WithMetadata("get", "sinew-consistency=eventual");
+const ACK_ALL: Load = WithMetadata("put", "sinew-ack=all");
+
+/// The groups of a table are adjacent.
+#[rustfmt::skip]
+pub(super) const GROUPS: &[Group] = &[
+    Group { table: "targets", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
+        case("put", "put", Bench("put"), &[Rate(4.0), Cpu(0.25)]),
+        case("get", "linearizable get", Bench("get"), &[Rate(4.5), Cpu(0.25)]),
+    ] },
+    Group { table: "targets", setup: BY_DIRECTORY, reference: UNPARTITIONED, data: DIRECTORIES, cases: &[
+        case("put-16", "put, 16 partitions", Bench("put"), &[Rate(0.8)]),
+        case("get-16", "get, 16 partitions", Bench("get"), &[Rate(0.9)]),
+    ] },
+    Group { table: "targets", setup: BY_KEY, reference: Etcd, data: "", cases: &[
+        case("txn-16", "cross-partition transaction", Bench("txn"), &[Rate(1.5)]),
+        case("txn-zipf", "cross-partition, Zipf 0.99", Bench("txn --keys=1000 --key-pattern=zipf"), &[Rate(1.0)]),
+    ] },
+    Group { table: "targets", setup: ONE_PARTITION, reference: Etcd, data: "--keys=40 --value-size=1000000", cases: &[
+        case("put-1mb", "put of 1 MB", Bench("put --clients=8"), &[Cpu(0.7)]),
+    ] },
+    Group { table: "targets", setup: MANY_PARTITIONS, reference: UNPARTITIONED, data: "--keys=100000", cases: &[
+        case("range-256", "range of 50 keys, 256 partitions", Bench("range --range-keys=50 --clients=16"), &[Cpu(4.0)]),
+    ] },
+    Group { table: "library", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
+        case("library-put", "put with etcd-client", Library("put"), &[]),
+        case("library-get", "get with etcd-client", Library("get"), &[]),
+    ] },
+    Group { table: "workloads", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
+        case("range", "range of 50 keys", Bench("range --range-keys=50"), &[Rate(3.0)]),
+        case("txn", "two-key transaction", Bench("txn"), &[Rate(3.0)]),
+        case("mixed", "90 % get, 10 % put", Bench("mixed"), &[]),
+        case("lease", "lease grant and put", Bench("lease"), &[Rate(8.0), Memory(0.5)]),
+    ] },
+    Group { table: "partitions", setup: BY_DIRECTORY, reference: UNPARTITIONED, data: "", cases: &[
+        case("directory-put", "put, one directory", Bench("put"), &[Rate(0.8)]),
+        case("directory-get", "get, one directory", Bench("get"), &[Rate(0.8)]),
+        case("single-put-16", "put, one client", Bench("put --clients=1 --directories=64"), &[P50(1.4)]),
+    ] },
+    Group { table: "protocols", setup: BY_KEY, reference: Etcd, data: "--keys=1000", cases: &[
+        case("single-parallel", "`parallel`, one client", Bench("txn --clients=1"), &[P50(1.5)]),
+        case("zipf-0.8", "`parallel`, Zipf 0.8", Bench("txn --key-pattern=zipf --zipf-skew=0.8"), &[]),
+    ] },
+    Group { table: "protocols", setup: TWO_PHASE, reference: Etcd, data: "", cases: &[
+        case("two-phase", "`two-phase`", Bench("txn"), &[Rate(1.0)]),
+        case("single-two-phase", "`two-phase`, one client", Bench("txn --clients=1"), &[]),
+    ] },
+    Group { table: "protocols", setup: THREE_PHASE, reference: Etcd, data: "", cases: &[
+        case("three-phase", "`three-phase`", Bench("txn"), &[]),
+        case("single-three-phase", "`three-phase`, one client", Bench("txn --clients=1"), &[]),
+    ] },
+    Group { table: "tls", setup: SECURED, reference: Etcd, data: "", cases: &[
+        case("tls-put", "put with TLS", Bench("put"), &[Rate(3.0)]),
+        case("tls-get", "get with TLS", Bench("get"), &[Rate(3.0)]),
+    ] },
+    Group { table: "tls", setup: SECURED, reference: Sinew("plain text", ONE_PARTITION), data: "", cases: &[
+        case("tls-cost-put", "put with TLS", Bench("put"), &[Rate(0.75)]),
+        case("tls-cost-get", "get with TLS", Bench("get"), &[Rate(0.75)]),
+    ] },
+    Group { table: "gateway", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
+        case("gateway-put", "put as JSON", Bench("put --gateway"), &[Rate(3.0)]),
+        case("gateway-get", "get as JSON", Bench("get --gateway"), &[Rate(3.0)]),
+    ] },
+    Group { table: "consistency", setup: ONE_PARTITION, reference: Sinew("default", ONE_PARTITION), data: "", cases: &[
+        case("bounded", "get, `bounded=1s`", BOUNDED, &[]),
+        case("session", "get, `session=1`", SESSION, &[]),
+        case("eventual", "get, `eventual`", EVENTUAL, &[]),
+        case("ack-all", "put, `sinew-ack=all`", ACK_ALL, &[]),
+    ] },
+    Group { table: "consistency", setup: BY_KEY, reference: Sinew("default", BY_KEY), data: "", cases: &[
+        case("bounded-16", "get, `bounded=1s`, 16 partitions", BOUNDED, &[]),
+        case("session-16", "get, `session=1`, 16 partitions", SESSION, &[]),
+        case("eventual-16", "get, `eventual`, 16 partitions", EVENTUAL, &[]),
+        case("ack-all-16", "put, `sinew-ack=all`, 16 partitions", ACK_ALL, &[]),
+    ] },
+    Group { table: "one-client", setup: ONE_PARTITION, reference: Etcd, data: "--keys=1000", cases: &[
+        case("leader-put", "put at the leader", Bench("put --clients=1"), &[P50(0.7)]),
+        case("follower-put", "put at a follower", AtFollower("put --clients=1"), &[P50(0.7)]),
+        case("follower-get", "get at a follower", AtFollower("get --clients=1"), &[]),
+    ] },
+    Group { table: "watches", setup: ONE_PARTITION, reference: Etcd, data: "--keys=1000", cases: &[
+        case("watch-50", "50 watchers, 100 puts/s", Bench("watch --clients=8 --rate=100"), &[P50(0.5)]),
+        case("watch-busy", "50 watchers, 600 puts/s", Bench("watch --clients=8 --rate=600"), &[P50(0.5)]),
+        case("watch-500", "500 watchers, 50 puts/s", Bench("watch --clients=8 --rate=50 --watchers=500"), &[P50(0.5)]),
+    ] },
+    Group { table: "remote", setup: REMOTE, reference: Sinew("local", BY_DIRECTORY), data: DIRECTORIES, cases: &[
+        case("remote-put", "put, remote partitions", Bench("put"), &[Rate(0.6)]),
+        case("remote-get", "get, remote partitions", Bench("get"), &[Rate(0.6)]),
+    ] },
+];
+
+impl Group {
+    /// The default length of a round.
+    pub(super) fn round_seconds(&self) -> f64 {
+        match self.table {
+            "targets" => 3.0,
+            "library" => 2.0,
+            _ => 1.0,
+        }
+    }
+}
+
+impl Load {
+    pub(super) fn without_metadata(self) -> Self {
+        match self {
+            WithMetadata(flags, _) => Bench(flags),
+            Bench(_) | AtFollower(_) | Library(_) => self,
+        }
+    }
+}
+
+/// The cases that `names` select by their own name or that of their table; all cases if there are no names.
+pub(super) fn select(names: &[String]) -> Result<Vec<(&'static Group, Vec<&'static Case>)>, String> {
+    let selects = |name: &str, group: &Group, case: &Case| name == group.table || name == case.name;
+    let is_known = |name: &str| GROUPS.iter().any(|group| group.cases.iter().any(|case| selects(name, group, case)));
+    if let Some(name) = names.iter().find(|name| !is_known(name)) {
+        return Err(format!("unknown table or case `{name}`: see `cargo xtask bench --help`"));
+    }
+    let groups = GROUPS.iter().map(|group| {
+        let is_selected = |case: &&Case| names.is_empty() || names.iter().any(|name| selects(name, group, case));
+        (group, group.cases.iter().filter(is_selected).collect::<Vec<_>>())
+    });
+    Ok(groups.filter(|(_, cases)| !cases.is_empty()).collect())
+}
+
+const fn case(name: &'static str, label: &'static str, load: Load, targets: &'static [Target]) -> Case {
+    Case { name, label, load, targets }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(name: &str) -> Result<Vec<&'static str>, String> {
+        Ok(select(&[name.to_owned()])?.into_iter().flat_map(|(_, cases)| cases).map(|case| case.name).collect())
+    }
+
+    #[test]
+    fn a_name_selects_one_case_or_one_table() {
+        for case in GROUPS.iter().flat_map(|group| group.cases) {
+            assert_eq!(selected(case.name).unwrap(), [case.name]);
+        }
+        assert_eq!(selected("gateway").unwrap(), ["gateway-put", "gateway-get"]);
+        assert!(selected("puts").unwrap_err().contains("`puts`"));
+    }
+}

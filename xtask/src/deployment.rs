@@ -1,0 +1,89 @@
+//! The kinds of cluster that the benchmarks and the training of the optimized build put under load, and the client
+//! commands that reach them.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::cluster::{Cluster, clear};
+use crate::output_of;
+
+/// The configuration of three members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Setup {
+    /// The arguments of each member, separated by spaces.
+    pub(crate) arguments: &'static str,
+    /// Whether members and clients use TLS, and clients authenticate as `root` with a certificate.
+    pub(crate) is_secured: bool,
+}
+
+pub(crate) const ONE_PARTITION: Setup = Setup::plain("serve");
+pub(crate) const SECURED: Setup = Setup { is_secured: true, ..ONE_PARTITION };
+pub(crate) const BY_DIRECTORY: Setup = Setup::plain("serve --partitions=16");
+pub(crate) const BY_KEY: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys");
+pub(crate) const REMOTE: Setup = Setup::plain("serve --partitions=16 --spread-partitions");
+
+/// The default quota of 2 GiB would end a long run with large values.
+const QUOTA: &str = "--quota-backend-bytes=8589934592";
+
+impl Setup {
+    pub(crate) const fn plain(arguments: &'static str) -> Self {
+        Self { arguments, is_secured: false }
+    }
+}
+
+/// A running cluster; dropping it kills the members.
+pub(crate) struct Deployment {
+    pub(crate) cluster: Cluster,
+    /// The Sinew binary that acts as the client.
+    client: PathBuf,
+    client_flags: Vec<String>,
+}
+
+impl Deployment {
+    /// Starts three members of `server`, which is Sinew or etcd, with their files below `folder`.
+    pub(crate) fn start(server: &Path, client: &Path, setup: Setup, folder: &Path) -> Result<Self, String> {
+        clear(folder)?;
+        let mut arguments: Vec<OsString> = setup.arguments.split_whitespace().chain([QUOTA]).map(Into::into).collect();
+        let mut client_flags = Vec::new();
+        if setup.is_secured {
+            let certificates = folder.join("certificates");
+            output_of(Command::new(client).arg("cert").arg(&certificates))?;
+            output_of(Command::new(client).arg("cert").arg(&certificates).arg("--client=root"))?;
+            let flag = |name: &str, file: &str| format!("--{name}={}", certificates.join(file).display());
+            for (name, file) in [("cert-file", "server.crt"), ("key-file", "server.key"), ("trusted-ca-file", "ca.crt")]
+            {
+                arguments.extend([flag(name, file).into(), flag(&format!("peer-{name}"), file).into()]);
+            }
+            arguments.push("--client-cert-auth".into());
+            client_flags = vec![flag("cacert", "ca.crt"), flag("cert", "root.crt"), flag("key", "root.key")];
+        }
+        let cluster = Cluster::start(server, &folder.join("members"), &arguments, setup.is_secured)?;
+        let deployment = Self { cluster, client: client.to_owned(), client_flags };
+        if setup.is_secured {
+            deployment.run("user add root:benchmark --command-timeout=1m")?;
+            deployment.run("auth enable")?;
+        }
+        Ok(deployment)
+    }
+
+    /// A subcommand of `sinew` that connects to `endpoints`. The arguments are separated by spaces.
+    pub(crate) fn command(&self, endpoints: &str, arguments: &str) -> Command {
+        let mut command = Command::new(&self.client);
+        command.args(arguments.split_whitespace()).args(["--endpoints", endpoints]).args(&self.client_flags);
+        command
+    }
+
+    /// Runs a subcommand of `sinew` with all endpoints, and returns its output.
+    pub(crate) fn run(&self, arguments: &str) -> Result<String, String> {
+        output_of(&mut self.command(&self.cluster.endpoints(), arguments))
+    }
+
+    /// The output of `sinew endpoint status`, with one element for each member.
+    pub(crate) fn status(&self) -> Result<Vec<Value>, String> {
+        let output = self.run("endpoint status -w json")?;
+        serde_json::from_str(&output).map_err(|cause| format!("unexpected status {output}: {cause}"))
+    }
+}
