@@ -3,7 +3,8 @@
 
 use base::planted::{Defect, plant};
 use explore::txn::{
-    CommitProtocol, Config, Situation, WalkCoverage, early_release, follow, lock_cycle, run, small, stage, walk,
+    CommitProtocol, Config, Situation, WalkCoverage, early_release, follow, lock_cycle, lost_end, phantom, run, small,
+    stage, walk,
 };
 
 /// Fewer distinct states than this means that the searches have lost coverage.
@@ -101,7 +102,8 @@ fn x1_revision_before_locks_is_found() {
 
 #[test]
 fn x2_range_without_its_absent_keys_is_found() {
-    must_find(Defect::RangeLocksFirstKey, CommitProtocol::Parallel, &["O4:"]);
+    let scenario = ["request 0 begins", "n2 receives from n1: Prepare n1/1 to g1", "request 1 begins"];
+    must_show(Defect::RangeLocksFirstKey, &phantom(CommitProtocol::Parallel), &scenario, "O4:");
 }
 
 #[test]
@@ -125,7 +127,28 @@ fn must_show(defect: Defect, stage: &Config, scenario: &[&str], invariant: &str)
 
 #[test]
 fn x4_locks_that_go_with_an_appended_end_are_found() {
-    must_find(Defect::UnlockedAtAppend, CommitProtocol::Parallel, &["O"]);
+    // The third leader finds an entry of the first in place of the end, and whatever the second appended after it.
+    let scenario = [
+        "request 0 begins",
+        "n2 receives from n1: Prepare n1/1 to g1",
+        "g1 decides 1.n2:Prepare n1/1 at 2",
+        "n2 applies 1.n2:Prepare n1/1 at 2 of g1",
+        "n1 receives from n2: g1 responds about n1/1: Prepared",
+        "n2 receives from n1: Prepare n1/1 to g2",
+        "g2 decides 1.n2:Prepare n1/1 at 3",
+        "n2 applies 1.n2:Prepare n1/1 at 3 of g2",
+        "n1 receives from n2: g2 responds about n1/1: Prepared",
+        "request 1 begins",
+        "request 2 begins",
+        "n1 leads g1 and finds [1.n2:Prepare n1/1 at 2]",
+        "g1 decides 2.n1:EpochStart",
+        "n1 applies 1.n2:Prepare n1/1 at 2 of g1",
+        "n1 applies 2.n1:EpochStart of g1",
+        "n1 receives from n1: Finish n1/1 commit at 3",
+        "request 3 begins",
+        "n2 leads g1 and finds [1.n2:Prepare n1/1 at 2, 2.n1:EpochStart, 1.n2:write 2 at 5",
+    ];
+    must_show(Defect::UnlockedAtAppend, &lost_end(CommitProtocol::Parallel), &scenario, "O4:");
 }
 
 #[test]

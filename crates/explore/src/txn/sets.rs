@@ -115,6 +115,21 @@ pub fn lock_cycle(protocol: CommitProtocol) -> Config {
     staged("lock-cycle", protocol, vec![over_both(1), over_both(0), request(0, &[(0, part(&[], &[0, 1]))])])
 }
 
+/// A transaction that reads a range, and a write that creates a key in it.
+#[must_use]
+pub fn phantom(protocol: CommitProtocol) -> Config {
+    let reader = request(0, &[(0, part(&[(0, 2)], &[])), (1, part(&[], &[0]))]);
+    base("phantom", protocol, vec![reader, request(0, &[(0, part(&[], &[1]))])], NOTHING)
+}
+
+/// A transaction and three writes of another key in its first partition. The last one reads the transaction's key.
+#[must_use]
+pub fn lost_end(protocol: CommitProtocol) -> Config {
+    let write = |reads: &[(u8, u8)]| request(0, &[(0, part(reads, &[1]))]);
+    let requests = vec![both(0), write(&[]), write(&[]), write(&[(0, 1)])];
+    Config { revisions_lag: false, ..staged("lost-end", protocol, requests) }
+}
+
 fn staged(name: &str, protocol: CommitProtocol, requests: Vec<Request>) -> Config {
     let many = 9;
     let budget =
