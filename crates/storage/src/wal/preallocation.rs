@@ -200,6 +200,11 @@ impl Wal {
             self.prepare_next()?;
             return Ok(true);
         }
+        // Filling a file takes many steps. A log that is written faster than that always has one to fill, and would
+        // never release a segment if that had to wait.
+        if self.spares.filling.is_some() && self.spares.full.is_none() && self.collect()? {
+            return Ok(true);
+        }
         // Segments that are about to come free are cheaper than new files. They come free with the next flush, which a
         // full log cannot wait for: writes are refused until it has found space again.
         let soon = self.spares.full.is_none() && self.spares.next.is_some() && !self.spares.leaving.is_empty();

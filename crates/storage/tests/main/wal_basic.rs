@@ -208,6 +208,21 @@ fn a_log_without_any_room_gets_a_small_segment_and_keeps_it_over_a_restart() {
 }
 
 #[test]
+fn segments_are_released_while_writes_outpace_preallocation() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    let disk = Arc::new(OsDisk::new(dir.path(), SyncMode::UnsafeNoFsync));
+    let (mut wal, _) = Wal::open(disk, IDENTITY, WalOptions { segment_bytes: 8 << 20, ..SMALL }).expect("create");
+    write(&mut wal, GROUP, vec![hard(1, 0)]);
+    // Six entries fill a segment, and preallocating one takes eight steps.
+    for index in 1..=60 {
+        let compact = Record::Compact { base: mark(index, 1).position, keep_suffix: true };
+        write(&mut wal, GROUP, vec![Record::Append(vec![entry(index, 1, 1_300_000)].into()), compact]);
+        wal.maintain().expect("maintain");
+        assert!(wal.stats().segments <= 4, "after entry {index}: {:?}", wal.stats());
+    }
+}
+
+#[test]
 fn a_full_disk_is_announced_and_a_restart_finds_everything() {
     let disk = MemDisk::new(1);
     let (mut wal, _) = Wal::open(Arc::new(disk.clone()), IDENTITY, SMALL).expect("create");
