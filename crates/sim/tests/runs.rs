@@ -284,7 +284,7 @@ fn clients_do_not_notice_that_partitions_are_split() {
 /// The first attempt is aborted, so that the copier reaches every step.
 #[test]
 fn a_split_finishes_although_its_copier_crashes_at_every_step() {
-    for (seed, partitions) in [(0, 1), (1, 2)] {
+    let crashes_at_every_step = |seed, partitions| {
         let config = config(seed, Profile::Crash, 20).with_partitions(partitions).with_growth();
         let disrupt = |step, disruption| Fault::DisruptSplit { step, disruption, for_us: 300_000 };
         let crashes = SplitStep::ALL.iter().map(|step| disrupt(*step, Disruption::Crash));
@@ -292,8 +292,12 @@ fn a_split_finishes_although_its_copier_crashes_at_every_step() {
         let faults = faults.chain([Fault::Grow(Goal::Grow(2))]).map(|fault| PlannedFault { at: 3_000_000, fault });
         let plan = Plan { faults: faults.collect(), ..sim::plan(&config) };
         let counters = passes(&Config { plan: Some(plan), ..config }).counters;
-        met(&counters, &SplitStep::ALL.iter().map(|step| step.counter()).collect::<Vec<_>>());
         assert_eq!(counters.get(Counter::SplitsOfOne) + counters.get(Counter::SplitsOfSeveral), u64::from(partitions));
+        SplitStep::ALL.iter().all(|step| counters.get(step.counter()) > 0)
+    };
+    // A crash follows its step after a random delay, and is dropped if the previous one has already stopped the node.
+    for partitions in [1, 2] {
+        assert!((0..8).any(|seed| crashes_at_every_step(seed, partitions)), "no run of {partitions} has every crash");
     }
 }
 
