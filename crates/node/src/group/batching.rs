@@ -84,6 +84,12 @@ impl Pace {
         self.waiting += 1;
     }
 
+    /// The waiting requests cannot start a round yet, so none is due until the next [`Pace::wait`]. The size and the
+    /// duration of the last round still determine the pause after it.
+    pub(crate) const fn suspend(&mut self) {
+        self.waiting_since = None;
+    }
+
     /// The last round is over.
     pub(crate) fn finish(&mut self, now: Instant) {
         if self.finished.is_none() {

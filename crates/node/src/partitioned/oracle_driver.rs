@@ -524,7 +524,7 @@ pub(crate) fn decisions(committed: &[Committed]) -> impl Iterator<Item = (Index,
 fn is_due(pace: &mut Pace, now: Instant, is_wanted: bool) -> bool {
     match (is_wanted, pace.due()) {
         // Clears the due time: the event that makes the round wanted starts a turn anyway.
-        (false, Some(_)) => pace.start(now, 0),
+        (false, Some(_)) => pace.suspend(),
         (true, None) => pace.wait(now),
         (false, None) | (true, Some(_)) => {}
     }

@@ -62,6 +62,26 @@ fn the_present_revision_can_be_asked_for_alone() {
 }
 
 #[test]
+fn a_write_that_arrives_during_a_request_for_revisions_does_not_cancel_the_pause() {
+    let (mut cluster, leader) = (Cluster::new(Protocol::Raft, 3, 2), NodeId(1));
+    cluster.leads_at(CLOCK, leader);
+    cluster.leads_at(partition(1), leader);
+    cluster.written(leader, partition(1));
+    // The first write has a round of its own, and the others request their revisions when that ends.
+    let writes: Vec<_> = (0..20).map(|_| cluster.write(leader, partition(1))).collect();
+    while cluster.answer(writes[0]).is_none() {
+        assert!(cluster.deliver_one());
+    }
+    let late = cluster.write(leader, partition(1));
+    cluster.now = cluster.now + Duration::from_micros(500);
+    while cluster.deliver_one() {}
+    assert!(writes.iter().all(|write| cluster.answer(*write).is_some()));
+    assert_eq!(cluster.answer(late), None, "it must wait for the next writes of the other clients");
+    cluster.answered(late);
+    assert_eq!(cluster.judge(), (22, 0));
+}
+
+#[test]
 fn a_lone_node_has_partitions_too() {
     let mut cluster = Cluster::new(Protocol::Raft, 1, 2);
     assert_eq!(cluster.written(NodeId(1), partition(1)), Revision(2));
