@@ -40,7 +40,8 @@ fn with_three_replicas_on_six_nodes_the_other_holders_take_over_from_a_faulty_me
     for (outage, timeouts) in [(Outage::Killed, 3), (Outage::Paused, 5)] {
         let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
         assert!(recovery < timeouts * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
-        assert!(!recovery.is_zero(), "the faulty member led no partition");
+        // The connections of a killed member close at once, so its successor may be elected before a request is late.
+        assert!(outage != Outage::Paused || !recovery.is_zero(), "the faulty member led no partition");
     }
 }
 
