@@ -210,7 +210,9 @@ fn operators_see_transactions_that_are_open() {
 fn every_member_lists_who_waits() {
     run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
-        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
+        // The read of a past revision keeps them out of batches, in which they would not wait for each other.
+        let failure = vec![op(AnyRequest::RequestRange(RangeRequest { revision: 1, ..get_request("o/1") }))];
+        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], failure, ..Default::default() };
         let mut load = tokio::task::JoinSet::new();
         for _ in 0..8 {
             let (client, both) = (cluster.client(0), both.clone());
