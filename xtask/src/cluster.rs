@@ -177,11 +177,10 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>, String> {
     // Concurrent runs start at different ports.
     let start = std::process::id() as usize * 97;
     let range = port_range()?;
-    let candidates = range.clone().cycle().skip((start + TRIED.load(Ordering::Relaxed)) % range.len());
-    let is_free = |port: &u16| {
-        TRIED.fetch_add(1, Ordering::Relaxed);
-        TcpListener::bind(("127.0.0.1", *port)).is_ok()
-    };
+    // Each candidate is claimed in one step, because clusters may start on several threads.
+    let claim = || range.clone().nth((start + TRIED.fetch_add(1, Ordering::Relaxed)) % range.len());
+    let candidates = std::iter::from_fn(claim);
+    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let ports: Vec<u16> = candidates.take(range.len()).filter(is_free).take(count).collect();
     if ports.len() == count { Ok(ports) } else { Err(format!("fewer than {count} of the ports {range:?} are free")) }
 }
