@@ -56,8 +56,8 @@ fn the_manual_states_what_users_of_etcd_and_of_earlier_releases_do_not_expect() 
     for (page, statement) in [
         ("README.md", "v2 API"),
         ("docs/compatibility.md", "v2 API"),
-        ("docs/partitions.md", "may still raise the revision"),
-        ("docs/partitions.md", "`Barrier` recipe"),
+        ("docs/compatibility.md", "may still raise the revision"),
+        ("docs/compatibility.md", "`Barrier` recipe"),
         ("docs/tls.md", "sinew serve --listen-peer-urls https://10.0.0.1:2380 --initial-advertise-peer-urls https://"),
         ("CHANGELOG.md", "`sinew status` has new wording, and exits with code 1"),
     ] {
