@@ -1,0 +1,124 @@
+// The key browser: one page of the keys under a prefix that the user may read.
+
+import { keyLink, prefixLink, valuePreview } from "../../components/data.js";
+import { empty, loaded, notice, staleNotice } from "../../components/feedback.js";
+import { card, pager } from "../../components/layout.js";
+import { table } from "../../components/table.js";
+import { keyText, parseKey, prefixEnd } from "../../core/bytes.js";
+import { h } from "../../core/dom.js";
+import { bytes, counted } from "../../core/format.js";
+import { load } from "../../core/resource.js";
+import { href } from "../../core/route.js";
+import { liveWatch } from "./watch.js";
+
+const RANGES_MAX = 20;
+
+/**
+ * The address of the previous page, by the address of a page of the current search. Keys can be listed only forwards.
+ * @type {Map<string, string>}
+ */
+const previousPages = new Map();
+
+/** @type {Page} */
+export function keysPage({ params, session, signal }) {
+  const prefix = params.get("prefix") ?? "";
+  const from = params.get("from") ?? "";
+  const address = href("keys", { prefix, from });
+  /** @param {Base64} next */
+  const nextAddress = (next) => href("keys", { prefix, from: keyText(next) });
+  if (!from) previousPages.clear();
+  const keys = load(
+    "keys",
+    { prefix: parseKey(prefix), from: parseKey(from) },
+    {
+      signal,
+      onResult: ({ data }) => data?.next && previousPages.set(nextAddress(data.next), address),
+    },
+  );
+  const start = atob(parseKey(prefix));
+  const watch = liveWatch(start, prefixEnd(start), signal);
+
+  /** @param {string} wanted */
+  function search(wanted) {
+    if (wanted === prefix && !from) keys.reload();
+    else location.hash = href("keys", { prefix: wanted });
+  }
+
+  return () => [
+    h("div.toolbar", {}, searchForm(prefix, search), h("button", { onclick: keys.reload }, "Refresh"), watch.button()),
+    !session.root && permissions(session.readable),
+    watch.view(),
+    loaded(keys, (page) => [
+      staleNotice(page),
+      card(
+        "Results",
+        `${page.count === null ? "Continued" : counted(page.count, "key")} at revision ${page.revision}`,
+        page.pairs.length > 0 ? pairsTable(page.pairs) : noKeys(prefix || from, session),
+        pager({
+          First: from && href("keys", { prefix }),
+          Previous: previousPages.get(address),
+          Next: page.next && nextAddress(page.next),
+        }),
+      ),
+    ]),
+  ];
+}
+
+/** @type {(prefix: string, search: (prefix: string) => void) => View} */
+function searchForm(prefix, search) {
+  /** @param {SubmitEvent & { target: HTMLFormElement }} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    search(String(new FormData(event.target).get("search")));
+  }
+  const input = h("input.data", {
+    name: "search",
+    type: "search",
+    value: prefix,
+    "aria-label": "Key prefix",
+    placeholder: "Prefix, such as /app/",
+    autocapitalize: "off",
+    autocomplete: "off",
+    spellcheck: "false",
+  });
+  return h("form.search", { role: "search", onsubmit }, input, h("button.primary", {}, "Search"));
+}
+
+/** @param {Pair[]} pairs */
+function pairsTable(pairs) {
+  return table(pairs, (pair) => pair.key, [
+    ["Key", (pair) => [keyLink(pair.key), pair.lease && [" ", h("span.tag", {}, "leased")]], "wide"],
+    ["Value", valuePreview, "wide"],
+    ["Size", (pair) => bytes(pair.value_bytes), "number"],
+    ["Version", (pair) => pair.version, "number"],
+    ["Revision", (pair) => pair.mod_revision, "number"],
+  ]);
+}
+
+/** @type {(search: string, session: Session) => View} */
+function noKeys(search, { root }) {
+  if (!root) return empty("No keys", "There are no keys here that your user may read.");
+  if (search)
+    return empty("No keys", "A prefix is case-sensitive, and includes any leading slash. Write a byte as `\\xNN`.");
+  return empty("The store is empty", "Write a first key with `sinew put greeting hello`.");
+}
+
+/** @param {KeyRange[]} readable */
+function permissions(readable) {
+  if (readable.length === 0) return notice("info", "Your user may not read any keys. Ask an administrator for a role.");
+  const ranges = readable.slice(0, RANGES_MAX).map((range, index) => [index > 0 && ", ", rangeLink(range)]);
+  return notice(
+    "info",
+    "Your user may read ",
+    ranges,
+    readable.length > RANGES_MAX && ` and ${readable.length - RANGES_MAX} more`,
+  );
+}
+
+/** @param {KeyRange} range */
+function rangeLink({ key, end }) {
+  if (end === null && atob(key) <= "\0") return "all keys";
+  if (end !== null && atob(end) === `${atob(key)}\0`) return keyLink(key);
+  if (end !== null && atob(end) === prefixEnd(atob(key))) return prefixLink(key);
+  return h("a.data", { href: href("keys", { from: keyText(key) }) }, `[${keyText(key)}, ${end ? keyText(end) : "…"})`);
+}

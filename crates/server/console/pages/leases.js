@@ -1,0 +1,79 @@
+// Leases with their keys, and the locks and elections for which they contend.
+
+import { keyLink, leaseLink, prefixLink } from "../components/data.js";
+import { empty, loaded, notice } from "../components/feedback.js";
+import { card, meter, pager } from "../components/layout.js";
+import { table } from "../components/table.js";
+import { h } from "../core/dom.js";
+import { counted, duration, number, UNKNOWN } from "../core/format.js";
+import { load } from "../core/resource.js";
+import { href } from "../core/route.js";
+
+const INTERVAL_MS = 10_000;
+const PERMISSION = "It needs read permission for every key of these leases. The page of a key links to its own lease.";
+
+/** @type {Page} */
+export function leasesPage({ params, signal }) {
+  const { id, from } = Object.fromEntries(params);
+  const listed = load("leases", { id, from }, { signal, intervalMs: INTERVAL_MS });
+  const none = id
+    ? empty("This lease does not exist", "It has expired or was revoked.")
+    : empty("No leases", "Create one with `sinew lease grant 60`.");
+
+  /** @param {Responses["leases"]} page */
+  const cards = ({ leases, locks, count, next }) => [
+    card("Locks and elections", "Of the leases below", locksTable(locks)),
+    card(
+      "Leases",
+      !id && counted(count, "lease"),
+      leases.length > 0 ? leasesTable(leases) : none,
+      pager({ First: from && href("leases"), Next: next && href("leases", { from: next }) }),
+    ),
+  ];
+
+  return () => [
+    id && notice("info", "This page shows one lease. ", h("a", { href: href("leases") }, "Show all leases")),
+    loaded(listed, cards, PERMISSION),
+  ];
+}
+
+/** @param {LockQueue[]} locks */
+function locksTable(locks) {
+  if (locks.length === 0)
+    return empty("No locks are held", "Locks such as `sinew lock NAME` appear here, with their holder and waiters.");
+  return table(locks, (lock) => lock.name, [
+    ["Name", (lock) => prefixLink(lock.name)],
+    ["Held by lease", (lock) => leaseLink(lock.queue[0]?.lease), "wide"],
+    ["Waiting, in order", waiters, "wide"],
+    ["Fencing token", (lock) => lock.queue[0]?.create_revision, "number"],
+  ]);
+}
+
+/** @param {LockQueue} lock */
+function waiters({ queue, more }) {
+  const items = queue.slice(1).map(({ key, lease }) => h("li", { key }, lease ? leaseLink(lease) : keyLink(key)));
+  return items.length === 0 ? UNKNOWN : [h("ol", {}, items), more && h("small", {}, "and more")];
+}
+
+/** @param {Lease[]} leases */
+function leasesTable(leases) {
+  return table(leases, (lease) => lease.id, [
+    ["Lease", (lease) => leaseLink(lease.id)],
+    ["Keys", attachedKeys, "wide"],
+    [
+      "Expires in",
+      ({ remaining_s: left, granted_s }) => (left > 0 ? meter(left, granted_s, duration(1000 * left)) : "under 1 s"),
+      "wide",
+    ],
+    ["TTL", (lease) => duration(1000 * lease.granted_s), "number"],
+  ]);
+}
+
+/** @param {Lease} lease */
+function attachedKeys({ keys, key_count }) {
+  if (key_count === 0) return UNKNOWN;
+  return [
+    keys.map((key) => h("div", {}, keyLink(key))),
+    key_count > keys.length && h("small", {}, `and ${number(key_count - keys.length)} more`),
+  ];
+}

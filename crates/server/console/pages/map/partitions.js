@@ -1,0 +1,76 @@
+// The grid of all partitions, and the replicas of the selected one.
+
+import { card } from "../../components/layout.js";
+import { badge, lag, memberBadge } from "../../components/status.js";
+import { table } from "../../components/table.js";
+import { memberName } from "../../core/cluster.js";
+import { h } from "../../core/dom.js";
+import { bytes, UNKNOWN } from "../../core/format.js";
+import { legend, MARKS } from "./marks.js";
+
+/** @type {Record<Partition["health"], Tone>} */
+const TONES = { healthy: "good", under_replicated: "warning", unavailable: "critical" };
+
+/** @type {(overview: Overview, selected: Partition | undefined, toggle: (partition: Partition) => void) => View} */
+export function partitionGrid({ partitions, moves }, selected, toggle) {
+  const cells = partitions.map((partition) => {
+    const { label, symbol, style } = markOf(partition, moves);
+    const title = `Partition ${partition.number}: ${label}`;
+    const attributes = {
+      class: style,
+      title,
+      "aria-label": title,
+      "aria-pressed": String(partition === selected),
+      tabindex: partition === (selected ?? partitions[0]) ? 0 : -1,
+      onclick: () => toggle(partition),
+    };
+    return h("button.cell", attributes, `${symbol}${partition.number}`);
+  });
+  return card(
+    "Partitions",
+    legend(["healthy", "moving", "lagging", "under_replicated", "unavailable"]),
+    h("div.partitions", { role: "toolbar", "aria-label": "Select a partition", onkeydown: moveFocus }, cells),
+    h("footer", {}, "Select a partition to see its replicas and their lag."),
+  );
+}
+
+/** @type {(overview: Overview, partition: Partition) => View} */
+export function replicasCard({ nodes, partitions }, partition) {
+  const rows = nodes.flatMap((member) =>
+    partition.replicas.filter(({ node }) => node === member.id).map((replica) => ({ ...replica, member })),
+  );
+  return card(
+    partitions.length === 1 ? "Replicas" : `Replicas of partition ${partition.number}`,
+    [partition.bytes !== null && bytes(partition.bytes), badge(TONES[partition.health], MARKS[partition.health].label)],
+    table(rows, (row) => row.node, [
+      ["Node", (row) => h("strong", {}, memberName(row.node))],
+      ["State", (row) => memberBadge(row.member)],
+      [
+        "Role",
+        (row) => (row.node === partition.leader ? h("strong", {}, "Leader") : row.voter ? "Voter" : "Non-voter"),
+      ],
+      nodes.some((node) => node.zone) && ["Zone", (row) => row.member.zone || UNKNOWN],
+      ["Lag", lag, "number"],
+    ]),
+  );
+}
+
+/** @type {(partition: Partition, moves: Move[]) => typeof MARKS.healthy} */
+function markOf({ number, health, replicas }, moves) {
+  if (health !== "healthy") return MARKS[health];
+  if (moves.some((move) => move.running && move.partition === number)) return MARKS.moving;
+  return replicas.some((replica) => replica.lagging) ? MARKS.lagging : MARKS.healthy;
+}
+
+/**
+ * The grid is one stop of the Tab key, and the arrow keys move within it.
+ * @param {KeyboardEvent & { currentTarget: HTMLElement, target: HTMLButtonElement }} event
+ */
+function moveFocus(event) {
+  const cells = [...event.currentTarget.querySelectorAll("button")];
+  const columns = cells.filter((cell) => cell.offsetTop === cells[0].offsetTop).length;
+  const step = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -columns, ArrowDown: columns }[event.key];
+  if (!step || event.altKey || event.metaKey) return;
+  event.preventDefault();
+  cells[cells.indexOf(event.target) + step]?.focus();
+}

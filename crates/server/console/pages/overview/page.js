@@ -1,0 +1,125 @@
+// The overview: availability, fault tolerance and findings first, and then the load and the members.
+
+import { loaded, prose } from "../../components/feedback.js";
+import { icon } from "../../components/icon.js";
+import { card, meter } from "../../components/layout.js";
+import { availability, badge, lag, memberBadge, ROLES } from "../../components/status.js";
+import { table } from "../../components/table.js";
+import { cluster, memberName } from "../../core/cluster.js";
+import { h } from "../../core/dom.js";
+import { bytes, capitalized, counted, number, UNKNOWN } from "../../core/format.js";
+import { load } from "../../core/resource.js";
+import { href } from "../../core/route.js";
+import { loadCharts } from "./load.js";
+
+const ADVICE_INTERVAL_MS = 60_000;
+const MEMBERS_MAX = 12;
+
+/** @type {Page} */
+export function overviewPage({ session, signal }) {
+  const advice = session.root ? load("advice", {}, { signal, intervalMs: ADVICE_INTERVAL_MS }) : null;
+  const charts = loadCharts();
+  return () =>
+    loaded(cluster, (overview) => {
+      const findings = [...overview.findings];
+      if (advice?.data?.finding)
+        findings.push({ severity: "info", text: `${advice.data.finding}: \`${advice.data.command}\`` });
+      return [
+        h("div.verdicts", {}, status(overview), tolerance(overview), attention(overview, findings)),
+        findings.length > 0 && card("Findings", null, h("ul.findings", {}, findings.map(finding))),
+        h(
+          "div.charts",
+          {},
+          charts.map((chart) => chart(cluster.samples)),
+        ),
+        members(overview),
+      ];
+    });
+}
+
+/** @type {(title: string, tone: Tone, answer: string, detail: View) => View} */
+function verdict(title, tone, answer, detail) {
+  const shown = cluster.error ? "neutral" : tone;
+  return h(
+    "section.card.verdict",
+    { class: shown, "aria-label": title },
+    icon(shown),
+    h(
+      "div",
+      {},
+      h("h2", {}, title),
+      h("strong", {}, cluster.error ? "Unknown" : answer),
+      h("p", {}, cluster.error ? availability().detail : detail),
+    ),
+  );
+}
+
+/** @param {Overview} overview */
+function status({ reason, standby }) {
+  const { tone, label, detail } = availability();
+  if (reason) return verdict("Status", tone, label, `${capitalized(reason)}.`);
+  return verdict("Status", tone, label, standby ? "The cluster is the standby of a migration." : detail);
+}
+
+/** @param {Overview} overview */
+function tolerance({ failures_tolerated: failures, voters, voters_reachable, partitions, replication_factor }) {
+  let detail = `${voters_reachable} of ${counted(voters, "voter")} reachable.`;
+  const degraded = partitions.filter(({ health }) => health !== "healthy").length;
+  if (partitions.length > 1 && degraded > 0) detail += ` ${counted(degraded, "partition")} degraded.`;
+  else if (replication_factor === "1") detail += " The replication factor is 1.";
+  if (2 * voters_reachable <= voters) return verdict("Fault tolerance", "critical", "No quorum", detail);
+  if (failures === 0) return verdict("Fault tolerance", "warning", "Cannot lose a node", detail);
+  return verdict("Fault tolerance", "good", `Can lose ${counted(failures, "node")}`, detail);
+}
+
+/** @type {(overview: Overview, findings: Finding[]) => View} */
+function attention({ moves, growth }, findings) {
+  const activity = growth
+    ? `Growing to ${growth.goal} partitions`
+    : moves.length > 0 && `${counted(moves.length, "replica")} to move`;
+  const link = activity && h("a", { href: href("map") }, activity);
+  if (findings.length === 0) return verdict("Needs attention", "good", "Nothing", link || "No alarms or warnings.");
+  return verdict(
+    "Needs attention",
+    findings[0].severity,
+    counted(findings.length, "finding"),
+    link || "See the list below.",
+  );
+}
+
+/** @param {Finding} finding */
+function finding({ severity, text }) {
+  return h("li", {}, badge(severity, capitalized(severity)), h("p", {}, prose(text)));
+}
+
+/** @param {Overview} overview */
+function members({ nodes, partitions, revision, term }) {
+  /** @param {Member} node */
+  const rank = (node) =>
+    [!node.reachable, node.lagging, node.state !== "serving", node.role === "leader", true].indexOf(true);
+  const isLarge = nodes.length > MEMBERS_MAX;
+  const shown = isLarge ? nodes.toSorted((a, b) => rank(a) - rank(b)).slice(0, MEMBERS_MAX) : nodes;
+  return card(
+    "Members",
+    `${counted(partitions.length, "partition")} · term ${term} · revision ${revision}`,
+    table(shown, (node) => node.id, [
+      [
+        "Name",
+        (node) => [h("strong", { title: `ID ${node.id}` }, memberName(node.id)), h("small", {}, node.client_urls[0])],
+      ],
+      ["State", memberBadge],
+      ["Role", (node) => (node.role === "leader" ? h("strong", {}, ROLES.leader) : ROLES[node.role])],
+      nodes.some((node) => node.zone) && ["Zone", (node) => node.zone || UNKNOWN],
+      partitions.length > 1 && ["Leads", (node) => `${node.leaders} of ${node.replicas}`, "number"],
+      ["Lag", lag, "number"],
+      ["Requests/s", (node) => number(node.requests_per_second), "number"],
+      ["Space", space, "wide"],
+    ]),
+    isLarge && h("footer", {}, h("a", { href: href("map") }, `See all ${nodes.length} members on the map`)),
+  );
+}
+
+/** @param {Member} member */
+function space({ bytes: used, quota_bytes: quota }) {
+  return used !== null && quota ? meter(used, quota, `${bytes(used)} of ${bytes(quota)}`) : bytes(used);
+}

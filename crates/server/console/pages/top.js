@@ -1,0 +1,85 @@
+// Hot prefixes and clients, as in `sinew top`. Each member measures the requests of its own clients.
+
+import { keyLink, prefixLink } from "../components/data.js";
+import { empty, loaded } from "../components/feedback.js";
+import { card, figures, meter } from "../components/layout.js";
+import { table } from "../components/table.js";
+import { cluster, memberName } from "../core/cluster.js";
+import { h } from "../core/dom.js";
+import { bytes, number } from "../core/format.js";
+import { load } from "../core/resource.js";
+import { href } from "../core/route.js";
+
+const INTERVAL_MS = 3000;
+const LARGEST_KEYS_MAX = 10;
+
+export const prefixesPage = memberPage("prefixes", (top) => [
+  figures({ ...rates(top), "Stored keys": number(top.stored_keys), "Stored data": bytes(top.stored_bytes) }),
+  card("Prefixes", "Busiest first; keys and sizes are sampled once a minute", prefixes(top.prefixes)),
+  top.largest.length > 0 && card("Largest keys", "From a sample", largest(top.largest)),
+]);
+
+export const clientsPage = memberPage("clients", (top) => [
+  figures({ Connections: number(top.connections), ...rates(top) }),
+  card("Busiest clients", "By address", clients(top.clients)),
+]);
+
+/** @type {(name: string, render: (top: Top) => View) => Page} */
+function memberPage(name, render) {
+  /** @param {{ target: HTMLSelectElement }} event */
+  const onchange = (event) => location.assign(href(name, { member: event.target.value }));
+  return ({ params, session, signal }) => {
+    const member = params.get("member") ?? session.member.id;
+    const top = load("top", { member }, { signal, intervalMs: INTERVAL_MS });
+    return () => {
+      const options = cluster.data?.nodes.map(({ id }) => h("option", { key: id, value: id }, memberName(id)));
+      return [
+        session.root &&
+          options &&
+          h("label.toolbar", {}, "Requests received by", h("select", { value: member, onchange }, options)),
+        loaded(top, render, "This page needs the role `root`."),
+      ];
+    };
+  };
+}
+
+/** @param {Top} top */
+function rates(top) {
+  return { "Reads per second": number(top.reads_per_second), "Writes per second": number(top.writes_per_second) };
+}
+
+/** @param {Top["prefixes"]} listed */
+function prefixes(listed) {
+  if (listed.length === 0) return empty("No keys or requests yet", "Generate some load with `sinew bench`.");
+  const rows = listed.map((row) => ({ ...row, rate: row.reads_per_second + row.writes_per_second }));
+  rows.sort((a, b) => b.rate - a.rate || b.bytes - a.bytes);
+  return table(rows, (row) => row.prefix, [
+    ["Prefix", (row) => prefixLink(row.prefix)],
+    ["Requests/s", (row) => meter(row.rate, rows[0].rate, number(row.rate)), "wide"],
+    ["Reads/s", (row) => number(row.reads_per_second), "number"],
+    ["Writes/s", (row) => number(row.writes_per_second), "number"],
+    ["Written/s", (row) => bytes(row.written_bytes_per_second), "number"],
+    ["Keys", (row) => number(row.keys), "number"],
+    ["Size", (row) => bytes(row.bytes), "number"],
+  ]);
+}
+
+/** @param {Top["largest"]} keys */
+function largest(keys) {
+  return table(keys.slice(0, LARGEST_KEYS_MAX), (row) => row.key, [
+    ["Key", (row) => keyLink(row.key)],
+    ["Size", (row) => bytes(row.bytes), "number"],
+  ]);
+}
+
+/** @param {Top["clients"]} listed */
+function clients(listed) {
+  if (listed.length === 0) return empty("No clients", "Clients may be connected to another member.");
+  const rows = listed.toSorted((a, b) => b.calls_per_second - a.calls_per_second);
+  return table(rows, (row) => row.address, [
+    ["Address", (row) => h("span.data", {}, row.address)],
+    ["Calls/s", (row) => meter(row.calls_per_second, rows[0].calls_per_second, number(row.calls_per_second)), "wide"],
+    ["Connections", (row) => number(row.connections), "number"],
+    ["Watches", (row) => number(row.watches), "number"],
+  ]);
+}

@@ -1,0 +1,236 @@
+// The responses of docs/formats/console.md, and the types that all pages share. Only the type checker reads this file.
+
+/** IDs and revisions are strings, because a number cannot hold 64 bits. */
+type Id = string;
+type Revision = string;
+type Base64 = string;
+
+interface KeyRange {
+  key: Base64;
+  end: Base64 | null;
+}
+
+interface Session {
+  auth_enabled: boolean;
+  user: string | null;
+  root: boolean;
+  readable: KeyRange[];
+  member: { id: Id; name: string };
+  cluster_id: Id;
+  version: string;
+}
+
+interface Load {
+  reads_per_second: number;
+  writes_per_second: number;
+  errors_per_second: number;
+  read_p50_ms: number | null;
+  read_p99_ms: number | null;
+  write_p50_ms: number | null;
+  write_p99_ms: number | null;
+}
+
+interface Lag {
+  lag_entries: number | null;
+  lagging: boolean;
+}
+
+interface Member extends Lag {
+  id: Id;
+  name: string;
+  zone: string;
+  state: "serving" | "joining" | "learner" | "draining" | "drained" | "leaving" | "dead";
+  role: "leader" | "voter" | "non_voter" | "none";
+  reachable: boolean;
+  replicas: number;
+  leaders: number;
+  client_urls: string[];
+  bytes: number | null;
+  quota_bytes: number | null;
+  requests_per_second: number | null;
+}
+
+interface Replica extends Lag {
+  node: Id;
+  voter: boolean;
+}
+
+interface Partition {
+  number: number;
+  health: "healthy" | "under_replicated" | "unavailable";
+  leader: Id | null;
+  bytes: number | null;
+  replicas: Replica[];
+}
+
+interface Transfer {
+  running: boolean;
+  bytes_done: number;
+  bytes_left: number;
+}
+
+interface Move extends Transfer {
+  partition: number;
+  from: Id | null;
+  to: Id | null;
+}
+
+interface Growth extends Transfer {
+  goal: number;
+  splits_done: number;
+  splits_left: number;
+  source: number;
+  stopped: boolean;
+}
+
+interface Finding {
+  severity: "critical" | "warning" | "info";
+  text: string;
+}
+
+interface Overview {
+  unix_ms: number;
+  stale: boolean;
+  availability: "available" | "at_risk" | "read_only" | "partial" | "unavailable";
+  reason: string | null;
+  failures_tolerated: number;
+  voters: number;
+  voters_reachable: number;
+  leader: Id | null;
+  term: number;
+  revision: Revision;
+  standby: boolean;
+  findings: Finding[];
+  managed: boolean;
+  replication_factor: string;
+  load: Load | null;
+  nodes: Member[];
+  partitions: Partition[];
+  moves: Move[];
+  growth: Growth | null;
+}
+
+interface Pair {
+  key: Base64;
+  value: Base64;
+  value_bytes: number;
+  create_revision: Revision;
+  mod_revision: Revision;
+  version: number;
+  lease: Id | null;
+}
+
+interface Top {
+  member: Id;
+  reads_per_second: number;
+  writes_per_second: number;
+  connections: number;
+  stored_keys: number;
+  stored_bytes: number;
+  prefixes: {
+    prefix: Base64;
+    reads_per_second: number;
+    writes_per_second: number;
+    written_bytes_per_second: number;
+    keys: number;
+    bytes: number;
+  }[];
+  largest: { key: Base64; bytes: number }[];
+  clients: { address: string; connections: number; calls_per_second: number; watches: number }[];
+}
+
+interface Lease {
+  id: Id;
+  granted_s: number;
+  remaining_s: number;
+  key_count: number;
+  keys: Base64[];
+}
+
+interface LockQueue {
+  name: Base64;
+  more: boolean;
+  queue: { key: Base64; lease: Id | null; create_revision: Revision }[];
+}
+
+interface Transaction {
+  id: string;
+  coordinator: Id;
+  age_ms: number;
+  protocol: string;
+  attempts: number;
+  waits_for: string[];
+  blocks: string[];
+  blocked_writes: number;
+  parts: { partition: number; state: "unknown" | "prepared" | "committed" | "aborted"; waits_for: string[] }[];
+}
+
+interface Job {
+  name: string;
+  state: string;
+  reason: string;
+  initial: number;
+  running: number;
+  delayed: number;
+  committed: number;
+  failed: number;
+  cancelled: number;
+  repeated: number;
+}
+
+interface Responses {
+  login: { token: string };
+  session: Session;
+  overview: Overview;
+  advice: { finding: string; command: string };
+  keys: { pairs: Pair[]; next: Base64 | null; count: number | null; revision: Revision; stale: boolean };
+  value: { pair: Pair | null; partition: number; stale: boolean };
+  history: {
+    versions: { revision: Revision; pair: Pair | null }[];
+    next: Revision | null;
+    compacted: boolean;
+    stale: boolean;
+  };
+  top: Top;
+  leases: { count: number; next: Id | null; leases: Lease[]; locks: LockQueue[] };
+  transactions: { silent: Id[]; transactions: Transaction[] };
+  jobs: { jobs: Job[] };
+}
+
+/** The gateway omits fields that have their default value. */
+interface WatchLine {
+  error?: { message: string };
+  result?: {
+    canceled?: boolean;
+    cancel_reason?: string;
+    events?: { type?: "DELETE"; kv: { key: Base64; value?: Base64; mod_revision: Revision } }[];
+  };
+}
+
+/** The description of an element. See core/dom.js. */
+interface Tag {
+  name: string;
+  attributes: Record<string, unknown>;
+  children: View[];
+}
+
+type View = Tag | string | number | false | null | undefined | View[];
+
+type Tone = "good" | "info" | "warning" | "critical" | "neutral";
+
+/** The latest result of a request. After an error, `data` may still have the previous one. */
+interface Resource<T> {
+  data?: T;
+  error?: import("./core/api.js").RequestError;
+  reload(): void;
+}
+
+/** One visit to a page. `signal` is aborted when the user leaves it. */
+interface Visit {
+  params: URLSearchParams;
+  session: Session;
+  signal: AbortSignal;
+}
+
+/** A page starts its requests, and returns the function that describes its current content. */
+type Page = (visit: Visit) => () => View;
