@@ -32,14 +32,14 @@ Examples:
   sinew partition grow --to 64 --rule /registry/=2 --replication-factor 3
   sinew partition grow --cancel")]
 pub(crate) struct GrowArgs {
-    /// Number of partitions at the end: a multiple of the present number, up to 256
+    /// New number of partitions: a multiple of the current number, up to 256
     #[arg(long, value_name = "N", required_unless_present = "cancel")]
     #[arg(value_parser = value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
     to: Option<u32>,
     /// Divide the directories under a prefix: PREFIX=PARTS or PREFIX=keys. Repeat the flag, or use commas
     #[arg(long = "rule", value_name = "RULE", value_delimiter = ',')]
     rules: Vec<Rule>,
-    /// Drop the growth or split in progress; partitions that have been split remain
+    /// Cancel the growth or split in progress; partitions that have been split remain
     #[arg(long, conflicts_with_all = ["to", "rules", "replication_factor"])]
     cancel: bool,
     #[command(flatten)]

@@ -97,11 +97,6 @@ impl Listing {
         (!waiting.is_empty()).then(|| self.response.nodes.iter().fold(printable(waiting), with_name))
     }
 
-    /// The nodes that vote in group 0.
-    pub(crate) fn voters(&self) -> impl Iterator<Item = u64> {
-        self.response.nodes.iter().filter(|node| matches!(node.role(), Role::Voter | Role::Leader)).map(|node| node.id)
-    }
-
     /// The moves that are running or planned.
     pub(crate) fn moves(&self) -> impl Iterator<Item = &ReplicaMove> {
         self.response.partitions.iter().flat_map(|partition| &partition.moves)

@@ -42,7 +42,7 @@ Examples:
   sinew node list
   sinew node token --ttl 1h
   sinew node drain node4 --dry-run
-  sinew node remove node4
+  sinew node remove node4 node5
   sinew node set --replication-factor 5 --grace-period 30m")]
 pub struct NodeArgs {
     #[command(subcommand)]
@@ -74,10 +74,12 @@ enum NodeCommand {
         #[command(flatten)]
         flags: ChangeFlags,
     },
-    /// Drain a node and then remove it from the cluster
+    /// Drain nodes and then remove them from the cluster
     Remove {
-        /// Name or hexadecimal ID of the node
-        node: String,
+        /// Names or hexadecimal IDs of the nodes. They are drained together; if one is refused, those before it
+        /// continue to leave
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
         /// Remove an unreachable node even if a partition can then never regain its majority; see `partition recover`
         #[arg(long = "unsafe")]
         is_unsafe: bool,
@@ -157,10 +159,7 @@ pub(crate) async fn run(arguments: NodeArgs, settings: &Settings, streams: &mut 
             let kind = if cancel { Change::CancelDrain } else { Change::Drain };
             change(kind, DrainNodeRequest { node, cancel, dry_run: flags.dry_run }, flags, settings, streams).await
         }
-        NodeCommand::Remove { node, is_unsafe, flags } => {
-            let request = RemoveNodeRequest { node, dry_run: flags.dry_run, r#unsafe: is_unsafe };
-            change(Change::Remove, request, flags, settings, streams).await
-        }
+        NodeCommand::Remove { nodes, is_unsafe, flags } => remove(nodes, is_unsafe, flags, settings, streams).await,
         NodeCommand::Pause => change(Change::Configure, pause(true), ChangeFlags::RECORD_ONLY, settings, streams).await,
         NodeCommand::Resume => {
             change(Change::Configure, pause(false), ChangeFlags::RECORD_ONLY, settings, streams).await
@@ -212,7 +211,40 @@ async fn token(ttl: Duration, settings: &Settings, streams: &mut Streams<'_>) ->
     Ok(())
 }
 
-/// Sends a change, waits for it unless the flags say otherwise, and prints the result.
+/// Records all removals before it waits, so that replicas do not move to a node that leaves next.
+async fn remove(
+    nodes: Vec<String>,
+    is_unsafe: bool,
+    flags: ChangeFlags,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    if flags.dry_run && nodes.len() > 1 {
+        return Err(Failure::Usage("--dry-run cannot predict several removals; name one node".to_owned()));
+    }
+    let client = Client::new(settings);
+    // This comes first, because the endpoint may be a node that is removed.
+    let before = Listing::fetch(&client).await.map_err(advise)?;
+    let mut recorded = Vec::new();
+    for node in nodes {
+        let request = RemoveNodeRequest { node, dry_run: flags.dry_run, r#unsafe: is_unsafe };
+        match client.administer(Kind::Write, request).await {
+            Ok(changed) => recorded.push(changed),
+            Err(failure) => {
+                for changed in recorded {
+                    finish(Change::Remove, changed, &before, ChangeFlags::RECORD_ONLY, settings, streams).await?;
+                }
+                return Err(failure);
+            }
+        }
+    }
+    for changed in recorded {
+        finish(Change::Remove, changed, &before, flags, settings, streams).await?;
+    }
+    Ok(())
+}
+
+/// Sends a change and finishes it.
 async fn change(
     kind: Change,
     request: impl UnaryRequest<Response = NodeChangeResponse>,
@@ -221,9 +253,20 @@ async fn change(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let client = Client::new(settings);
-    // This comes first, because the endpoint may be the node that is removed.
     let before = Listing::fetch(&client).await.map_err(advise)?;
     let changed = client.administer(Kind::Write, request).await?;
+    finish(kind, changed, &before, flags, settings, streams).await
+}
+
+/// Waits for a change unless the flags say otherwise, and prints the result.
+async fn finish(
+    kind: Change,
+    changed: NodeChangeResponse,
+    before: &Listing,
+    flags: ChangeFlags,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
     if !changed.warning.is_empty() {
         writeln!(streams.err, "warning: {}", printable(&changed.warning))?;
     }
@@ -235,7 +278,7 @@ async fn change(
             Change::Remove => Goal::Removed(changed.node_id),
             Change::CancelDrain | Change::Configure => Goal::Settled,
         };
-        wait(goal, changed.version, &before, settings, streams.err).await?;
+        wait(goal, changed.version, before, settings, streams.err).await?;
     }
     if is_json {
         let json = json!({
@@ -247,7 +290,7 @@ async fn change(
         });
         return Ok(writeln!(streams.out, "{json}")?);
     }
-    Ok(write!(streams.out, "{}", describe_change(kind, stage, &changed, &before))?)
+    Ok(write!(streams.out, "{}", describe_change(kind, stage, &changed, before))?)
 }
 
 fn describe_change(kind: Change, stage: Stage, changed: &NodeChangeResponse, before: &Listing) -> String {
