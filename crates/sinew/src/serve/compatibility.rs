@@ -143,7 +143,7 @@ const TABLE: &[Row] = &[
 /// `--help`, which lists only flags that have an effect.
 pub(crate) fn with_compatibility(command: Command) -> Command {
     TABLE.iter().fold(command.mut_args(connect::flags::go_number), |command, (name, kind, handling, harmless)| {
-        let argument = Arg::new(*name).long(*name).hide(true);
+        let argument = Arg::new(*name).long(*name).hide(true).help(help(*handling, harmless));
         let (handling, harmless, name) = (*handling, *harmless, *name);
         let check = move |value: &str| match handling {
             Refuse(advice) if !harmless.contains(&value) => Err(format!("--{name}: {advice}")),
@@ -162,6 +162,19 @@ pub(crate) fn with_compatibility(command: Command) -> Command {
                 }),
         })
     })
+}
+
+/// Describes the handling of a flag for the reference.
+fn help(handling: Handling, harmless: &[&str]) -> String {
+    if harmless == BOTH {
+        return "Ignored".to_owned();
+    }
+    let unless = if harmless == NONE { String::new() } else { format!(" unless it is `{}`", harmless.join("` or `")) };
+    match handling {
+        Warn => format!("Ignored, with a warning{unless}"),
+        Advise(advice) => format!("Ignored, with a warning{unless}: {advice}"),
+        Refuse(advice) => format!("Refused{unless}: {advice}"),
+    }
 }
 
 /// A warning for each flag that was set to something this version does not do.

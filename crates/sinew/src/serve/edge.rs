@@ -54,7 +54,7 @@ pub(crate) struct EdgeFlags {
     #[arg(long, value_name = "URL,...", help_heading = "Addresses")]
     advertise_client_urls: Option<String>,
 
-    /// User to follow as while the cluster has authentication enabled: NAME or NAME:PASSWORD
+    /// User with which the edge reads from its upstream if authentication is enabled: NAME or NAME:PASSWORD
     #[arg(long, value_name = "USER", help_heading = "Upstream")]
     upstream_user: Option<String>,
     /// Password, if --upstream-user does not include it
@@ -63,7 +63,7 @@ pub(crate) struct EdgeFlags {
     /// CA certificates used to verify the upstreams [default: --trusted-ca-file]
     #[arg(long, value_name = "FILE", help_heading = "Upstream")]
     upstream_cacert: Option<PathBuf>,
-    /// Client certificate to follow with. Clients' requests are never sent with it [default: --cert-file]
+    /// Client certificate for the edge's own requests; never used for forwarded ones [default: --cert-file]
     #[arg(long, value_name = "FILE", requires = "upstream_key", help_heading = "Upstream")]
     upstream_cert: Option<PathBuf>,
     /// Private key for --upstream-cert

@@ -69,6 +69,7 @@ pub(crate) struct TlsFlags {
     /// Certificate for outgoing peer connections, if different from --peer-cert-file
     #[arg(long, value_name = "FILE", value_parser = any_file(), hide = true)]
     pub(crate) peer_client_cert_file: Option<PathBuf>,
+    /// Private key for --peer-client-cert-file
     #[arg(long, value_name = "FILE", value_parser = any_file(), hide = true)]
     pub(crate) peer_client_key_file: Option<PathBuf>,
 
