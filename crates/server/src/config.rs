@@ -19,6 +19,9 @@ pub use self::http::{AllowList, GatewayUrls, HostName, HttpConfig, WebOrigin};
 /// The cluster token if none is given; the same as etcd's.
 pub const INITIAL_CLUSTER_TOKEN: &str = "etcd-cluster";
 
+/// The longest instance ID of [`ClusterState::Auto`].
+pub const INSTANCE_ID_BYTES_MAX: usize = 255;
+
 /// Default of [`Config::slow_request`].
 pub const SLOW_REQUEST: Duration = Duration::from_millis(500);
 
@@ -76,7 +79,8 @@ pub struct Config {
     pub initial_cluster_state: ClusterState,
     /// Peer URLs of the cluster to join. If there are any, the initial cluster settings above are not used.
     pub join: Vec<String>,
-    /// The token that admits this node to the cluster at [`Self::join`]. Only its first start needs one.
+    /// The token that admits this node to the cluster at [`Self::join`]. Only its first start needs one. With
+    /// [`ClusterState::Auto`], this member also admits the nodes that present the same token.
     pub join_token: Option<String>,
     /// Whether to restart this member as a new single-member cluster, because the other members are lost.
     pub force_new_cluster: bool,
@@ -220,10 +224,23 @@ pub struct InitialMember {
 }
 
 /// `--initial-cluster-state`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterState {
     /// All members start together for the first time.
     New,
     /// The cluster is already running, and this node was added to it.
     Existing,
+    /// A node without data creates the cluster if no initial member has data, and joins it otherwise.
+    Auto {
+        /// Identifies this deployment of the node. A removed node joins again only if this has changed.
+        instance: Option<String>,
+    },
+}
+
+impl ClusterState {
+    /// Whether this is [`Self::Auto`].
+    #[must_use]
+    pub const fn is_auto(&self) -> bool {
+        matches!(self, Self::Auto { .. })
+    }
 }

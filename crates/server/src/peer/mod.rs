@@ -16,5 +16,6 @@ mod outgoing;
 pub(crate) mod remote;
 mod renewal;
 pub(crate) mod socket;
+pub(crate) mod survey;
 pub(crate) mod transport;
 mod vetting;

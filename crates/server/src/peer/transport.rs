@@ -33,6 +33,7 @@ use crate::peer::outgoing::Outgoing;
 use crate::peer::remote::handover::{self, Detached, Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
 use crate::peer::socket::{self, PEERS, read_frame, read_one_frame, read_rest, set_keepalive};
+use crate::peer::survey;
 use crate::peer::vetting::{self, Refusal};
 use crate::shared::listening::Acceptor;
 use crate::shared::member_list::Member;
@@ -351,6 +352,7 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
             return error;
         }
         Ok(Ok(body)) if JoinRequest::is(&body) => return vetting::answer_join(shared, stream, address, body).await,
+        Ok(Ok(body)) if survey::Request::is(&body) => return survey::respond_as_member(shared, stream, body).await,
         Ok(Ok(body)) if Question::is(&body) => return call::serve(shared, stream, input, body).await,
         Ok(Ok(body)) if body.starts_with(handover::MAGIC) => {
             (Purpose::RemoteCalls, body.slice(handover::MAGIC.len()..))

@@ -48,6 +48,8 @@ pub(crate) struct Enrolment {
     member_list: Arc<MemberList>,
     /// Whether a peer's certificate was verified against `--peer-trusted-ca-file`, not against the system's CAs.
     verifies_peers: bool,
+    /// The hash of the token that all nodes share with `--initial-cluster-state auto`. It does not expire.
+    shared_token: Option<[u8; 32]>,
 }
 
 impl Enrolment {
@@ -57,11 +59,13 @@ impl Enrolment {
         editor: &Arc<TopologyEditor>,
         writer: &Arc<Writer>,
     ) -> Self {
+        let shared_token = config.join_token.as_deref().filter(|_| config.initial_cluster_state.is_auto());
         Self {
             editor: Arc::clone(editor),
             writer: Arc::clone(writer),
             member_list: Arc::clone(&state.member_list),
             verifies_peers: config.peer_tls.as_ref().is_some_and(|settings| settings.trusted.is_some()),
+            shared_token: shared_token.map(join_token::hash),
         }
     }
 
@@ -87,7 +91,7 @@ impl Enrolment {
         if let Some(id) = admin::node_of(&topology, request.incarnation) {
             return self.readmit(&topology, id, peer_urls).await;
         }
-        authenticate(&topology, &request.token, is_verified).map_err(NotAdmitted::Refused)?;
+        authenticate(&topology, self.shared_token, &request.token, is_verified).map_err(NotAdmitted::Refused)?;
         let id = self.member_list.new_id(&peer_urls, random());
         let record = MemberRecord { id, name: request.name.clone(), peer_urls, promotes: true, removed: false };
         let decide = |cluster: &Cluster| self.decide(cluster, request, &record);
@@ -189,12 +193,13 @@ fn validate(request: &AdmitRequest) -> Result<Vec<String>, String> {
 }
 
 /// A token is checked even if the certificate would suffice: it may show that the node was sent to the wrong cluster.
-fn authenticate(topology: &Topology, token: &str, is_verified: bool) -> Result<(), String> {
+fn authenticate(topology: &Topology, shared: Option<[u8; 32]>, token: &str, is_verified: bool) -> Result<(), String> {
     match token {
         "" if is_verified => Ok(()),
         "" => Err(String::from(
             "a join token is required: create one with `sinew node token`, and pass it with --join-token",
         )),
+        token if shared == Some(join_token::hash(token)) => Ok(()),
         token => admin::check_token(topology, &join_token::hash(token), unix_ms()).map_err(|bad| bad.to_string()),
     }
 }
@@ -206,4 +211,20 @@ fn factor_notice(before: &Topology, after: &Topology) -> Option<String> {
         "the first --join has set the replication factor to {factor}; change it with `sinew node set \
          --replication-factor`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shared_token_admits_only_nodes_that_present_it() {
+        let admits = |shared: Option<&str>, token| {
+            authenticate(&Topology::default(), shared.map(join_token::hash), token, false).is_ok()
+        };
+        assert!(admits(Some("ours"), "ours"));
+        assert!(!admits(Some("ours"), "theirs"));
+        assert!(!admits(Some(""), ""));
+        assert!(!admits(None, "ours"));
+    }
 }

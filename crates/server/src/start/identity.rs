@@ -66,7 +66,11 @@ pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<M
         let joined = enrolment::enrol(config, certificates, incarnation).map_err(StartError::Config)?;
         return identify_from_cluster(config, incarnation, joined);
     }
-    let incarnation = random();
+    let incarnation = match config.initial_cluster_state {
+        // The other founding members derive the cluster ID from the incarnation that this node has reported.
+        ClusterState::Auto { .. } => DataDir::reserve_incarnation(&config.data_dir, random())?,
+        ClusterState::New | ClusterState::Existing => random(),
+    };
     if config.initial_cluster_state == ClusterState::Existing {
         let joined = join::ask(config, certificates, incarnation).map_err(StartError::Config)?;
         return identify_from_cluster(config, incarnation, joined);

@@ -1,5 +1,6 @@
 //! Starts a server from its configuration, and stops it.
 
+mod bootstrap;
 mod client_thread;
 mod error;
 pub(crate) mod export;
@@ -91,10 +92,10 @@ impl Server {
     /// # Errors
     /// Returns any error that prevents the node from running, before a client is accepted.
     pub fn start(config: Config) -> Result<Self, StartError> {
-        let config = Arc::new(config);
         recover::before_start(&config)?;
         let certificates = Certificates::load(config.client_tls.as_ref(), config.peer_tls.as_ref());
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
+        let config = Arc::new(bootstrap::resolve(config, &certificates)?);
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
         let listen = |addresses, tls, who| listen(addresses, tls, config.socket_mode, who);
         // Bound first, so that a node with a busy port is not admitted to a cluster.
@@ -112,6 +113,9 @@ impl Server {
         member_list.heard_from(member_list.me().id, config.name.clone(), client_urls);
         let http_addresses = [local_addresses(&http_listeners), local_addresses(&gateway_listeners)].concat();
         let opened = open_data::open(&config, &certificates, &member)?;
+        if config.initial_cluster_state.is_auto() {
+            bootstrap::delete_drained(&config.data_dir);
+        }
         let status = open_data::initial_status(&opened);
         let consensus = opened.groups[0].config.protocol;
 
@@ -183,6 +187,7 @@ impl Server {
         let outbound = Arc::new(Connections::new(dials, DEAD_PEER_TIMEOUT, 4 * config.request_timeout()));
         let inbound = Listener::new(DEAD_PEER_TIMEOUT);
         let shared = Shared::new(&state, &outbound);
+        let console = Arc::default();
         let mut client_threads = Vec::new();
         for (number, (((mailbox, _), batches), hub)) in mailboxes.iter().zip(deliveries).zip(hubs).enumerate() {
             let listeners = clone_all(&client_listeners)?;
@@ -194,6 +199,7 @@ impl Server {
                     config: Arc::clone(&config),
                     state: Arc::clone(&state),
                     path: RequestPath::new(&config, &state, &shared, mailbox),
+                    console: Arc::clone(&console),
                     mailbox: Arc::clone(mailbox),
                     hub,
                     node: node_sender.clone(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use base::limits;
 use connect::flags::go_duration;
 use connect::rlimit;
+use server::config::INSTANCE_ID_BYTES_MAX;
 use server::{AccessConfig, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, TokenKind};
 
 use super::flags::ServeFlags;
@@ -17,6 +18,8 @@ use super::join::{self, ThisMachine};
 use super::tls_flags::{self, Urls};
 use super::urls::{self, Addresses, CLIENT_PORT, PEER_PORT, Url};
 
+/// The value of `--initial-cluster-state` for [`ClusterState::Auto`].
+const AUTO: &str = "auto";
 /// Minimum retention in periodic mode.
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
 /// Minimum keepalive interval and timeout.
@@ -33,6 +36,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     check_limits(flags)?;
     let (heartbeat_interval, election_timeout) = timing(flags)?;
     check_placement(flags)?;
+    let initial_cluster_state = cluster_state(flags)?;
 
     let data_dir = flags.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.sinew", flags.name)));
     let (addresses, cluster) = match flags.join.as_deref().filter(|text| !text.is_empty()) {
@@ -78,7 +82,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
             .map(|(name, urls)| InitialMember { name, peer_urls: texts(&urls) })
             .collect(),
         initial_cluster_token: flags.initial_cluster_token.clone(),
-        initial_cluster_state: cluster_state(&flags.initial_cluster_state)?,
+        initial_cluster_state,
         force_new_cluster: flags.force_new_cluster,
         consensus: flags.consensus,
         partitioning: flags.partitions.partitioning()?,
@@ -186,6 +190,13 @@ fn initial_cluster(flags: &ServeFlags, listened: Vec<Url>) -> Result<(Vec<Url>, 
     let cluster = flags.initial_cluster.as_deref().map(parse_cluster).transpose()?;
     let advertised = advertised_peer_urls(flags, cluster.as_ref(), listened)?;
     let cluster = match cluster {
+        // A node that is not listed can only join.
+        Some(cluster) if flags.initial_cluster_state == AUTO && !cluster.contains_key(&flags.name) => {
+            if flags.initial_advertise_peer_urls.is_none() {
+                return Err(format!("--initial-cluster lacks '{}'; set --initial-advertise-peer-urls", flags.name));
+            }
+            cluster
+        }
         Some(cluster) => {
             check_own_entry(&flags.name, &cluster, &advertised)?;
             cluster
@@ -299,11 +310,34 @@ pub(super) fn progress_interval(requested: Option<Duration>) -> Duration {
     }
 }
 
-fn cluster_state(text: &str) -> Result<ClusterState, String> {
-    match text {
+fn cluster_state(flags: &ServeFlags) -> Result<ClusterState, String> {
+    let instance = flags.instance_id.clone().filter(|id| !id.is_empty());
+    match flags.initial_cluster_state.as_str() {
+        AUTO => check_auto(flags, instance.as_deref()).map(|()| ClusterState::Auto { instance }),
+        _ if instance.is_some() => Err(String::from("--instance-id needs --initial-cluster-state auto")),
         "new" => Ok(ClusterState::New),
         "existing" => Ok(ClusterState::Existing),
-        other => Err(format!("--initial-cluster-state: unknown state '{other}'; use new or existing")),
+        other => Err(format!("--initial-cluster-state: unknown state '{other}'; use auto, new or existing")),
+    }
+}
+
+fn check_auto(flags: &ServeFlags, instance: Option<&str>) -> Result<(), String> {
+    let is_set = |flag: &Option<String>| flag.as_ref().is_some_and(|text| !text.trim().is_empty());
+    if is_set(&flags.join) || !is_set(&flags.initial_cluster) {
+        return Err(String::from("--initial-cluster-state auto: list the nodes in --initial-cluster, and omit --join"));
+    }
+    if !is_set(&flags.join_token) {
+        return Err(String::from("--initial-cluster-state auto needs --join-token: give all nodes the same text"));
+    }
+    let has_wal_dir = flags.wal_dir.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
+    match instance {
+        Some(id) if id.len() > INSTANCE_ID_BYTES_MAX => {
+            Err(format!("--instance-id is too long; use at most {INSTANCE_ID_BYTES_MAX} bytes"))
+        }
+        Some(_) if has_wal_dir => {
+            Err(String::from("--instance-id needs the log inside the data directory, which it renames; omit --wal-dir"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -451,6 +485,20 @@ mod tests {
         assert_eq!(config.election_timeout, Duration::from_millis(1000));
         assert_eq!((config.max_request_bytes, config.max_txn_ops), (1_572_864, 128));
         assert!(!config.unsafe_no_fsync);
+    }
+
+    #[test]
+    fn the_state_auto_needs_a_list_and_a_token_but_no_own_entry() {
+        let (auto, list, token) = ("--initial-cluster-state=auto", "--initial-cluster=a=http://a:1", "--join-token=t");
+        let config = convert(&[auto, list, token, "--initial-advertise-peer-urls=http://b:1", "--instance-id=i"]);
+        assert_eq!(config.expect("fine").initial_cluster_state, ClusterState::Auto { instance: Some("i".into()) });
+        refused(&[auto, list, token], "set --initial-advertise-peer-urls");
+        refused(&[auto, token], "list the nodes");
+        refused(&[auto, list, token, "--join=a:1"], "omit --join");
+        refused(&[auto, list], "needs --join-token");
+        refused(&[auto, list, token, "--instance-id=i", "--wal-dir=w"], "omit --wal-dir");
+        refused(&[auto, list, token, "--instance-id", &"i".repeat(256)], "at most 255 bytes");
+        refused(&["--instance-id=i"], "needs --initial-cluster-state auto");
     }
 
     #[test]

@@ -51,7 +51,7 @@ Exit codes:
   2    Invalid usage
   130  Terminated by a second signal")]
 pub(crate) struct ServeFlags {
-    /// Name of this member; must be unique in the cluster. With --join, the default stands for its peer address
+    /// Name of this member; must be unique in the cluster. With --join, the default is its peer address
     #[arg(long, default_value = DEFAULT_NAME)]
     pub(crate) name: String,
     /// Path to the data directory [default: ./NAME.sinew]
@@ -87,7 +87,9 @@ pub(crate) struct ServeFlags {
     /// Names and peer URLs of the initial members [default: only this member]
     #[arg(long, value_name = "NAME=URL,...", help_heading = "Cluster")]
     pub(crate) initial_cluster: Option<String>,
-    /// Initial cluster state: new to create a cluster, or existing to join a running one
+    /// Initial cluster state: new to create a cluster, existing to join a running one, or auto. With auto, a node
+    /// without data creates the cluster if all nodes of --initial-cluster report that they have none, and otherwise
+    /// joins it through them
     #[arg(long, value_name = "STATE", default_value = "new", help_heading = "Cluster")]
     pub(crate) initial_cluster_state: String,
     /// Token that distinguishes this cluster from others with the same initial members
@@ -122,9 +124,14 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "ADDRESS,...", help_heading = "Scaling")]
     pub(crate) join: Option<String>,
     /// Token from `sinew node token` that admits this node. Required at the first start with --join, unless the cluster
-    /// verifies its peers with --peer-trusted-ca-file
+    /// verifies its peers with --peer-trusted-ca-file. With --initial-cluster-state auto, any text that all nodes
+    /// share; it does not expire
     #[arg(long, value_name = "TOKEN", help_heading = "Scaling")]
     pub(crate) join_token: Option<String>,
+    /// Identifies this deployment of the node, such as the UID of its pod. With --initial-cluster-state auto, a removed
+    /// node that starts with a new ID renames its data directory and joins as a new member
+    #[arg(long, value_name = "TEXT", help_heading = "Scaling")]
+    pub(crate) instance_id: Option<String>,
     /// Number of replicas of each partition in a new cluster: 1, 3, 5 or all. Must be the same on all initial members;
     /// change it later with `sinew node set` [default: all, until the first --join sets 3, or 5 with five or more
     /// voters]

@@ -84,13 +84,14 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
         }))
     };
     let is_joining = !config.join.is_empty() && !server::knows_its_cluster(&config.data_dir);
+    let may_wait = is_joining || config.initial_cluster_state.is_auto();
     let name = config.name.clone();
     let start = || {
         tracing::info!(name, data_dir = %config.data_dir.display(), "starting");
         Member::start(config).map_err(Failure::Request)
     };
-    let (signals, member) = if is_joining {
-        // Joining may wait a minute for the cluster, and is safe to interrupt, so a signal ends it at once.
+    let (signals, member) = if may_wait {
+        // Joining may wait long for the cluster, and is safe to interrupt, so a signal ends it at once.
         let member = start()?;
         (install_handlers()?, member)
     } else {
