@@ -1,0 +1,22 @@
+# Build in the root of the repository: docker build -f deploy/Dockerfile -t sinew:0.1.0 .
+FROM docker.io/library/rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --release --locked --package sinew
+
+FROM docker.io/library/debian:bookworm-slim
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates tini \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 10001 --user-group --home-dir /var/lib/sinew --shell /usr/sbin/nologin sinew \
+    && install -d -o sinew -g sinew -m 700 /var/lib/sinew
+COPY --from=build /source/target/release/sinew /usr/local/bin/sinew
+COPY LICENSE /usr/share/doc/sinew/copyright
+USER 10001:10001
+WORKDIR /var/lib/sinew
+EXPOSE 2379 2380
+# Process 1 ignores signals that have no handler, and a node that waits for its cluster has none yet.
+ENTRYPOINT ["tini", "--", "sinew"]
+CMD ["serve", "--data-dir=/var/lib/sinew/data", \
+     "--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://127.0.0.1:2379"]

@@ -1,0 +1,147 @@
+{{- include "sinew.check" . }}
+{{- $name := include "sinew.name" . }}
+{{- $url := include "sinew.url" (list . "$(POD_NAME)") }}
+{{- $listen := printf "%s://%s" (include "sinew.scheme" .) .Values.listenAddress -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  {{- include "sinew.metadata" . | nindent 2 }}
+  annotations:
+    sinew/pod-url: {{ include "sinew.url" (list . "POD") | quote }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ $name }}-peers
+  # No pod is ready without a majority, so none may wait for its predecessor.
+  podManagementPolicy: Parallel
+  # A ready node may still be catching up with its partitions.
+  minReadySeconds: 10
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {partition: 0}
+  selector:
+    matchLabels: {{- include "sinew.selector" . | nindent 6 }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {{- include "sinew.claim" .Values.storage | nindent 8 }}
+  template:
+    metadata:
+      labels: {{- include "sinew.selector" . | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "sinew.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: 60
+      affinity:
+        podAntiAffinity:
+          {{- $selector := dict "matchLabels" (include "sinew.selector" . | fromYaml) }}
+          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list $term) | nindent 12 }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{- toYaml $term | nindent 16 }}
+          {{- end }}
+      {{- if .Values.zones.enabled }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ .Values.zones.whenUnsatisfiable }}
+          labelSelector: {{- toYaml $selector | nindent 12 }}
+      {{- end }}
+      containers:
+        - name: sinew
+          {{- include "sinew.container" . | nindent 10 }}
+          {{- if .Values.maintenance }}
+          command: [tini, --, sleep, infinity]
+          {{- else }}
+          args:
+            - serve
+            - --name=$(POD_NAME)
+            - --instance-id=$(POD_UID)
+            # Not the mount point itself, because the directory of a removed node is renamed.
+            - --data-dir=/var/lib/sinew/data
+            - --initial-cluster-state=auto
+            - --initial-cluster=$(NODES)
+            - --partitions={{ .Values.partitions }}
+            - --replication-factor={{ .Values.replicationFactor }}
+            - --listen-client-urls={{ $listen }}:2379
+            - --listen-peer-urls={{ $listen }}:2380
+            # Probes cannot present a certificate. This port serves no keys.
+            - --listen-metrics-urls=http://{{ .Values.listenAddress }}:2381
+            - --advertise-client-urls={{ $url }}:2379
+            - --initial-advertise-peer-urls={{ $url }}:2380
+            {{- if .Values.tls.secretName }}
+            - --cert-file=/etc/sinew/tls/tls.crt
+            - --key-file=/etc/sinew/tls/tls.key
+            - --peer-cert-file=/etc/sinew/tls/tls.crt
+            - --peer-key-file=/etc/sinew/tls/tls.key
+            - --peer-trusted-ca-file=/etc/sinew/tls/ca.crt
+            # The wildcard matches this name. Clients' certificates from the same CA do not.
+            - --peer-cert-allowed-hostname={{ $name }}-0.{{ include "sinew.domain" . }}
+            {{- end }}
+            {{- if .Values.tls.clientCertAuth }}
+            - --client-cert-auth
+            - --trusted-ca-file=/etc/sinew/tls/ca.crt
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          # A node without data opens this port only once it has a cluster.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 450
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: POD_UID
+              valueFrom:
+                fieldRef: {fieldPath: metadata.uid}
+            - name: NODES
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: nodes}
+            - name: SINEW_JOIN_TOKEN
+              {{- with .Values.joinTokenSecret }}
+              valueFrom:
+                secretKeyRef: {name: {{ quote . }}, key: token}
+              {{- else }}
+              value: {{ .Release.Namespace }}/{{ $name }}
+              {{- end }}
+            {{- if .Values.zones.enabled }}
+            - name: SINEW_ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            {{- end }}
+            {{- if .Values.maintenance }}
+            - name: RESTORE_FLAGS
+              value: >-
+                --name=$(POD_NAME) --data-dir=/var/lib/sinew/data --initial-cluster=$(NODES)
+                --replication-factor={{ .Values.replicationFactor }}
+            {{- end }}
+            {{- include "sinew.clientEnv" (list . (printf "%s:2379" $url)) | nindent 12 }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/sinew}
+            {{- include "sinew.volumeMounts" . | nindent 12 }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        {{- include "sinew.volumes" . | nindent 8 }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
