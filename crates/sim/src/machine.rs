@@ -14,7 +14,7 @@ use std::time::Duration;
 use base::{ClusterId, ClusterVersion, Fault, GroupId, Index, Lsn, NodeId, ReplicaId};
 use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
-use mvcc::{Engine, GroupEngine, MemEngine, Space, State, View};
+use mvcc::{Engine, GroupEngine, ListCounts, MemEngine, Space, State, View};
 use node::consistency::Freshness;
 use node::remote::read::Confirmations;
 use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId, moves};
@@ -131,6 +131,7 @@ pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) freshness: Freshness,
     pub(crate) confirmations: Confirmations,
+    pub(crate) list_counts: Arc<ListCounts>,
     pub(crate) wal: Wal,
     pub(crate) reader: WalReader,
     pub(crate) groups: ByGroup<Running>,
@@ -452,6 +453,7 @@ impl Machine {
         let process = Process {
             node,
             confirmations: Confirmations::default(),
+            list_counts: Arc::default(),
             freshness,
             reader,
             wal,

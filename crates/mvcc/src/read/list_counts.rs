@@ -70,6 +70,14 @@ impl ListCounts {
         Ok(Some(RangeResponse { revision: state.revision, result }))
     }
 
+    /// For a page that is read through several views: a key at or before its start, and the number of keys from there
+    /// to the end of its range. `None` if no such number is known at the revision that the request names.
+    #[must_use]
+    pub fn known(&self, request: &RangeRequest) -> Option<(Bytes, u64)> {
+        let rest = is_page(request).then(|| self.nearest(request.revision, request))??;
+        Some((rest.key, rest.count))
+    }
+
     /// The shortest known rest that includes the requested range.
     fn nearest(&self, revision: Revision, request: &RangeRequest) -> Option<Rest> {
         let includes =
@@ -77,8 +85,9 @@ impl ListCounts {
         self.entries().iter().filter(includes).min_by_key(|rest| rest.count).cloned()
     }
 
-    fn remember(&self, revision: Revision, request: &RangeRequest, page: &RangeResult) {
-        let Some(last) = page.kvs.last().filter(|_| page.more) else { return };
+    /// Records how many keys follow a response that was read at `revision`, if it is a page of a list.
+    pub fn remember(&self, revision: Revision, request: &RangeRequest, page: &RangeResult) {
+        let Some(last) = page.kvs.last().filter(|_| page.more && is_page(request)) else { return };
         let Some(count) = page.count.unsigned_abs().checked_sub(page.kvs.len() as u64) else { return };
         if last.key.len() + request.range_end.len() > ENTRY_BYTES_MAX {
             return;

@@ -347,7 +347,7 @@ impl Reader {
             }
         }
         let (metrics, request) = (Arc::clone(&self.metrics), request.clone());
-        let counts = self.blocking.list_counts(&view);
+        let counts = if view.has_all_keys() { self.blocking.list_counts() } else { Arc::default() };
         let read = move |view: &dyn View| metrics.time_read(|| counts.range_whole(view, &request, ANSWER_BYTES_MAX));
         let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
         self.with_permit(response).await

@@ -49,9 +49,9 @@ impl BlockingReads {
         Self { stores: Arc::clone(&state.stores), permits: ReadPermits::new(), list_counts: Arc::default() }
     }
 
-    /// The remembered counts that apply to a view: none if it lacks partitions, or while an import writes the past.
-    pub(super) fn list_counts(&self, view: &ReadView) -> Arc<ListCounts> {
-        if view.has_all_keys() && !self.stores.is_importing() { Arc::clone(&self.list_counts) } else { Arc::default() }
+    /// The remembered counts of lists over all partitions: none while an import writes the past.
+    pub(super) fn list_counts(&self) -> Arc<ListCounts> {
+        if self.stores.is_importing() { Arc::default() } else { Arc::clone(&self.list_counts) }
     }
 
     /// Runs a read that may be slow or large on a blocking thread.

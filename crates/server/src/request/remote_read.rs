@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
-use mvcc::{Joined, ReadError, View};
+use mvcc::{Joined, ListCounts, ReadError, View};
 use node::remote::Caller as _;
 use node::remote::read::{self, Confirmations, Host};
 use node::routing::Routing;
@@ -138,6 +138,10 @@ impl Host for ReadHost {
 
     fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T {
         with(&mut self.member.confirmations.lock())
+    }
+
+    fn list_counts(&self) -> Arc<ListCounts> {
+        self.member.blocking.list_counts()
     }
 
     fn confirm_in_background(&self, partitions: Vec<GroupId>) {

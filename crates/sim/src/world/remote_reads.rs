@@ -7,7 +7,7 @@ use std::sync::Arc;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
-use mvcc::{AddedRules, Joined, Outcome, OutcomeResult, ReadError, Reject, View};
+use mvcc::{AddedRules, Joined, ListCounts, Outcome, OutcomeResult, ReadError, Reject, View};
 use node::consistency::{Consistency, Freshness, Recency};
 use node::procedure::{Failure, Host as _};
 use node::remote::read::{self, Confirmations, Snapshot, Subject};
@@ -29,6 +29,7 @@ const PAGE_BYTES: [usize; 3] = [200, 2000, PAGE_BYTES_MAX];
 pub(super) struct ReadState {
     freshness: RefCell<Freshness>,
     confirmations: RefCell<Confirmations>,
+    list_counts: RefCell<Arc<ListCounts>>,
     has_leader: Cell<bool>,
     /// The partitions to confirm in the background, from the last poll.
     refreshes: RefCell<Vec<Vec<GroupId>>>,
@@ -38,8 +39,8 @@ pub(super) struct ReadState {
 
 impl ReadState {
     pub(super) fn new() -> Self {
-        let (confirmations, has_leader, refreshes, trusted) = Default::default();
-        Self { freshness: RefCell::new(Freshness::new([])), confirmations, has_leader, refreshes, trusted }
+        let (confirmations, list_counts, has_leader, refreshes, trusted) = Default::default();
+        Self { freshness: RefCell::new(Freshness::new([])), confirmations, list_counts, has_leader, refreshes, trusted }
     }
 
     pub(super) fn is_readable(&self, partition: GroupId) -> bool {
@@ -51,6 +52,7 @@ impl ReadState {
         let Some(process) = &mut machine.process else { return };
         std::mem::swap(&mut *self.freshness.borrow_mut(), &mut process.freshness);
         std::mem::swap(&mut *self.confirmations.borrow_mut(), &mut process.confirmations);
+        self.list_counts.replace(Arc::clone(&process.list_counts));
         self.has_leader.set(process.node.leaders().any(|(group, leader)| group == GroupId::META && leader.is_some()));
     }
 }
@@ -114,6 +116,10 @@ impl read::Host for ReadHost<'_> {
 
     fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T {
         with(&mut self.host.reads.confirmations.borrow_mut())
+    }
+
+    fn list_counts(&self) -> Arc<ListCounts> {
+        if self.host.is_importing() { Arc::default() } else { Arc::clone(&self.host.reads.list_counts.borrow()) }
     }
 
     fn confirm_in_background(&self, partitions: Vec<GroupId>) {

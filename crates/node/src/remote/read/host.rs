@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::{DecodeError, Fault, GroupId, Revision};
 use mvcc::partial::{Found, Query};
-use mvcc::{Joined, ReadError, Reject, View};
+use mvcc::{Joined, ListCounts, ReadError, Reject, View};
 use txn::Span;
 
 use super::confirmations::Confirmations;
@@ -99,6 +99,9 @@ pub trait Host {
 
     /// The state that all reads of this member share.
     fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T;
+
+    /// The counts of the lists that this member has served; empty while an import may still change the past.
+    fn list_counts(&self) -> Arc<ListCounts>;
 
     /// Runs [`confirm`](super::confirm) without waiting for it.
     fn confirm_in_background(&self, partitions: Vec<GroupId>);

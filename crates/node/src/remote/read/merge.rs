@@ -56,22 +56,25 @@ impl Budget {
 }
 
 impl Merge {
-    /// Requests the first pages. Only a single partition may be read [`At::AtLeast`] a revision.
+    /// Requests the first pages, and the count unless it is known. Only a single partition may be read [`At::AtLeast`]
+    /// a revision.
     pub(super) async fn open<H: Host>(
         host: &H,
         partitions: Vec<GroupId>,
         at: At,
         range: &RangeRequest,
+        known_count: Option<u64>,
         page_bytes: usize,
     ) -> Result<Self, Error<H::Error>> {
         assert!(matches!(at, At::Exactly(_)) || partitions.len() == 1, "{partitions:?} are read {at:?}");
-        let query = Query::Page { range: range.clone(), counts: true, bytes_max: page_bytes };
+        let query = Query::Page { range: range.clone(), counts: known_count.is_none(), bytes_max: page_bytes };
         let covered = scatter(host, &partitions, &Request { at, query: Some(query) }).await?;
         let mut merge = Self { range: range.clone(), header: Header::of(&covered), count: 0, sources: Vec::new() };
         for response in covered.into_responses() {
             let count = merge.add(&range.key, response.partitions, response.body)?;
             merge.count = merge.count.saturating_add(count);
         }
+        merge.count = known_count.unwrap_or(merge.count);
         Ok(merge)
     }
 

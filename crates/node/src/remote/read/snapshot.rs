@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::{GroupId, Revision};
 use mvcc::cross_partition::locked;
-use mvcc::{Need, RangeRequest, RangeResponse, RangeStream, Reject, Span, Txn, TxnResult};
+use mvcc::{ListCounts, Need, RangeRequest, RangeResponse, RangeStream, Reject, Span, Txn, TxnResult};
 use placement::Reach;
 
 use super::host::{Error, Host};
@@ -55,7 +55,7 @@ impl Subject<'_> {
 
 /// The partitions and the revision of one read. The host authorizes the read after opening it, and then calls the
 /// method for the validated request with which it was opened.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Snapshot {
     recency: Recency,
     routing: Arc<Routing>,
@@ -84,12 +84,23 @@ impl Snapshot {
         request: &RangeRequest,
         bytes_max: usize,
     ) -> Result<RangeResponse, Error<H::Error>> {
+        let counts = (Subject::Range(request).reach(&self.routing) == Reach::All).then(|| host.list_counts());
+        let known_count = match &counts {
+            Some(counts) => self.count_from_earlier_page(host, counts, request).await?,
+            None => None,
+        };
         loop {
-            let merge = self.merge(host, request).await?;
+            let merge = self.merge(host, request, known_count).await?;
             let revision = merge.header.revision;
-            match merge.assemble(host, &mut Budget::new(bytes_max)).await {
-                Err(Error::Overtaken) => {}
-                result => return result.map(|result| RangeResponse { revision, result }),
+            if let Some(result) = unless_overtaken(merge.assemble(host, &mut Budget::new(bytes_max)).await)? {
+                if let Some(counts) = counts {
+                    counts.remember(
+                        if request.revision > Revision(0) { request.revision } else { revision },
+                        request,
+                        &result,
+                    );
+                }
+                return Ok(RangeResponse { revision, result });
             }
             self.restart(host, Subject::Range(request)).await?;
         }
@@ -98,7 +109,7 @@ impl Snapshot {
     /// Starts to stream a range that [`RangeStream::supports`].
     pub async fn stream<H: Host>(mut self, host: &H, request: &RangeRequest) -> Result<Stream, Error<H::Error>> {
         assert!(RangeStream::supports(request), "streaming a request that must be sorted or filtered: {request:?}");
-        Ok(Stream::new(self.merge(host, request).await?, request))
+        Ok(Stream::new(self.merge(host, request, None).await?, request))
     }
 
     /// Runs a read-only transaction whose pairs may take at most `bytes_max` stored bytes. Returns the revision too.
@@ -120,10 +131,32 @@ impl Snapshot {
         }
     }
 
+    /// The count of a page of a list over all partitions, if this member has served an earlier page. Holders then count
+    /// only the keys between the two pages.
+    async fn count_from_earlier_page<H: Host>(
+        &self,
+        host: &H,
+        counts: &ListCounts,
+        request: &RangeRequest,
+    ) -> Result<Option<u64>, Error<H::Error>> {
+        let Some((key, count)) = counts.known(request) else { return Ok(None) };
+        if key == request.key {
+            return Ok(Some(count));
+        }
+        let between = RangeRequest { key, range_end: request.key.clone(), count_only: true, ..request.clone() };
+        Ok(count.checked_sub(self.clone().merge(host, &between, None).await?.count))
+    }
+
     /// The first pages of a range.
-    async fn merge<H: Host>(&mut self, host: &H, request: &RangeRequest) -> Result<Merge, Error<H::Error>> {
+    async fn merge<H: Host>(
+        &mut self,
+        host: &H,
+        request: &RangeRequest,
+        known_count: Option<u64>,
+    ) -> Result<Merge, Error<H::Error>> {
         loop {
-            let attempt = Merge::open(host, self.partitions.clone(), self.at, request, host.page_bytes()).await;
+            let attempt =
+                Merge::open(host, self.partitions.clone(), self.at, request, known_count, host.page_bytes()).await;
             if let Some(merge) = unless_overtaken(attempt)?
                 && self.accepts(host, merge.header).await?
             {

@@ -11,7 +11,8 @@ use base::{ClusterVersion, GroupId, Instant, NodeId, Prng, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, Query};
 use mvcc::{
-    AddedRules, Command, Compact, Engine as _, GroupEngine, Joined, Machine, MemEngine, ReadError, Space, View,
+    AddedRules, Command, Compact, Engine as _, GroupEngine, Joined, ListCounts, Machine, MemEngine, ReadError, Space,
+    View,
 };
 use placement::{PartitionCount, PartitionMap, Reach};
 use txn::Span;
@@ -51,6 +52,8 @@ pub(super) struct Cluster {
     pub(super) before_call: RefCell<Option<Interference>>,
     /// The size of each reply so far.
     pub(super) replies: RefCell<Vec<usize>>,
+    /// The number of keys that holders have counted so far.
+    pub(super) counted: Cell<u64>,
 }
 
 impl Cluster {
@@ -84,6 +87,7 @@ impl Cluster {
             page_bytes: Cell::new(64),
             before_call: RefCell::default(),
             replies: RefCell::default(),
+            counted: Cell::new(0),
         }
     }
 
@@ -94,8 +98,16 @@ impl Cluster {
     pub(super) fn member(&self, id: u64) -> Member<'_> {
         let mut locator = Locator::new(NodeId(id), false);
         locator.update(ClusterVersion::REMOTE_CALLS, self.holders.clone());
-        let (confirmations, acknowledged, refreshes) = Default::default();
-        Member { cluster: self, id: NodeId(id), locator: RefCell::new(locator), confirmations, acknowledged, refreshes }
+        let (confirmations, list_counts, acknowledged, refreshes) = Default::default();
+        Member {
+            cluster: self,
+            id: NodeId(id),
+            locator: RefCell::new(locator),
+            confirmations,
+            list_counts,
+            acknowledged,
+            refreshes,
+        }
     }
 
     /// Applies a command in these partitions, at the next revision.
@@ -128,6 +140,7 @@ pub(super) struct Member<'a> {
     id: NodeId,
     locator: RefCell<Locator>,
     confirmations: RefCell<Confirmations>,
+    list_counts: Arc<ListCounts>,
     acknowledged: Cell<Revision>,
     /// How many confirmations it was to run in the background.
     pub(super) refreshes: Cell<usize>,
@@ -226,6 +239,10 @@ impl Host for Member<'_> {
         with(&mut self.confirmations.borrow_mut())
     }
 
+    fn list_counts(&self) -> Arc<ListCounts> {
+        Arc::clone(&self.list_counts)
+    }
+
     fn confirm_in_background(&self, _: Vec<GroupId>) {
         self.refreshes.set(self.refreshes.get() + 1);
     }
@@ -265,7 +282,11 @@ impl Host for Member<'_> {
     }
 
     async fn run(&self, view: Joined, query: Query) -> Result<Result<Found, ReadError>, NoLeader> {
-        Ok(query.run(&view))
+        let found = query.run(&view);
+        if let Ok(Found::Page(page)) = &found {
+            self.cluster.counted.update(|counted| counted + page.count);
+        }
+        Ok(found)
     }
 
     async fn admit_large_response(&self) -> Result<(), NoLeader> {

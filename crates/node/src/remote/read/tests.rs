@@ -229,6 +229,37 @@ fn check_seeds() -> Result<(), String> {
 }
 
 #[test]
+fn each_member_counts_the_keys_of_a_paged_list_at_most_twice() {
+    for members in [1, 3] {
+        let cluster = &filled(1);
+        let servers: Vec<_> = (1..=members).map(|id| cluster.member(id)).collect();
+        let (mut request, revision) = (RangeRequest { limit: 1, ..everything() }, cluster.revision.get());
+        for (number, member) in servers.iter().cycle().take(40).enumerate() {
+            check_range(cluster, member, &request, usize::MAX).unwrap();
+            put(cluster, format!("{:02}/new", 39 - number), "v");
+            request = RangeRequest { key: format!("{number:02}/key\0").into(), revision, ..request };
+        }
+        let counted = cluster.counted.get();
+        assert!((40..80 * members).contains(&counted), "{counted} keys were counted for {members} members");
+    }
+}
+
+#[test]
+fn remembered_counts_never_change_a_response() {
+    let cluster = &Cluster::new(1);
+    let (generator, member) = (Generator(cluster), cluster.member(1));
+    for _ in 0..100 {
+        generator.write();
+        for _ in 0..20 {
+            let revision = generator.pick(&[0, cluster.revision.get().0, cluster.revision.get().0 - 1].map(Revision));
+            let range = generator.pick(&[generator.range(), span(generator.key(), "\0"), span(generator.key(), "4")]);
+            let request = RangeRequest { limit: cluster.below(4) as i64, revision, ..range };
+            check_range(cluster, &member, &request, usize::MAX).unwrap();
+        }
+    }
+}
+
+#[test]
 fn random_reads_equal_those_of_one_joined_view() {
     check_seeds().unwrap_or_else(|difference| panic!("{difference}"));
 }
