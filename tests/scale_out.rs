@@ -105,8 +105,8 @@ async fn report_busiest(cluster: &Cluster, label: &str, keys: &str, rate: usize)
     say(&format!("{size} nodes, {label}: {cpu:.0} us, {flushes:.2} flushes, {bytes:.0} bytes sent per put"));
 }
 
-/// Measures a closed loop while each node has a CPU quota, and returns one point of the chart.
-async fn measure_throttled(cluster: &Cluster, label: &str, keys: &str) -> Value {
+/// The puts per second of a closed loop while each node has a CPU quota.
+async fn throttled_rate(cluster: &Cluster, keys: &str) -> f64 {
     let set = |group: &Path, file: &str, value: String| std::fs::write(group.join(file), value).expect("a cgroup file");
     let name = |at| Path::new(CPU_CGROUPS).join(format!("sinew-bench-{}-{at}", std::process::id()));
     let groups: Vec<PathBuf> = cluster.running().into_iter().map(name).collect();
@@ -117,17 +117,34 @@ async fn measure_throttled(cluster: &Cluster, label: &str, keys: &str) -> Value 
         set(group, "cpu.cfs_quota_us", QUOTA_US.to_string());
         set(group, "cgroup.procs", cluster.pid(at).to_string());
     }
-    let size = cluster.nodes.len();
-    let load = format!("{keys} --clients={} --duration=5s", 256 * size);
-    let rate = async || number(&bench(cluster.endpoints(), &load).await["ops_per_second"]);
-    let mut rounds = [rate().await, rate().await, rate().await];
-    say(&format!("{size} nodes, {label}, with a CPU quota: {rounds:.0?} puts per second"));
+    let load = bench(cluster.endpoints(), &format!("{keys} --clients={} --duration=5s", 256 * groups.len())).await;
     for (at, group) in groups.iter().enumerate() {
         set(Path::new(CPU_CGROUPS), "cgroup.procs", cluster.pid(at).to_string());
         std::fs::remove_dir(group).expect("an empty cgroup");
     }
-    rounds.sort_by(f64::total_cmp);
-    json!({"series": label, "nodes": size, "ops_per_second": rounds[1].round(), "rounds": rounds.map(f64::round)})
+    number(&load["ops_per_second"]).round()
+}
+
+/// Returns one series of the chart. The clusters take turns, so that a change in the machine's speed affects them all.
+async fn measure_throttled(clusters: &[Cluster], label: &str, keys: &str) -> Vec<Value> {
+    let mut rates = vec![Vec::new(); clusters.len()];
+    for _ in 0..3 {
+        for (cluster, rounds) in clusters.iter().zip(&mut rates) {
+            rounds.push(throttled_rate(cluster, keys).await);
+        }
+    }
+    let point = |(cluster, mut rounds): (&Cluster, Vec<f64>)| {
+        let size = cluster.nodes.len();
+        say(&format!("{size} nodes, {label}, with a CPU quota: {rounds:.0?} puts per second"));
+        rounds.sort_by(f64::total_cmp);
+        json!({"series": label, "nodes": size, "ops_per_second": rounds[1], "rounds": rounds})
+    };
+    clusters.iter().zip(rates).map(point).collect()
+}
+
+async fn start_all_sizes(factor: &str) -> [Cluster; 3] {
+    let flags = [PARTITIONS, factor];
+    [start(3, &flags).await, start(6, &flags).await, start(9, &flags).await]
 }
 
 /// Writes the file from which `cargo xtask charts` draws the chart of scale-out.
@@ -137,16 +154,14 @@ fn throughput_with_cpu_quota() {
     let folder = xtask::root().join("docs/benchmarks");
     std::fs::create_dir_all(&folder).expect("the directory of the results");
     measure(async {
-        let mut points = Vec::new();
-        for size in [3, 6, 9] {
-            let cluster = start(size, &[PARTITIONS, "--replication-factor=3"]).await;
-            points.push(measure_throttled(&cluster, "replication factor 3", SPREAD).await);
-            points.push(measure_throttled(&cluster, "all keys in one directory", "--directories=1").await);
-            drop(cluster);
-            let cluster = start(size, &[PARTITIONS, "--replication-factor=all"]).await;
-            points.push(measure_throttled(&cluster, "replication factor all", SPREAD).await);
-        }
-        points.push(measure_throttled(&start(3, &[]).await, "one partition", SPREAD).await);
+        let clusters = start_all_sizes("--replication-factor=3").await;
+        let mut points = measure_throttled(&clusters, "replication factor 3", SPREAD).await;
+        points.extend(measure_throttled(&clusters, "all keys in one directory", "--directories=1").await);
+        drop(clusters);
+        let clusters = start_all_sizes("--replication-factor=all").await;
+        points.extend(measure_throttled(&clusters, "replication factor all", SPREAD).await);
+        drop(clusters);
+        points.extend(measure_throttled(&[start(3, &[]).await], "one partition", SPREAD).await);
         let results = json!({"cores_per_node": QUOTA_US as f64 / 100_000.0, "points": points});
         std::fs::write(folder.join("scale-out.json"), format!("{results:#}\n")).expect("the file of the results");
     });
