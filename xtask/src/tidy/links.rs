@@ -4,7 +4,7 @@
 //! check that needs the network would be flaky.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::Violation;
 use super::markdown::{anchors, without_blocks, without_spans};
@@ -23,13 +23,38 @@ pub fn check(root: &Path, path: &Path, text: &str) -> Vec<Violation> {
     violations
 }
 
+/// The files and directories that `page` links to. Like `page`, they are relative to the root.
+#[must_use]
+pub fn linked_paths(page: &Path, text: &str) -> Vec<PathBuf> {
+    let prose = without_spans(&without_blocks(text));
+    let local = prose.lines().flat_map(targets).filter(|target| !is_external(target));
+    let files = local.filter_map(|target| target.split('#').next()).filter(|file| !file.is_empty());
+    files.map(|file| relative_to_root(page, file)).collect()
+}
+
+fn relative_to_root(page: &Path, file: &str) -> PathBuf {
+    let mut path = page.parent().unwrap_or(Path::new("")).to_path_buf();
+    for segment in file.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." if path.file_name().is_some() => _ = path.pop(),
+            name => path.push(name),
+        }
+    }
+    path
+}
+
+fn is_external(target: &str) -> bool {
+    target.starts_with("mailto:") || target.contains("://")
+}
+
 /// The link targets in a line: the text between `](` and `)`.
 fn targets(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
 }
 
 fn resolve(root: &Path, page: &Path, text: &str, target: &str) -> Result<(), String> {
-    if target.contains("://") || target.starts_with("mailto:") {
+    if is_external(target) {
         return Ok(());
     }
     let (file, anchor) = target.split_once('#').map_or((target, None), |(file, anchor)| (file, Some(anchor)));

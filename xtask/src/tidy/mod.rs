@@ -5,6 +5,7 @@
 //! (`tests/main.rs`), so plain `cargo test` covers it.
 
 pub mod attest;
+pub mod contents;
 pub mod dependencies;
 pub mod import_cycles;
 pub mod links;
@@ -69,6 +70,7 @@ pub fn run(root: &Path) -> Result<(), String> {
         }
     }
     violations.extend(import_cycles::check(&sources));
+    violations.extend(contents::check(&texts));
     report(violations)
 }
 

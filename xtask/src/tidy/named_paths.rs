@@ -9,7 +9,8 @@ use super::Violation;
 use super::markdown::without_blocks;
 
 /// Whatever starts like this is taken for a path of this repository.
-const FOLDERS: &[&str] = &["crates/", "tests/", "docs/", "xtask/", "benches/", "packaging/", "proto/"];
+const FOLDERS: &[&str] =
+    &["crates/", "tests/", "docs/", "xtask/", "benches/", "packaging/", "proto/", "deploy/", "examples/"];
 
 /// A path that contains one of these is a pattern.
 const PLACEHOLDERS: &[char] = &['<', '*', '…', '{'];
