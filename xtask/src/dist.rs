@@ -6,6 +6,7 @@
 
 mod archive;
 mod debian;
+mod documentation;
 mod elf;
 mod licences;
 mod optimized;
@@ -18,25 +19,9 @@ use std::process::Command;
 
 use crate::{cargo, say, target};
 use archive::{Item, tar_gz};
+use documentation::Documentation;
 use elf::Architecture;
 use optimized::Pgo;
-
-/// The pages of `docs/` that are included in the packages.
-const GUIDES: &[&str] = &[
-    "backup",
-    "compatibility",
-    "install",
-    "members",
-    "monitoring",
-    "moving-data",
-    "operating",
-    "production",
-    "recovery",
-    "sizing",
-    "space",
-    "tls",
-    "users",
-];
 
 /// What is packed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,6 +52,7 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     // These come first, so that they cannot fail after a long build.
     let (seconds, date) = commit_time(root)?;
     let licences = licences::of_libraries(root)?;
+    let documentation = documentation::collect(root)?;
     let binary = match &program {
         Program::Release(pgo) => optimized::build(root, pgo)?,
         Program::Debug => debug_build(root)?,
@@ -83,7 +69,7 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     fs::create_dir_all(&scratch).map_err(|cause| format!("creating {}: {cause}", scratch.display()))?;
     let (stripped, symbols) = elf::split(&binary, &scratch)?;
     let generator = if release.architecture.is_native() { binary } else { debug_build(root)? };
-    let pages = Pages::generate(&generator, &scratch.join("manual"))?;
+    let pages = Pages::generate(&generator, &scratch.join("manual"), documentation)?;
     fs::remove_dir_all(&scratch).map_err(|cause| format!("removing {}: {cause}", scratch.display()))?;
 
     let (version, architecture) = (&release.version, release.architecture.debian());
@@ -107,8 +93,9 @@ fn parse(arguments: &[&str]) -> Result<Program, String> {
     }
 }
 
-/// The manual pages and shell completions.
+/// The documentation, manual pages and shell completions.
 struct Pages {
+    documentation: Documentation,
     /// Names of files and their text.
     manual: Vec<(String, Vec<u8>)>,
     bash: Vec<u8>,
@@ -117,7 +104,7 @@ struct Pages {
 }
 
 impl Pages {
-    fn generate(program: &Path, folder: &Path) -> Result<Self, String> {
+    fn generate(program: &Path, folder: &Path, documentation: Documentation) -> Result<Self, String> {
         let output_of = |arguments: &[&str]| {
             let output = Command::new(program).args(arguments).output();
             let output = output.map_err(|cause| format!("{} could not be started: {cause}", program.display()))?;
@@ -136,7 +123,13 @@ impl Pages {
         }
         manual.sort();
         let completion = |shell| output_of(&["completion", shell]);
-        Ok(Self { manual, bash: completion("bash")?, zsh: completion("zsh")?, fish: completion("fish")? })
+        Ok(Self {
+            documentation,
+            manual,
+            bash: completion("bash")?,
+            zsh: completion("zsh")?,
+            fish: completion("fish")?,
+        })
     }
 }
 
@@ -149,13 +142,11 @@ fn tarball_items(
     licences: Vec<u8>,
 ) -> Result<Vec<Item>, String> {
     let mut items = vec![Item::program(format!("{stem}/sinew"), program)];
-    for name in ["README.md", "CHANGELOG.md", "LICENSE", "packaging/sinew.service", "packaging/sinew.default"] {
-        let short = name.rsplit('/').next().unwrap_or(name);
-        items.push(Item::file(format!("{stem}/{short}"), read(&root.join(name))?));
+    for name in ["sinew.service", "sinew.default"] {
+        items.push(Item::file(format!("{stem}/{name}"), read(&root.join("packaging").join(name))?));
     }
-    for name in GUIDES {
-        // In their folder, where the links of the README look for them.
-        items.push(Item::file(format!("{stem}/docs/{name}.md"), read(&root.join(format!("docs/{name}.md")))?));
+    for (path, bytes) in &pages.documentation {
+        items.push(Item::file(Path::new(stem).join(path), bytes.clone()));
     }
     items.push(Item::file(format!("{stem}/LICENSES-OF-LIBRARIES"), licences));
     for (name, page) in &pages.manual {

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use super::archive::{Item, gzip, tar_gz};
-use super::{GUIDES, Pages, Release, elf, read};
+use super::{Pages, Release, elf, read};
 
 /// The default maintainer. `DEBFULLNAME` and `DEBEMAIL` override it, as with Debian's own tools.
 const MAINTAINER: (&str, &str) = ("The authors of Sinew", "sinew@localhost");
@@ -57,9 +57,8 @@ fn files(root: &Path, release: &Release, program: &[u8], pages: &Pages, licences
         Item::file(documents.join("changelog.gz"), gzip(&read(&root.join("CHANGELOG.md"))?)?),
         Item::file(documents.join("changelog.Debian.gz"), gzip(changelog(release).as_bytes())?),
     ];
-    for name in GUIDES {
-        let page = read(&root.join(format!("docs/{name}.md")))?;
-        items.push(Item::file(documents.join(format!("{name}.md.gz")), gzip(&page)?));
+    for (path, bytes) in &pages.documentation {
+        items.push(Item::file(documents.join(path), bytes.clone()));
     }
     for (name, page) in &pages.manual {
         items.push(Item::file(Path::new("usr/share/man/man1").join(format!("{name}.gz")), gzip(page)?));
