@@ -10,7 +10,7 @@ import { currentRoute } from "./core/route.js";
 import { NOT_FOUND, PAGES } from "./pages/index.js";
 import { loginForm } from "./pages/login.js";
 
-const LIVE_INTERVAL_MS = 2000;
+const LIVE_INTERVAL_MS = 3000;
 /** For pages that need the overview only for the banner and the members' names. */
 const BANNER_INTERVAL_MS = 10_000;
 

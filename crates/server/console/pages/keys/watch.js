@@ -10,9 +10,9 @@ import { h, redraw } from "../../core/dom.js";
 import { clock, UNKNOWN } from "../../core/format.js";
 import { streamChanges } from "./stream.js";
 
-const CHANGES_MAX = 100;
+const CHANGES_MAX = 50;
 const PREVIEW_BYTES_MAX = 256;
-const REDRAW_DELAY_MS = 500;
+const REDRAW_DELAY_MS = 1000;
 
 /** @typedef {{ id: string, time: string, revision: Revision, kind: string, key: View, value: View }} Change */
 
