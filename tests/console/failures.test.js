@@ -1,0 +1,37 @@
+// What the console shows while nodes fail and return.
+
+import { card, click, open, suite } from "./support/browser.js";
+import { lists, shows } from "./support/checks.js";
+
+const { cluster, check } = suite((cluster) => cluster.start(3));
+
+check("a killed node, a lost quorum, an unreachable member and the recovery appear without a reload", async (tab) => {
+  const [members, banner, status] = [card(tab, "Members"), tab.getByRole("alert"), card(tab, "Status")];
+  await open(tab, "overview");
+  await shows(members, /node1.*node2.*node3/s);
+  await shows(status, /^Available$/m);
+  await shows(card(tab, "Fault tolerance"), /Can lose 1 node/);
+
+  await cluster.kill(cluster.nodes[2].process);
+  await lists(members, "State", ["Serving", "Serving", "Unreachable"]);
+  await shows(status, /Available, at risk/);
+  await shows(card(tab, "Fault tolerance"), /Cannot lose a node/);
+  await shows(card(tab, "Findings"), /node3/);
+  await click(tab, "Map");
+  await shows(card(tab, "Nodes and zones"), /node3\s+Unreachable/);
+  await shows(card(tab, "Replicas"), /Serving\s+Leader/);
+  await click(tab, "Overview");
+
+  await cluster.kill(cluster.nodes[1].process);
+  await shows(banner, /may be stale/);
+  await shows(status, /Unavailable/);
+  await shows(card(tab, "Fault tolerance"), /No quorum/);
+
+  await cluster.kill(cluster.nodes[0].process);
+  await shows(banner, /Cannot reach node1\. The last update was at/);
+  await shows(status, /Unknown/);
+
+  cluster.nodes.forEach((node) => cluster.serve(node));
+  await lists(members, "State", ["Serving", "Serving", "Serving"]);
+  await shows(banner, /^$/);
+});

@@ -1,0 +1,96 @@
+// The pages about activity, and what holds for every page.
+
+import assert from "node:assert/strict";
+import { card, click, open, PAGES, suite } from "./support/browser.js";
+import { assertUsable, lists, shows } from "./support/checks.js";
+import { eventually } from "./support/cluster.js";
+import { lockWait } from "./support/synthetic.js";
+import { populate, startLoad } from "./support/workload.js";
+
+const { cluster, check } = suite(async (cluster) => {
+  await cluster.start(1);
+  await populate(cluster);
+  startLoad(cluster, 20);
+});
+
+check("the charts, hot prefixes and clients show the load", async (tab) => {
+  await open(tab, "overview");
+  await card(tab, "Members").getByText("node1").selectText();
+  await card(tab, "Requests").locator(".chart .series-0[d*=L]").waitFor({ state: "attached" });
+  await shows(card(tab, "Requests"), /Reads\s+[1-9]/);
+  await shows(card(tab, "Latency"), /Write p99\s+[\d.]+ m?s/);
+  assert.equal(await tab.evaluate(() => String(getSelection())), "node1", "the selection survives updates");
+  await click(tab, "Hot prefixes");
+  await shows(card(tab, "Prefixes"), /^\/orders\/\S+\s+[1-9].*^\/config\//ms);
+  await click(tab, "Clients");
+  await shows(card(tab, "Busiest clients"), /127\.0\.0\.1\s+[1-9]/);
+});
+
+check("a lock shows its holder and waiter, and a key links to its lease", async (tab) => {
+  await open(tab, "leases");
+  await shows(card(tab, "Locks and elections"), /\/locks\/deploy\/?(\s+[0-9a-f]+){3}/);
+  await click(tab, "/services/checkout/1");
+  await tab.locator(".figures a.data").click();
+  await lists(card(tab, "Leases"), "TTL", ["1 h 0 min"]);
+});
+
+check("a job shows its progress", async (tab) => {
+  await open(tab, "jobs");
+  await shows(card(tab, "All jobs"), /rollout\s+0% · 0 of 4\s+Running/);
+  cluster.spawn("job", "work", "rollout", "--", "cat");
+  await shows(card(tab, "All jobs"), /rollout\s+100% · 4 of 4\s+Succeeded/);
+});
+
+check("transactions show who waits for whom", async (tab) => {
+  await open(tab, "transactions");
+  await shows(card(tab, "Open transactions"), /No open transactions/);
+  await tab.route("**/api/transactions", (route) => route.fulfill({ json: lockWait() }));
+  await shows(card(tab, "Who waits for whom"), /waiter\s+holder\s+3/);
+});
+
+check("only the current page of a visible tab polls", async (tab) => {
+  await tab.clock.install();
+  await open(tab, "jobs");
+  await click(tab, "Clients");
+  await card(tab, "Busiest clients").waitFor();
+  await tab.evaluate(`{
+    Object.defineProperty(document, "hidden", { value: true, configurable: true });
+    const original = fetch;
+    window.sent = [];
+    window.fetch = (url, options) => (sent.push(url), original(url, options));
+  }`);
+  await tab.clock.runFor(60_000);
+  assert.deepEqual(await tab.evaluate("sent"), []);
+  await tab.evaluate(`delete document.hidden; document.dispatchEvent(new Event("visibilitychange"))`);
+  await eventually(async () =>
+    assert.deepEqual(new Set(await tab.evaluate("sent")), new Set(["api/overview", "api/top"])),
+  );
+});
+
+check("the menu of a phone navigates, and the chosen theme is remembered", async (tab) => {
+  await tab.setViewportSize({ width: 360, height: 800 });
+  await open(tab, "overview");
+  for (const name of ["Menu", "Theme: system", "Theme: light", "Jobs"]) await click(tab, name);
+  await tab.getByRole("navigation").waitFor({ state: "hidden" });
+  await tab.reload();
+  await card(tab, "All jobs").waitFor();
+  assert.equal(await tab.evaluate(() => getComputedStyle(document.body).colorScheme), "dark");
+});
+
+check("every page is accessible and fits a phone", async (tab) => {
+  await tab.route("**/api/transactions", (route) => route.fulfill({ json: lockWait() }));
+  for (const page of PAGES) {
+    await open(tab, page);
+    await assertUsable(tab);
+  }
+});
+
+check("planted low contrast, overflow and a request outside the console are found", async (tab, problems) => {
+  await open(tab, "jobs");
+  await tab.locator("h1").evaluate((title) => (title.style.cssText = "color: #333"));
+  await tab.locator("h2").evaluate((title) => (title.style.cssText = "min-width: 500px"));
+  await assert.rejects(assertUsable(tab), /color-contrast.*overflow/s);
+  await tab.evaluate(async () => (await fetch("/version")).text());
+  await eventually(async () => assert.deepEqual(problems, [`requested ${cluster.url}/version`]));
+  problems.length = 0;
+});

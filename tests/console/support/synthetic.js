@@ -1,0 +1,105 @@
+// Responses for states that a test cannot afford, or cannot make last.
+
+const MIB = 1 << 20;
+
+/** @param {number} index The IDs would collide as floating-point numbers. */
+const idOf = (index) => (0xffffffffffffff00n + BigInt(index % 50)).toString(16);
+
+/**
+ * 50 nodes and 256 partitions. node48 is unreachable, partition 2 lags on node04, and partition 10 moves.
+ * @returns {Overview}
+ */
+export function largeOverview() {
+  /** @type {Partition[]} */
+  const partitions = Array.from({ length: 256 }, (_, number) => {
+    const holders = [0, 1, 2].map((offset) => idOf(number + offset));
+    const reachable = holders.filter((node) => node !== idOf(47));
+    const replicas = holders.map((node) => {
+      const lagging = number === 2 && node === idOf(3);
+      return { node, voter: true, lagging, lag_entries: lagging ? 12_000 : 0 };
+    });
+    return {
+      number,
+      health: reachable.length < 3 ? "under_replicated" : "healthy",
+      leader: reachable[0],
+      bytes: 400 * MIB,
+      replicas,
+    };
+  });
+  return {
+    unix_ms: Date.now(),
+    stale: false,
+    availability: "at_risk",
+    reason: null,
+    failures_tolerated: 0,
+    voters: 5,
+    voters_reachable: 5,
+    leader: idOf(0),
+    term: 7,
+    revision: "9007199254740993",
+    standby: false,
+    managed: true,
+    replication_factor: "3",
+    load: null,
+    findings: [{ severity: "warning", text: "node48 is unreachable: start it, or run `sinew node remove node48`" }],
+    nodes: Array.from({ length: 50 }, (_, index) => member(index, partitions)),
+    partitions,
+    moves: [
+      { partition: 10, from: idOf(11), to: idOf(1), running: true, bytes_done: 100 * MIB, bytes_left: 300 * MIB },
+    ],
+    growth: null,
+  };
+}
+
+/** @returns {Responses["transactions"]} */
+export function lockWait() {
+  const common = {
+    coordinator: idOf(0),
+    protocol: "parallel",
+    attempts: 1,
+    waits_for: [],
+    blocks: [],
+    blocked_writes: 0,
+  };
+  return {
+    silent: [],
+    transactions: [
+      {
+        ...common,
+        id: "holder",
+        age_ms: 2400,
+        blocks: ["waiter"],
+        parts: [{ partition: 3, state: "prepared", waits_for: [] }],
+      },
+      {
+        ...common,
+        id: "waiter",
+        age_ms: 900,
+        waits_for: ["holder"],
+        parts: [{ partition: 3, state: "unknown", waits_for: ["holder"] }],
+      },
+    ],
+  };
+}
+
+/** @type {(index: number, partitions: Partition[]) => Member} */
+function member(index, partitions) {
+  const id = idOf(index);
+  const replicas = partitions.filter((partition) => partition.replicas.some(({ node }) => node === id)).length;
+  return {
+    id,
+    name: `node${String(index + 1).padStart(2, "0")}`,
+    zone: `zone-${"abcde"[index % 5]}`,
+    state: "serving",
+    role: index === 0 ? "leader" : index < 5 ? "voter" : "non_voter",
+    reachable: index !== 47,
+    replicas,
+    leaders: partitions.filter(({ leader }) => leader === id).length,
+    client_urls: [],
+    lag_entries: 0,
+    lagging: false,
+    bytes: replicas * 400 * MIB,
+    quota_bytes: 16_384 * MIB,
+    requests_per_second: 0,
+  };
+}
