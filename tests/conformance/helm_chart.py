@@ -104,8 +104,10 @@ def scale(release: Release) -> None:
         same("the pods after scaling", pods, release.pods)
         same("their restarts", [[], [], []], [pod.exit_codes for pod in pods.values()])
     with step("3 to 5 with kubectl, retained volumes and pod 0 down", release):
-        release.stop(0)
-        release.start(3, 4)
+        release.stop(0, 1, 2)
+        release.start(3)
+        wait_for("a start without news of the removal", lambda: release.pods[3].probe("liveness"))
+        release.start(1, 2, 4)
         release.wait_until_ready()
         release.scale(5)
         second = release.settle()

@@ -25,7 +25,7 @@ use crate::peer::survey::{self, Request, Response, Standing};
 use crate::shared::certificates::Certificates;
 use decision::{Decision, Plan, Responses};
 
-pub(super) use retired::delete_drained;
+pub(super) use retired::{delete_drained, record_instance_when_ready};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -57,7 +57,6 @@ async fn prepare(
     if let Some(identity) = DataDir::identity_of(data_dir)? {
         let _lock = DataDir::lock(data_dir)?;
         if !is_removed(config, certificates, &identity).await {
-            retired::record_instance(data_dir, instance)?;
             return Ok(None);
         }
         retired::set_aside(data_dir, &identity, instance)?;

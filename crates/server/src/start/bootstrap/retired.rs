@@ -5,15 +5,18 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base::{Fault, GroupId};
 use storage::disk::{Disk as _, SyncMode, io_fault, read_file, replace_file, sync_name};
 use storage::{DataDir, Identity, OsDisk, ReserveFile};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
-use crate::config::INSTANCE_ID_BYTES_MAX;
+use crate::config::{ClusterState, Config, INSTANCE_ID_BYTES_MAX};
+use crate::shared::readiness::Readiness;
 
-/// The file with the `--instance-id` of the latest start. A directory with only hidden files counts as empty.
+/// The file with the `--instance-id` that was last a member. A directory with only hidden files counts as empty.
 const INSTANCE: &str = ".instance";
 const INFIX: &str = ".removed-";
 
@@ -25,6 +28,19 @@ pub(super) fn record_instance(data_dir: &Path, instance: Option<&str>) -> Result
             replace_file(&OsDisk::new(data_dir, SyncMode::Durable), "", INSTANCE, instance.as_bytes())
         }
         _ => Ok(()),
+    }
+}
+
+/// Records the instance once the leader has confirmed its membership. Before that, it may be a new instance on the
+/// volume of a removed member, whose survey reached nobody, and it must be able to join after its next start.
+pub(crate) async fn record_instance_when_ready(config: Arc<Config>, mut readiness: watch::Receiver<Readiness>) {
+    let ClusterState::Auto { instance } = config.initial_cluster_state.clone() else { return };
+    if readiness.wait_for(|readiness| readiness.is_reached()).await.is_ok() {
+        tokio::task::spawn_blocking(move || {
+            if let Err(fault) = record_instance(&config.data_dir, instance.as_deref()) {
+                warn!(%fault, "cannot record --instance-id; if this member is removed, a restart adds it again");
+            }
+        });
     }
 }
 
