@@ -27,7 +27,7 @@ use crate::quote::printable;
 use crate::streams::Streams;
 pub use listing::Listing;
 use listing::{describe_settings, settings_json, summarize};
-use wait::{Goal, wait};
+use wait::{Goal, client_of_all, wait};
 
 /// Arguments of `node`.
 #[derive(Debug, Args)]
@@ -225,6 +225,7 @@ async fn remove(
     let client = Client::new(settings);
     // This comes first, because the endpoint may be a node that is removed.
     let before = Listing::fetch(&client).await.map_err(advise)?;
+    let client = if nodes.len() > 1 { client_of_all(&before, settings) } else { client };
     let mut recorded = Vec::new();
     for node in nodes {
         let request = RemoveNodeRequest { node, dry_run: flags.dry_run, r#unsafe: is_unsafe };

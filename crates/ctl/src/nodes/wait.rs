@@ -110,10 +110,7 @@ pub(super) async fn wait(
     settings: &Settings,
     err: &mut dyn Write,
 ) -> Result<Listing, Failure> {
-    let mut settings = settings.clone();
-    let reachable = known.response.nodes.iter().filter(|node| node.reachable);
-    settings.endpoints.extend(reachable.filter_map(|node| node.client_urls.first().cloned()));
-    let client = Client::new(&settings);
+    let client = client_of_all(known, settings);
     let display = Display { bar: progress_bar(STEPS, "[{bar:20}] {percent:>3}%  {wide_msg}"), err, printed: None };
     tokio::select! {
         // The handlers must be installed before the first line appears.
@@ -123,6 +120,14 @@ pub(super) async fn wait(
     }
     writeln!(err, "stopped waiting; {CONTINUES}")?;
     Err(Failure::Exit(EXIT_INTERRUPTED))
+}
+
+/// A client that also uses the other reachable nodes, because its endpoint may be removed.
+pub(super) fn client_of_all(known: &Listing, settings: &Settings) -> Client {
+    let mut settings = settings.clone();
+    let reachable = known.response.nodes.iter().filter(|node| node.reachable);
+    settings.endpoints.extend(reachable.filter_map(|node| node.client_urls.first().cloned()));
+    Client::new(&settings)
 }
 
 async fn poll(goal: Goal, version: u64, client: &Client, mut display: Display<'_>) -> Result<Listing, Failure> {
