@@ -25,6 +25,7 @@ mod command_line;
 mod connections;
 mod consensus;
 mod consistency;
+mod console;
 mod crash;
 mod disk;
 mod edge;

@@ -1,8 +1,9 @@
 //! What the command-line tools share: connections to a cluster (endpoints, TLS, authentication), their flags, the
-//! error type [`Failure`], and process-level helpers.
+//! error type [`Failure`], process-level helpers, and the [`assessment`] of a cluster's availability.
 //!
 //! Invariant: it does not depend on `server`, so the tools compile in parallel with it.
 
+pub mod assessment;
 pub mod client;
 mod failure;
 mod fan_out;

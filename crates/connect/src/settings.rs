@@ -45,23 +45,30 @@ pub struct Globals {
     user: IdentityArgs,
     #[command(flatten)]
     tls: TlsArgs,
-    #[arg(long, short = 'd', global = true, hide = true)]
+    /// Refused; list the endpoints with --endpoints
+    #[arg(long, short = 'd', global = true, hide = true, value_name = "NAME")]
     discovery_srv: Option<String>,
-    #[arg(long, global = true, hide = true)]
+    /// Refused; list the endpoints with --endpoints
+    #[arg(long, global = true, hide = true, value_name = "NAME")]
     discovery_srv_name: Option<String>,
-    // Accepted for compatibility and ignored: they apply only to discovery or to the Go client.
+    /// Accepted for compatibility with etcdctl, and ignored
     #[arg(long, global = true, hide = true, num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = go_bool)]
     insecure_discovery: Option<bool>,
+    /// Accepted for compatibility with etcdctl, and ignored
     #[arg(long, global = true, hide = true)]
     debug: bool,
-    #[arg(long, global = true, hide = true, value_parser = go_duration)]
+    /// Accepted for compatibility with etcdctl, and ignored
+    #[arg(long, global = true, hide = true, value_parser = go_duration, value_name = "DURATION")]
     keepalive_time: Option<Duration>,
-    #[arg(long, global = true, hide = true, value_parser = go_duration)]
+    /// Accepted for compatibility with etcdctl, and ignored
+    #[arg(long, global = true, hide = true, value_parser = go_duration, value_name = "DURATION")]
     keepalive_timeout: Option<Duration>,
-    #[arg(long, global = true, hide = true)]
+    /// Accepted for compatibility with etcdctl, and ignored
+    #[arg(long, global = true, hide = true, value_name = "BYTES")]
     max_request_bytes: Option<usize>,
-    #[arg(long, global = true, hide = true)]
+    /// Maximum size of a response, in bytes [default: 2 GiB]
+    #[arg(long, global = true, hide = true, value_name = "BYTES")]
     max_recv_bytes: Option<usize>,
 }
 

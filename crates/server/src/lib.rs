@@ -5,6 +5,7 @@
 //! | [`edge`] | an edge: a copy of a prefix without a node, behind the same client port |
 //! | [`start`] | starts and stops all threads; determines this member's identity; restores snapshots |
 //! | [`client_port`] | accepts client connections; decodes calls and encodes responses |
+//! | [`console`] | the web console: its files, and the read-only requests of its pages |
 //! | [`gateway`] | the JSON gateway: transcodes HTTP and WebSocket requests to gRPC calls |
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
 //! | [`jobs`] | the `Jobs` service: assigns tasks to workers, and does the housekeeping of jobs |
@@ -31,6 +32,7 @@ mod background;
 mod client_port;
 mod clock;
 pub mod config;
+mod console;
 mod edge;
 mod errors;
 #[cfg(test)]
@@ -55,6 +57,7 @@ pub use config::{
     HttpConfig, InitialMember, Listen, PRIVATE_SOCKET_MODE, SLOW_REQUEST, TlsMode, WebOrigin,
 };
 pub use edge::{Edge, EdgeConfig};
+pub use metrics::samples::MetricSamples;
 pub use shared::peer_url::same_peer_urls;
 pub use shared::readiness::Readiness;
 pub use start::export::{Exported, export_to_etcd};

@@ -2,21 +2,17 @@
 //!
 //! It reports availability, the number of further failures tolerated, the leader, lagging members and problems. The
 //! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`, `Nodes.Availability`) and from one
-//! linearizable read, so availability is observed and not inferred.
+//! linearizable read, so availability is observed and not inferred. [`Assessment`] draws the conclusions.
 //!
 //! Scripts match the labels and the lines of the report, in text and in JSON, so their wording must not change.
 
-mod alarms;
-
-use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
-use api::sinew::v1::node::State;
-use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{AdviseRequest, AdviseResponse, ImportStatusRequest};
 use bytes::Bytes;
+use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
@@ -25,10 +21,6 @@ use tokio::time::Instant;
 use crate::nodes::{Listing, growth};
 use crate::print::{Object, bytes, duration, grid, list};
 use crate::quote::printable;
-use alarms::Alarm;
-
-/// A member that is more entries behind than this is lagging. A healthy one is within a few batches.
-const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// Queries the cluster and prints its status.
 ///
@@ -42,7 +34,11 @@ pub(crate) async fn run(settings: &Settings, out: &mut dyn Write) -> Result<(), 
             return Err(Failure::Usage("status supports only -w simple, table or json".to_owned()));
         }
     };
-    let report = Report::gather(settings).await?;
+    let mut report = Report::gather(settings).await?;
+    // The read has waited for an election, so the statuses of the members are out of date.
+    if report.read.is_ok() && report.assessment().leader().is_none() {
+        report = Report::gather(settings).await?;
+    }
     out.write_all(text(&report).as_bytes())?;
     out.flush()?;
     if report.is_available() { Ok(()) } else { Err(Failure::Silent) }
@@ -124,24 +120,20 @@ impl Report {
 
     /// Whether requests succeed, writes included. For a standby, these are the writes of its import.
     fn is_available(&self) -> bool {
-        self.read.is_ok() && !self.refuses_writes() && self.leaderless_partitions().is_none()
+        matches!(self.assessment().availability(), Availability::Available | Availability::AtRisk)
     }
 
-    /// The report of leaderless partitions, if all members have one. A single member may just be out of date.
-    fn leaderless_partitions(&self) -> Option<&str> {
-        let is_leaderless = |error: &&String| ServerError::parse(error) == Some(ServerError::PartitionsWithoutLeader);
-        let mut reports = self.statuses().map(|status| status.errors.iter().find(is_leaderless));
-        let first = reports.next()??;
-        reports.all(|report| report.is_some()).then_some(first)
-    }
-
-    fn alarms(&self) -> BTreeSet<Alarm> {
-        alarms::sort(self.statuses().flat_map(|status| &status.errors)).0
-    }
-
-    /// Whether writes that need space are refused.
-    fn refuses_writes(&self) -> bool {
-        self.alarms().iter().any(|alarm| matches!(alarm, Alarm::NoSpace(_)))
+    fn assessment(&self) -> Assessment<'_> {
+        let members = self.members.iter().map(|entry| Observed {
+            id: entry.member.id,
+            is_learner: entry.member.is_learner,
+            status: entry.status.as_ref().ok(),
+        });
+        Assessment {
+            members: members.collect(),
+            placement: self.listing().map(|listing| &listing.response),
+            read_failure: self.read.as_ref().err().map(String::as_str),
+        }
     }
 
     fn listing(&self) -> Option<&Listing> {
@@ -158,69 +150,12 @@ impl Report {
         self.listing().filter(|listing| listing.settings().managed || listing.response.partitions.len() > 1)
     }
 
-    /// The voters of group 0.
-    fn voter_ids(&self) -> Vec<u64> {
-        match self.managed() {
-            Some(listing) => listing.voters().collect(),
-            None => self.members.iter().filter(|entry| !entry.member.is_learner).map(|entry| entry.member.id).collect(),
-        }
-    }
-
-    /// The voters of group 0, followed by those of each partition that has its own.
-    fn groups(&self) -> Vec<Vec<u64>> {
-        let partitions = self.managed().into_iter().flat_map(|listing| &listing.response.partitions);
-        std::iter::once(self.voter_ids()).chain(partitions.map(|partition| partition.voters.clone())).collect()
-    }
-
-    fn count_alive(&self, ids: &[u64]) -> usize {
-        self.members.iter().filter(|entry| ids.contains(&entry.member.id) && entry.status.is_ok()).count()
-    }
-
     fn voters(&self) -> usize {
-        self.voter_ids().len()
+        self.assessment().voters().len()
     }
 
-    fn voters_alive(&self) -> usize {
-        self.count_alive(&self.voter_ids())
-    }
-
-    /// How many more voters may fail before the cluster or one of its partitions stops.
     fn failures_left(&self) -> usize {
-        let spare = |voters: &Vec<u64>| self.count_alive(voters).saturating_sub(voters.len() / 2 + 1);
-        self.groups().iter().map(spare).min().unwrap_or(0)
-    }
-
-    /// The number of partitions without a majority and of all partitions, if the other partitions still serve.
-    fn partly_lost(&self) -> Option<(usize, usize)> {
-        let listing = self.managed()?;
-        let (lost, all) = (listing.partitions_with(Health::Unavailable).len(), listing.response.partitions.len());
-        (0 < lost && lost < all && self.voters_alive() > self.voters() / 2).then_some((lost, all))
-    }
-
-    fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
-        self.members.iter().filter_map(|entry| entry.status.as_ref().ok())
-    }
-
-    /// The leader according to the members with the highest term.
-    fn leader(&self) -> Option<u64> {
-        let newest = self.statuses().map(|status| status.raft_term).max()?;
-        self.statuses()
-            .filter(|status| status.raft_term == newest)
-            .map(|status| status.leader)
-            .find(|leader| *leader != 0)
-    }
-
-    fn revision(&self) -> i64 {
-        self.statuses().filter_map(|status| status.header).map(|header| header.revision).max().unwrap_or(0)
-    }
-
-    /// The highest commit index of any member.
-    fn head(&self) -> u64 {
-        self.statuses().map(|status| status.raft_index).max().unwrap_or(0)
-    }
-
-    fn lag(&self, status: &StatusResponse) -> u64 {
-        self.head().saturating_sub(status.raft_applied_index)
+        self.assessment().failures_left()
     }
 
     fn name(&self, id: u64) -> String {
@@ -233,7 +168,7 @@ impl Report {
         let mut lines = Vec::new();
         for entry in &self.members {
             let Ok(status) = &entry.status else { continue };
-            let (name, lag) = (self.name(entry.member.id), self.lag(status));
+            let (name, lag) = (self.name(entry.member.id), self.assessment().lag(status));
             if entry.member.is_learner {
                 lines.push(format!("{name} is a learner, {lag} entries behind"));
             } else if lag > LAG_ENTRIES_MAX {
@@ -253,9 +188,8 @@ impl Report {
                 Err(reason) if reason.is_rejection() => {
                     lines.push(format!("{name} runs, and does not tell how it is: {reason}"));
                 }
-                Err(reason) => {
-                    lines.push(format!("{name} does not answer: {reason}; {}", self.remedy(entry.member.id)))
-                }
+                Err(reason) => lines
+                    .push(format!("{name} does not answer: {reason}; {}", self.assessment().remedy(entry.member.id))),
                 Ok(status) => {
                     let (_, others) = alarms::sort(status.errors.iter());
                     lines.extend(others.iter().map(|error| match ServerError::parse(error) {
@@ -274,47 +208,31 @@ impl Report {
         if let (Ok(_), Err(reason)) = (&self.read, &self.import_cursor) {
             lines.push(format!("cannot determine whether the cluster is a standby: {reason}"));
         }
-        lines.extend(self.alarms().into_iter().map(|alarm| {
+        lines.extend(self.assessment().alarms().into_iter().map(|alarm| {
             let entry = self.members.iter().find(|entry| entry.member.id == alarm.member());
             alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
         }));
         lines
     }
 
-    /// What to do about a member that does not respond.
-    fn remedy(&self, id: u64) -> String {
-        let node = self.managed().and_then(|listing| listing.node(id));
-        let is_replaced = node.is_some_and(|node| match node.state() {
-            State::Drained => true,
-            State::Dead => node.replicas == 0,
-            State::Serving | State::Joining | State::Learner | State::Draining | State::Leaving => false,
-        });
-        match is_replaced {
-            true => format!("its replicas are on other nodes now: start it, or run `sinew node remove {id:x}`"),
-            false => "start it, or replace it if its data is lost".to_owned(),
-        }
-    }
-
     /// The availability line. "yes" means that no action is needed.
     fn availability(&self) -> String {
-        let (alive, voters) = (self.voters_alive(), self.voters());
+        let (alive, voters) = (self.assessment().voters_alive(), self.voters());
         let voters_up = format!("{alive} of {voters} voters answer");
-        let lacks_a_voter = self.groups().iter().any(|voters| self.count_alive(voters) < voters.len());
-        match &self.read {
-            Err(_) if let Some((lost, all)) = self.partly_lost() => {
+        match self.assessment().availability() {
+            Availability::PartlyLost { lost, all } => {
                 format!("IN PARTS, {voters_up}; no majority in {lost} of {all} partitions")
             }
-            Err(reason) => format!("NO, {voters_up}; {reason}"),
-            Ok(_) if self.refuses_writes() => {
+            Availability::Unavailable(reason) => format!("NO, {voters_up}; {reason}"),
+            Availability::ReadOnly => {
                 format!("FOR READS ONLY, {voters_up}; writes that need space are refused, see below")
             }
-            Ok(_) if let Some(partitions) = self.leaderless_partitions() => {
-                format!("IN PARTS, {voters_up}; {partitions}")
+            Availability::Leaderless(partitions) => format!("IN PARTS, {voters_up}; {partitions}"),
+            Availability::AtRisk => format!("AT RISK, {voters_up}; requests succeed until the next member fails"),
+            Availability::Available => {
+                let took = self.read.as_ref().expect("a cluster is available only if the read has succeeded");
+                format!("yes, {voters_up}; a read through the quorum took {}", duration(*took))
             }
-            Ok(_) if lacks_a_voter && self.failures_left() == 0 => {
-                format!("AT RISK, {voters_up}; requests succeed until the next member fails")
-            }
-            Ok(took) => format!("yes, {voters_up}; a read through the quorum took {}", duration(*took)),
         }
     }
 
@@ -330,13 +248,13 @@ impl Report {
             (true, 1) => "1 member".to_owned(),
             (true, count) => format!("{count} members"),
         };
-        let leader = self.leader().map_or_else(|| "nobody".to_owned(), |leader| self.name(leader));
-        let term = self.statuses().map(|status| status.raft_term).max().unwrap_or(0);
+        let leader = self.assessment().leader().map_or_else(|| "nobody".to_owned(), |leader| self.name(leader));
+        let term = self.assessment().term();
         let mut text = format!(
             "Cluster         {:x}\nAvailable       {available}\nCan still lose  {left}\n\
              Leader          {leader}, term {term}\nRevision        {}\n",
             self.cluster,
-            self.revision()
+            self.assessment().revision()
         );
         if let Ok(Some(cursor)) = self.import_cursor {
             text.push_str(&format!(
@@ -385,13 +303,13 @@ impl Report {
                 bytes(status.db_size.try_into().unwrap_or(0)),
                 bytes(status.db_size_in_use.try_into().unwrap_or(0)),
                 status.raft_applied_index.to_string(),
-                self.lag(status).to_string(),
+                self.assessment().lag(status).to_string(),
             ]),
             Err(_) => row.extend(std::iter::repeat_n("-".to_owned(), 5)),
         }
         row.push(entry.url.clone());
         if let Some(listing) = self.shown_placement() {
-            row.push(if self.voter_ids().contains(&entry.member.id) { "yes" } else { "no" }.to_owned());
+            row.push(if self.assessment().voters().contains(&entry.member.id) { "yes" } else { "no" }.to_owned());
             row.push(listing.node(entry.member.id).map_or_else(|| "-".to_owned(), |node| node.replicas.to_string()));
         }
         row
@@ -402,7 +320,7 @@ impl Report {
             "silent"
         } else if entry.member.is_learner {
             "learner"
-        } else if self.leader() == Some(entry.member.id) {
+        } else if self.assessment().leader() == Some(entry.member.id) {
             "leader"
         } else {
             "follower"
@@ -417,17 +335,19 @@ impl Report {
         let mut object = Object::new();
         object.always_text("cluster_id", &format!("{:x}", self.cluster));
         object.raw("available", Some(self.is_available().to_string()));
-        object.raw("refuses_writes", Some(self.refuses_writes().to_string()));
+        object.raw("refuses_writes", Some(self.assessment().refuses_writes().to_string()));
         match &self.read {
             Ok(took) => object.raw("read_microseconds", Some(took.as_micros().to_string())),
             Err(reason) => object.always_text("unavailable_because", reason),
         }
         object.raw("voters", Some(self.voters().to_string()));
-        object.raw("voters_answering", Some(self.voters_alive().to_string()));
-        let left = if self.read.is_ok() { self.failures_left() } else { 0 };
-        object.raw("failures_left", Some(left.to_string()));
-        object.raw("leader", Some(self.leader().map_or("null".to_owned(), |leader| format!("\"{leader:x}\""))));
-        object.raw("revision", Some(self.revision().to_string()));
+        object.raw("voters_answering", Some(self.assessment().voters_alive().to_string()));
+        object.raw("failures_left", Some(self.failures_left().to_string()));
+        object.raw(
+            "leader",
+            Some(self.assessment().leader().map_or("null".to_owned(), |leader| format!("\"{leader:x}\""))),
+        );
+        object.raw("revision", Some(self.assessment().revision().to_string()));
         if let Ok(cursor) = self.import_cursor {
             object.raw("standby", Some(cursor.is_some().to_string()));
             object.raw("import_cursor", cursor.map(|cursor| cursor.to_string()));
@@ -455,7 +375,7 @@ impl Report {
         object.always_text("name", &entry.member.name);
         object.always_text("endpoint", &entry.url);
         object.always_text("role", self.role(entry));
-        object.raw("voter", Some(self.voter_ids().contains(&entry.member.id).to_string()));
+        object.raw("voter", Some(self.assessment().voters().contains(&entry.member.id).to_string()));
         let node = self.listing().and_then(|listing| listing.node(entry.member.id));
         object.raw("replicas", node.map(|node| node.replicas.to_string()));
         if let Ok(status) = &entry.status {
@@ -464,7 +384,7 @@ impl Report {
             object.raw("db_size_in_use_bytes", Some(status.db_size_in_use.to_string()));
             object.raw("term", Some(status.raft_term.to_string()));
             object.raw("applied_index", Some(status.raft_applied_index.to_string()));
-            object.raw("lag_entries", Some(self.lag(status).to_string()));
+            object.raw("lag_entries", Some(self.assessment().lag(status).to_string()));
         }
         object.finish()
     }
@@ -498,6 +418,8 @@ fn with_advice(failure: Failure) -> Failure {
 #[cfg(test)]
 mod tests {
     use api::etcdserverpb::ResponseHeader;
+    use api::sinew::v1::node::State;
+    use api::sinew::v1::partition_placement::Health;
 
     use super::*;
 
@@ -582,6 +504,16 @@ Trouble         none
         report.read = Err("context deadline exceeded".to_owned());
         assert_eq!(report.availability(), "IN PARTS, 3 of 3 voters answer; no majority in 1 of 2 partitions");
         assert!(report.problems()[1].starts_with("partition 2: no majority") && !report.is_available());
+    }
+
+    #[test]
+    fn a_successful_read_does_not_hide_partitions_without_a_majority() {
+        let mut report = managed(4, &[&[4], &[4]]);
+        for (partition, expected) in [(0, "IN PARTS, 3 of 3"), (1, "NO, 3 of 3")] {
+            let listing = report.placement.as_mut().ok().and_then(Option::as_mut).expect("a listing");
+            listing.response.partitions[partition].set_health(Health::Unavailable);
+            assert!(report.availability().starts_with(expected) && !report.is_available(), "{}", report.availability());
+        }
     }
 
     #[test]

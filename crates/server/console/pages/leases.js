@@ -10,12 +10,21 @@ import { load } from "../core/resource.js";
 import { href } from "../core/route.js";
 
 const INTERVAL_MS = 10_000;
+/** The member reads all leases, and all keys of those shown. Beyond this many, the page is not refreshed. */
+const POLLED_ROWS_MAX = 10_000;
 const PERMISSION = "It needs read permission for every key of these leases. The page of a key links to its own lease.";
 
 /** @type {Page} */
 export function leasesPage({ params, signal }) {
   const { id, from } = Object.fromEntries(params);
-  const listed = load("leases", { id, from }, { signal, intervalMs: INTERVAL_MS });
+  const polling = new AbortController();
+  /** @param {Resource<Responses["leases"]>} result */
+  const onResult = ({ data }) => {
+    const rows = data?.leases.reduce((sum, lease) => sum + lease.key_count, data.count) ?? 0;
+    if (rows > POLLED_ROWS_MAX) polling.abort();
+  };
+  const options = { signal: AbortSignal.any([signal, polling.signal]), intervalMs: INTERVAL_MS, onResult };
+  const listed = load("leases", { id, from }, options);
   const none = id
     ? empty("This lease does not exist", "It has expired or was revoked.")
     : empty("No leases", "Create one with `sinew lease grant 60`.");
@@ -33,6 +42,7 @@ export function leasesPage({ params, signal }) {
 
   return () => [
     id && notice("info", "This page shows one lease. ", h("a", { href: href("leases") }, "Show all leases")),
+    polling.signal.aborted && notice("info", "There are too many leases or keys for live updates. Reload the page."),
     loaded(listed, cards, PERMISSION),
   ];
 }

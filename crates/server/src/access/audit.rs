@@ -9,6 +9,7 @@
 //! Invariant: each authorization decision is one line of JSON, whatever bytes names and keys contain; a call that
 //! accesses the store several times, such as `Lock`, has several. Values and passwords are never logged. A dedicated
 //! thread writes the lines. If the disk is too slow, lines are dropped and the next one reports how many.
+//! Polls of the console are the exception: while they are allowed, they are logged once a minute.
 
 use std::fmt;
 use std::io::Write;

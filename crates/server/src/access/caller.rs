@@ -24,6 +24,10 @@ pub(crate) struct Origin {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FromMember;
 
+/// Request extension that marks a poll of the console which the audit log has recorded recently.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Repeated;
+
 /// The credentials and origin of a call.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Caller {
@@ -31,6 +35,8 @@ pub(crate) struct Caller {
     pub(crate) token: Option<Arc<str>>,
     pub(crate) certificate: Option<Arc<str>>,
     pub(crate) origin: Option<Origin>,
+    /// Whether the call is [`Repeated`], so that only a refusal is logged.
+    pub(crate) is_repeated: bool,
     /// The token's identity when it was first accepted. A stream may outlive its token.
     pub(crate) authenticated: OnceLock<Identity>,
 }
@@ -56,6 +62,7 @@ impl Caller {
             token,
             certificate: certificate.map(|CertificateName(name)| Arc::clone(name)).filter(|name| !name.is_empty()),
             origin: extensions.get::<Origin>().cloned(),
+            is_repeated: extensions.get::<Repeated>().is_some(),
             authenticated: OnceLock::new(),
         }
     }

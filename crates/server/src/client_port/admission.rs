@@ -14,10 +14,11 @@ use http_body_util::Full;
 use tracing::warn;
 
 use crate::config::{GatewayUrls, HttpConfig};
-use crate::gateway;
 use crate::http::{Cors, Guard, Refusal};
 use crate::shared::port::Port;
+use crate::{console, gateway};
 
+const CONSOLE_DISABLED: &str = "the console is disabled on this member (--enable-console=false)";
 const GATEWAY_DISABLED: &str = "the JSON gateway is disabled on this member (--enable-grpc-gateway=false)";
 const GATEWAY_ELSEWHERE: &str = "this member serves the JSON gateway only at its --listen-client-http-urls";
 const GRPC_ELSEWHERE: &str = "this URL serves only health, metrics and JSON; for gRPC, use one of --listen-client-urls";
@@ -38,6 +39,7 @@ pub(crate) struct Admission {
     guard: Guard,
     /// Why the gateway is not served here, if it is not.
     gateway_refusal: Option<&'static str>,
+    has_console: bool,
 }
 
 /// The other end of a connection.
@@ -62,7 +64,7 @@ impl Admission {
             (GatewayUrls::HttpOnly, Role::Clients) => Some(GATEWAY_ELSEWHERE),
             (GatewayUrls::None, _) => Some(GATEWAY_DISABLED),
         };
-        Self { port, role, guard: Guard::new(config, advertised_urls), gateway_refusal }
+        Self { port, role, guard: Guard::new(config, advertised_urls), gateway_refusal, has_console: config.console }
     }
 
     pub(super) fn check<B>(&self, request: &Request<B>, sender: Sender) -> Verdict {
@@ -70,7 +72,13 @@ impl Admission {
         // A browser sends this content type to another origin only after a preflight, which the guard checks. Proxies
         // for gRPC-Web forward the `Origin` of pages that they have checked themselves.
         let is_grpc = request.version() == Version::HTTP_2 && super::dispatch::is_grpc(request);
-        let checked = if is_grpc { Ok(Cors::default()) } else { self.guard.check(request, sender.uses_tls) };
+        let checked = if console::is_path(request.uri().path()) {
+            self.guard.check_console(request, sender.uses_tls).map(|()| Cors::default())
+        } else if is_grpc {
+            Ok(Cors::default())
+        } else {
+            self.guard.check(request, sender.uses_tls)
+        };
         let cors = match checked {
             Ok(cors) => cors,
             Err(refusal) => {
@@ -100,6 +108,9 @@ impl Admission {
     fn misplaced<B>(&self, request: &Request<B>) -> Option<&'static str> {
         if gateway::is_path(request.uri().path()) {
             return self.gateway_refusal;
+        }
+        if console::is_path(request.uri().path()) {
+            return (!self.has_console).then_some(CONSOLE_DISABLED);
         }
         (self.role == Role::HttpOnly && request.method() == Method::POST).then_some(GRPC_ELSEWHERE)
     }

@@ -36,6 +36,7 @@ use crate::client_port::service::{Common, Service};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
 use crate::client_port::{gzip, streaming, unary};
 use crate::config::Config;
+use crate::console::Console;
 use crate::errors;
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService, LockService,
@@ -83,6 +84,7 @@ pub(crate) struct Services {
     leader_wait: LeaderWait,
     slow_log: Arc<SlowLog>,
     endpoints: Endpoints,
+    console: Console,
     watches: Arc<WatchService>,
     calls: Arc<Calls>,
     /// The largest message of a request, in bytes.
@@ -106,7 +108,13 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath, hub: &Arc<LocalHub>) -> Self {
+    pub(crate) fn new(
+        config: &Config,
+        state: &MemberState,
+        path: &RequestPath,
+        hub: &Arc<LocalHub>,
+        console: Console,
+    ) -> Self {
         // gRPC itself refuses a larger message, as in etcd.
         let receive_max = config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
         let kv_calls = KvService::new(state, path);
@@ -144,6 +152,7 @@ impl Services {
             leader_wait: LeaderWait::new(config, state),
             slow_log: Arc::new(SlowLog::new(config, state)),
             endpoints: Endpoints::new(state, path),
+            console,
             watches: Arc::new(WatchService::new(config, state, path, hub)),
             calls,
             receive_max,
@@ -169,6 +178,10 @@ impl Services {
 impl Service for Services {
     fn common(&self) -> &Common {
         &self.common
+    }
+
+    fn console(&self) -> Option<&Console> {
+        Some(&self.console)
     }
 
     fn identify<B>(&self, request: &mut Request<B>, address: SocketAddr, certificate: Option<&CertificateName>) {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future;
+use futures_util::{FutureExt as _, future};
 use http::{Request, Response, Version};
 use http_body_util::{BodyExt as _, Either};
 use hyper::body::Incoming;
@@ -28,11 +28,11 @@ use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::connection_limit::Permits;
 use crate::client_port::open_calls::OpenBody;
 use crate::client_port::service::Service;
-use crate::client_port::{connection, json_calls};
+use crate::client_port::{connection, console_calls, json_calls};
 use crate::config::{Address, Listen};
-use crate::gateway;
 use crate::shared::clients::{Connected, Connection};
 use crate::shared::listening::Acceptor;
+use crate::{console, gateway};
 
 /// How long open requests may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -170,7 +170,9 @@ fn respond<S: Service>(
 ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<S> {
     if gateway::is_path(request.uri().path()) {
         // Boxed, so that it does not enlarge the future of every gRPC call.
-        future::Either::Left(Box::pin(json_calls::respond(service, Arc::clone(connection), request)))
+        future::Either::Left(json_calls::respond(service, Arc::clone(connection), request).boxed())
+    } else if console::is_path(request.uri().path()) {
+        future::Either::Left(console_calls::respond(service, Arc::clone(connection), request).boxed())
     } else {
         future::Either::Right(service.call(connection, request.map(RequestBody::Direct)))
     }

@@ -7,6 +7,7 @@
 //!   connection ── HTTP settings of one connection, over `authority` (reads) and `tls::Coalesced` (writes)
 //!     presence ── notices that an HTTP/1 client has left
 //!     service ── what serves the calls, a member or an edge; `json_calls` passes JSON through `crate::gateway` first
+//!     console_calls ── passes `/console` to `crate::console`
 //!     dispatch ── a member's: finds the gRPC service of a call
 //!     grpc_health ── the gRPC health service
 //!     call_options ── conditions that metadata sets for any call: a deadline, a leader
@@ -20,6 +21,7 @@ pub(crate) mod body;
 pub(crate) mod call_options;
 mod connection;
 pub(crate) mod connection_limit;
+mod console_calls;
 pub(crate) mod counted;
 pub(crate) mod dispatch;
 mod grpc_health;

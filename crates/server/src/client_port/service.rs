@@ -10,6 +10,7 @@ use crate::access::caller::CertificateName;
 use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::open_calls::{OpenBody, OpenCalls};
 use crate::config::ClientPing;
+use crate::console::Console;
 use crate::gateway::Gateway;
 use crate::metrics::Metrics;
 use crate::shared::clients::{Clients, Connection};
@@ -17,6 +18,11 @@ use crate::shared::clients::{Clients, Connection};
 /// Serves the calls of one client thread.
 pub(crate) trait Service: Send + Sync + 'static {
     fn common(&self) -> &Common;
+
+    /// The web console, which only a member has.
+    fn console(&self) -> Option<&Console> {
+        None
+    }
 
     /// Adds to a request what the service needs to know about its connection.
     fn identify<B>(&self, request: &mut Request<B>, address: SocketAddr, certificate: Option<&CertificateName>);

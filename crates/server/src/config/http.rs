@@ -11,6 +11,8 @@ use http::uri::Authority;
 pub struct HttpConfig {
     /// Where the JSON gateway is served.
     pub gateway: GatewayUrls,
+    /// Whether a member serves the web console.
+    pub console: bool,
     /// The foreign origins whose pages may send requests (`--cors`).
     pub origins: AllowList<WebOrigin>,
     /// The hosts that requests without TLS may name (`--host-whitelist`).
@@ -19,7 +21,12 @@ pub struct HttpConfig {
 
 impl Default for HttpConfig {
     fn default() -> Self {
-        Self { gateway: GatewayUrls::All, origins: AllowList::Only(BTreeSet::new()), hosts: AllowList::Any }
+        Self {
+            gateway: GatewayUrls::All,
+            console: true,
+            origins: AllowList::Only(BTreeSet::new()),
+            hosts: AllowList::Any,
+        }
     }
 }
 

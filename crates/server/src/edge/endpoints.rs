@@ -12,7 +12,7 @@ use super::standing::{Caller, LinkState};
 use super::state::EdgeState;
 use crate::clock;
 use crate::http::{HttpEndpoints, Probe, Query, health_response, metrics_response, not_found, text};
-use crate::metrics::{counter, gauge, process};
+use crate::metrics::edge::{CopyGauges, EdgeGauges};
 
 /// Serves `/health`, `/livez`, `/readyz` and `/metrics`, and gRPC health.
 pub(super) struct EdgeEndpoints(pub(super) Arc<EdgeState>);
@@ -68,34 +68,21 @@ impl HttpEndpoints for EdgeEndpoints {
     }
 
     fn metrics(&self) -> Response<Full<Bytes>> {
-        let (edge, standing, mut text) = (&*self.0, self.0.standing(), String::new());
-        let out = &mut text;
-        let is_following = standing.link == LinkState::Following;
-        gauge(out, "sinew_edge_following", "Whether the edge follows an upstream.", u8::from(is_following));
-        let help = "Whether the cluster has authentication enabled.";
-        gauge(out, "sinew_edge_authentication", help, u8::from(standing.has_auth));
-        if let Some(staleness_ms) = standing.staleness_ms(clock::now(), clock::unix_ms) {
-            gauge(out, "sinew_edge_staleness_seconds", "How stale the copy may be.", staleness_ms as f64 / 1000.0);
-        }
-        counter(out, "sinew_edge_loads_total", "Copies that were loaded.", &edge.loads);
-        counter(out, "sinew_edge_local_reads_total", "Reads served from the copy.", &edge.local_reads);
-        counter(out, "sinew_edge_forwarded_calls_total", "Calls passed to an upstream.", &edge.forwarded_calls);
-        if let Some(copy) = edge.copy() {
-            let (stats, watches) = (copy.store.engine.stats(), copy.publisher.counts());
-            let size = stats.disk_bytes + stats.memtable_bytes;
-            gauge(out, "etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk.", size);
-            if let Ok(state) = copy.state() {
-                gauge(out, "etcd_debugging_mvcc_current_revision", "Current revision.", state.revision);
-                gauge(out, "etcd_debugging_mvcc_compact_revision", "Last compacted revision.", state.compacted);
-                gauge(out, "etcd_debugging_mvcc_keys_total", "Number of keys in the copy.", state.keys);
-            }
-            gauge(out, "etcd_debugging_mvcc_watcher_total", "Watches served from the copy.", watches.watchers);
-            let help = "Watches that are not up to date.";
-            gauge(out, "etcd_debugging_mvcc_slow_watcher_total", help, watches.slow_watchers);
-        }
-        gauge(out, "sinew_client_connections_open", "Client connections that are open.", edge.clients.count());
-        edge.metrics.calls.write(out);
-        process::write(out);
-        metrics_response(&text)
+        let (edge, standing) = (&*self.0, self.0.standing());
+        let gauges = EdgeGauges {
+            is_following: standing.link == LinkState::Following,
+            has_auth: standing.has_auth,
+            staleness_ms: standing.staleness_ms(clock::now(), clock::unix_ms),
+            loads: &edge.loads,
+            local_reads: &edge.local_reads,
+            forwarded_calls: &edge.forwarded_calls,
+            client_connections: edge.clients.count(),
+            copy: edge.copy().map(|copy| {
+                let stats = copy.store.engine.stats();
+                let size_bytes = stats.disk_bytes + stats.memtable_bytes;
+                CopyGauges { size_bytes, state: copy.state().ok(), watches: copy.publisher.counts() }
+            }),
+        };
+        metrics_response(&gauges.render(&edge.metrics))
     }
 }

@@ -25,7 +25,7 @@ const PREFIXES_MAX: usize = 256;
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds out whether more partitions would help.
-pub(super) struct Advisor {
+pub(crate) struct Advisor {
     editor: Arc<TopologyEditor>,
     inspector: Arc<Inspector>,
     peers: Arc<Peers>,
@@ -35,7 +35,7 @@ pub(super) struct Advisor {
 }
 
 impl Advisor {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             editor: Arc::clone(&path.topology_editor),
             inspector: Arc::clone(&path.inspector),
@@ -46,7 +46,7 @@ impl Advisor {
         }
     }
 
-    pub(super) async fn advise(&self) -> Option<Advice> {
+    pub(crate) async fn advise(&self) -> Option<Advice> {
         let routing = self.stores.routing();
         let can_grow = self.member_list.level() >= base::ClusterVersion::SPLITS && !self.stores.is_importing();
         if !can_grow || !self.editor.cluster(Reports::new()).may_need_advice(routing.map()) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::etcdserverpb::cluster_server::Cluster as _;
 use api::etcdserverpb::maintenance_server::Maintenance as _;
+use api::sinew::v1::insight_server::Insight as _;
 use api::sinew::v1::partitions_server::Partitions as _;
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse, ClockResponse};
 use base::{NodeId, Revision};
@@ -13,20 +14,27 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
 use super::advice::{LOAD, own_load};
-use super::{ClusterService, MaintenanceService, PartitionsService};
+use super::{ClusterService, InsightService, MaintenanceService, PartitionsService};
 use crate::access::caller::FromMember;
 use crate::clock;
+use crate::metrics::Metrics;
 use crate::peer::call::{ADMIT, Asked};
 use crate::request::{Acks, CATCH_UP, Enrolment, REPORT, RequestPath, own_report};
 use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 
+/// The calls with which the console fetches another member's counters, and its hot prefixes and clients.
+pub(crate) const CALLS: &str = "/sinew.v1.Members/Calls";
+pub(crate) const TOP: &str = "/sinew.v1.Insight/Top";
+
 /// Serves the calls of other members, which have authorized them already, and the requests of joining nodes.
 pub(crate) struct MemberCalls {
     cluster: ClusterService,
     partitions: PartitionsService,
     maintenance: MaintenanceService,
+    insight: InsightService,
+    metrics: Arc<Metrics>,
     acks: Arc<Acks>,
     enrolment: Arc<Enrolment>,
     me: NodeId,
@@ -40,6 +48,8 @@ impl MemberCalls {
             cluster: ClusterService::new(state, path),
             partitions: PartitionsService::new(state, path),
             maintenance: MaintenanceService::new(state, path),
+            insight: InsightService::new(state, path),
+            metrics: Arc::clone(&state.metrics),
             acks: Arc::clone(&path.acks),
             enrolment: Arc::clone(&path.enrolment),
             me: state.member_list.me().id,
@@ -61,7 +71,7 @@ impl MemberCalls {
     }
 
     async fn dispatch(&self, method: &str, message: Bytes, has_certificate: bool) -> Result<Bytes, Status> {
-        let Self { cluster, partitions, maintenance, acks, enrolment, me, node_status, hot_prefixes } = self;
+        let Self { cluster, partitions, maintenance, acks, enrolment, me, node_status, hot_prefixes, .. } = self;
         match method {
             "/etcdserverpb.Cluster/MemberAdd" => encode_response(cluster.member_add(decode_request(message)?).await),
             "/etcdserverpb.Cluster/MemberRemove" => {
@@ -86,6 +96,8 @@ impl MemberCalls {
             }
             REPORT => encode_response(Ok(Response::new(own_report(*me, node_status)))),
             LOAD => encode_response(Ok(Response::new(own_load(hot_prefixes)))),
+            CALLS => encode_response(Ok(Response::new(self.metrics.calls.kv()))),
+            TOP => encode_response(self.insight.top(decode_request(message)?).await),
             ADMIT => {
                 let admitted = enrolment.admit(decode_request(message)?.get_ref(), has_certificate).await?;
                 encode_response(Ok(Response::new(admitted)))

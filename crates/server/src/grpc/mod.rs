@@ -15,13 +15,13 @@ mod lock;
 mod lock_queue;
 mod maintenance;
 pub(crate) mod member_calls;
-mod node_list;
+pub(crate) mod node_list;
 mod nodes;
 mod partitions;
 mod range_stream;
 mod recipe;
 mod snapshot;
-mod transactions;
+pub(crate) mod transactions;
 pub(crate) mod watch_fragments;
 mod watch_stream;
 

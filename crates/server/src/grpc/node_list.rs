@@ -19,14 +19,14 @@ use crate::state::MemberState;
 use crate::store::Stores;
 
 /// Describes the nodes and partitions.
-pub(super) struct NodeList {
+pub(crate) struct NodeList {
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
     stores: Arc<Stores>,
 }
 
 impl NodeList {
-    pub(super) fn new(state: &MemberState) -> Self {
+    pub(crate) fn new(state: &MemberState) -> Self {
         Self {
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
@@ -34,7 +34,7 @@ impl NodeList {
         }
     }
 
-    pub(super) fn describe(&self, cluster: &Cluster) -> pb::ListNodesResponse {
+    pub(crate) fn describe(&self, cluster: &Cluster) -> pb::ListNodesResponse {
         let topology = &cluster.topology;
         let moves = if topology.is_managed { cluster.forecast(topology).moves } else { Vec::new() };
         // The routing may be a switch ahead of the topology, or behind it. The node stops on splits that do not fit.
@@ -148,7 +148,7 @@ impl NodeList {
 }
 
 /// The part of a list that every user may see. Fields are named one by one, so that a new field stays hidden.
-pub(super) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesResponse {
+pub(crate) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesResponse {
     let node = |pb::Node { id, name, state, reachable, role, replicas, leaders, .. }| pb::Node {
         id,
         name,

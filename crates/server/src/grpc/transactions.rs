@@ -30,7 +30,7 @@ const RESOLVE: &str = "/sinew.v1.Partitions/Resolve";
 const FOLLOW_UPS_MAX: usize = 16;
 
 /// Lists and ends transactions.
-pub(super) struct Transactions {
+pub(crate) struct Transactions {
     node: Arc<NodeClient>,
     peers: Arc<Peers>,
     member_list: Arc<MemberList>,
@@ -54,7 +54,7 @@ impl Reports {
 }
 
 impl Transactions {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             node: Arc::clone(&path.node),
             peers: Arc::clone(&path.peers),
@@ -75,7 +75,7 @@ impl Transactions {
     }
 
     /// Lists the requested transactions of all partitions.
-    pub(super) async fn list(
+    pub(crate) async fn list(
         &self,
         request: pb::ListTransactionsRequest,
     ) -> Result<pb::ListTransactionsResponse, Error> {

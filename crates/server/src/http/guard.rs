@@ -2,7 +2,7 @@
 //!
 //! A browser sends `Origin` with every POST and every WebSocket handshake, and a page cannot remove or choose it. So a
 //! request without that header either comes from another kind of client, which may use any host name, or is a GET,
-//! which reaches only health, version and metrics.
+//! which reaches only health, version, metrics and the console's static files.
 //!
 //! With DNS rebinding, the page's own host name resolves to the member, so `Origin` agrees with `Host`. Such a request
 //! is accepted only if no stranger can control the name: it is an IP address or `localhost`, the operator has
@@ -48,14 +48,26 @@ impl Guard {
 
     /// Checks a request. `is_secure` is whether its connection uses TLS.
     pub(crate) fn check<B>(&self, request: &Request<B>, is_secure: bool) -> Result<Cors, Refusal> {
-        let headers = request.headers();
-        // Browsers speak HTTP/2 only with TLS, and the client port discards the host name of HTTP/2 requests.
-        if !is_secure && request.version() != Version::HTTP_2 {
-            self.check_whitelist(headers.get(header::HOST))?;
-        }
+        self.check_whitelist(request, is_secure)?;
         if matches!(self.origins, AllowList::Any) {
             return Ok(Cors(Some(HeaderValue::from_static("*"))));
         }
+        self.check_origin(request.headers(), is_secure)
+    }
+
+    /// Checks a request for the console, which only its own pages may use: `--cors '*'` does not apply, and responses
+    /// get no CORS headers. An origin that `--cors` names passes, since it may be that of a proxy.
+    pub(crate) fn check_console<B>(&self, request: &Request<B>, is_secure: bool) -> Result<(), Refusal> {
+        self.check_whitelist(request, is_secure)?;
+        // An HTTP/2 request has no host name to compare with its origin. The browser reports the result of that
+        // comparison in a header that pages cannot set, and has checked the name against the certificate.
+        if is_secure && request.headers().get("sec-fetch-site").is_some_and(|site| site == "same-origin") {
+            return Ok(());
+        }
+        self.check_origin(request.headers(), is_secure).map(drop)
+    }
+
+    fn check_origin(&self, headers: &HeaderMap, is_secure: bool) -> Result<Cors, Refusal> {
         let Some(value) = headers.get(header::ORIGIN) else { return Ok(Cors::default()) };
         let origin = value.to_str().ok().and_then(WebOrigin::parse).ok_or_else(|| foreign_origin(value))?;
         if self.origins.names(&origin) {
@@ -69,7 +81,12 @@ impl Guard {
         if is_secure || self.is_trusted(origin.host()) { Ok(Cors::default()) } else { Err(unknown_host(Some(host))) }
     }
 
-    fn check_whitelist(&self, host: Option<&HeaderValue>) -> Result<(), Refusal> {
+    fn check_whitelist<B>(&self, request: &Request<B>, is_secure: bool) -> Result<(), Refusal> {
+        // Browsers speak HTTP/2 only with TLS, and the client port discards the host name of HTTP/2 requests.
+        if is_secure || request.version() == Version::HTTP_2 {
+            return Ok(());
+        }
+        let host = request.headers().get(header::HOST);
         let name = || HostName::parse(host?.to_str().ok()?);
         match &self.hosts {
             AllowList::Any => Ok(()),

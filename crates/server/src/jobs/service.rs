@@ -26,7 +26,7 @@ use super::{find, hello, responses};
 use crate::clock::{self, unix_ms};
 use crate::errors::Error;
 use crate::grpc::convert;
-use crate::request::{Authorizer, RequestPath};
+use crate::request::{Authorizer, Context, RequestPath};
 use crate::state::MemberState;
 
 /// The maximum number of runs in a hello: those in progress, and as many whose report got no response.
@@ -55,6 +55,11 @@ impl JobsService {
             clocks: tokio::sync::Mutex::new(MemberClocks::new(state, path)),
             next: AtomicU64::new(0),
         }
+    }
+
+    /// The progress of all jobs, read with the permissions of `context`.
+    pub(crate) async fn list_for(&self, context: Context) -> Result<Vec<pb::ProgressResponse>, Error> {
+        responses::list(&Client::new(Arc::clone(&self.backend), context)).await
     }
 
     /// A client with the permissions of the request's sender.
@@ -139,8 +144,7 @@ impl pb::jobs_server::Jobs for JobsService {
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
-        let client = self.client(&request);
-        Ok(Response::new(pb::ListResponse { jobs: responses::list(&client).await? }))
+        Ok(Response::new(pb::ListResponse { jobs: self.list_for(self.authorizer.context(&request)).await? }))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {

@@ -4,6 +4,8 @@
 //! canceled if the client disconnected first. Each client thread has its own counters, so counting never contends;
 //! `/metrics` sums them.
 
+pub(crate) mod kv;
+
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Instant;

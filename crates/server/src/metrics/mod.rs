@@ -3,11 +3,13 @@
 
 pub(crate) mod calls;
 pub(crate) mod disks;
+pub(crate) mod edge;
 pub(crate) mod line_limit;
 pub(crate) mod peers;
 pub(crate) mod process;
 pub(crate) mod refusals;
 mod remote_calls;
+pub(crate) mod samples;
 mod snapshots;
 mod topology;
 mod transactions;
@@ -202,7 +204,7 @@ impl Metrics {
         line(o, format_args!("etcd_cluster_version{{cluster_version=\"{CLUSTER_VERSION}\"}} 1"));
         gauge(o, "etcd_server_is_learner", "Whether this member is a learner.", u64::from(gauges.is_learner));
         gauge(o, "sinew_standby", "Whether the cluster is a standby.", u64::from(gauges.is_standby));
-        gauge(o, "etcd_server_has_leader", "Whether a leader is known.", u64::from(gauges.has_leader));
+        gauge(o, "etcd_server_has_leader", "Whether group 0 has a known leader.", u64::from(gauges.has_leader));
         if let Some((all, lacking)) = gauges.partitions {
             gauge(o, "sinew_partitions", "Number of partitions.", all);
             gauge(o, "sinew_partitions_held", "Partitions with a replica on this member.", gauges.held_partitions);
@@ -218,23 +220,23 @@ impl Metrics {
             transactions::render(o, counts);
         }
         self.snapshots.render(o);
-        gauge(o, "etcd_server_is_leader", "Whether this member is the leader.", u64::from(gauges.is_leader));
+        gauge(o, "etcd_server_is_leader", "Whether this member leads group 0.", u64::from(gauges.is_leader));
         counter(o, "etcd_server_leader_changes_seen_total", "Leader changes seen.", &self.leader_changes);
-        gauge(o, "etcd_server_proposals_committed_total", "Commit index.", gauges.committed_index);
-        gauge(o, "etcd_server_proposals_applied_total", "Applied index.", gauges.applied_index);
-        gauge(o, "sinew_log_first_index", "First index in the meta group's log.", gauges.log_first_index);
+        gauge(o, "etcd_server_proposals_committed_total", "Commit index of group 0.", gauges.committed_index);
+        gauge(o, "etcd_server_proposals_applied_total", "Applied index of group 0.", gauges.applied_index);
+        gauge(o, "sinew_log_first_index", "First index in the log of group 0.", gauges.log_first_index);
         gauge(o, "etcd_server_proposals_pending", "Writes in progress.", gauges.pending_proposals);
         counter(o, "etcd_server_proposals_failed_total", "Writes that failed or timed out.", &self.proposals_failed);
         counter(o, "etcd_server_heartbeat_send_failures_total", "Heartbeats sent too late.", &self.late_heartbeats);
         counter(o, "etcd_server_slow_apply_total", "Writes and large reads over 100 ms.", &self.slow_applies);
-        counter(o, "etcd_server_slow_read_indexes_total", "Reads not confirmed in time.", &self.slow_reads);
-        counter(o, "etcd_server_read_indexes_failed_total", "Reads that were not confirmed.", &self.failed_reads);
+        counter(o, "etcd_server_slow_read_indexes_total", "Read barriers that timed out.", &self.slow_reads);
+        counter(o, "etcd_server_read_indexes_failed_total", "Read barriers that failed.", &self.failed_reads);
         counter(o, "etcd_server_health_success", "Successful health checks.", &self.healthy_answers);
         counter(o, "etcd_server_health_failures", "Failed health checks.", &self.unhealthy_answers);
         gauge(o, "etcd_server_quota_backend_bytes", "Storage quota, or -1 if unlimited.", gauges.quota_bytes);
-        gauge(o, "etcd_mvcc_db_total_size_in_bytes", "Bytes of the state on disk.", gauges.db_size_bytes);
-        gauge(o, "etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the state in use.", gauges.db_size_bytes);
-        gauge(o, "etcd_debugging_mvcc_current_revision", "Current revision.", gauges.revision);
+        gauge(o, "etcd_mvcc_db_total_size_in_bytes", "Size of the stored data.", gauges.db_size_bytes);
+        gauge(o, "etcd_mvcc_db_total_size_in_use_in_bytes", "Same as the total size.", gauges.db_size_bytes);
+        gauge(o, "etcd_debugging_mvcc_current_revision", "Newest revision seen by this member.", gauges.revision);
         gauge(o, "etcd_debugging_mvcc_compact_revision", "Last compacted revision.", gauges.compacted_revision);
         gauge(o, "etcd_debugging_mvcc_keys_total", "Number of keys stored on this member.", gauges.keys);
         counter(o, "etcd_debugging_lease_granted_total", "Leases granted via this member.", &self.leases_granted);
@@ -268,7 +270,7 @@ impl Metrics {
         self.traffic.write(o, gauges.member);
         counter(o, "sinew_peer_dropped_messages_total", "Messages dropped: peer queue full.", &self.peer_dropped);
         counter(o, "sinew_member_comparisons_total", "Corruption checks completed.", &self.member_comparisons);
-        counter(o, "sinew_commands_applied_total", "Commands applied.", &self.commands_applied);
+        counter(o, "sinew_commands_applied_total", "Writes applied from the logs.", &self.commands_applied);
         counter(o, "sinew_client_connections_total", "Client connections accepted.", &self.client_connections);
         counter(
             o,
@@ -307,7 +309,7 @@ fn write_certificates(out: &mut String, certificates: &[(&str, tls::LoadedCertif
         return;
     }
     let name = "sinew_certificate_expiry_timestamp_seconds";
-    header(out, name, "gauge", "Expiry of the first certificate in each file, as Unix time.");
+    header(out, name, "gauge", "Earliest expiry of a certificate in each file, as Unix time.");
     for (used_for, tls::LoadedCertificate { file, facts }) in certificates {
         let file = file.display().to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         line(out, format_args!("{name}{{used_for=\"{used_for}\",file=\"{file}\"}} {}", facts.not_after));

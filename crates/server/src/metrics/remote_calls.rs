@@ -29,7 +29,7 @@ impl RemoteCalls {
 
     pub(super) fn write(&self, out: &mut String) {
         for (name, help, counters) in [
-            ("sinew_remote_calls_total", "Attempts to call a holder of a partition.", &self.attempted),
+            ("sinew_remote_calls_total", "Calls to other members that hold a partition.", &self.attempted),
             ("sinew_remote_calls_served_total", "Remote calls received from other members.", &self.served),
         ] {
             header(out, name, "counter", help);
@@ -41,7 +41,7 @@ impl RemoteCalls {
             }
         }
         let name = "sinew_remote_call_failures_total";
-        header(out, name, "counter", "Attempts to call a holder that got no reply.");
+        header(out, name, "counter", "Remote calls that received no response.");
         for (failure, reason) in FAILURES {
             line(out, format_args!("{name}{{reason=\"{reason}\"}} {}", self.failed[failure as usize].get()));
         }

@@ -24,9 +24,9 @@ pub(super) fn render(out: &mut String, topology: &Topology, is_live: impl Fn(Nod
     }
     let partitions: Vec<Health> = topology.live_rows().map(|(_, row)| health(topology, row, &is_live)).collect();
     let count = |is_counted: fn(&Health) -> bool| partitions.iter().filter(|health| is_counted(health)).count();
-    let help = "Partitions of the cluster of which this member reaches no majority.";
+    let help = "Partitions without a majority of replicas reachable from this member.";
     gauge(out, "sinew_partitions_unavailable", help, count(|health| health.is_unavailable));
-    let help = "Partitions of the cluster of which this member reaches fewer replicas than they should have.";
+    let help = "Partitions with fewer replicas reachable from this member than they should have.";
     gauge(out, "sinew_partitions_under_replicated", help, count(|health| health.is_under_replicated));
     let help = "Partitions of the cluster whose replicas are being changed.";
     gauge(out, "sinew_partitions_moving", help, count(|health| health.is_moving));
@@ -38,7 +38,7 @@ pub(super) fn render(out: &mut String, topology: &Topology, is_live: impl Fn(Nod
     let ended = topology.attempts.saturating_sub(topology.attempt().is_some().into());
     let help = "Attempts to split a partition that were aborted or cancelled.";
     gauge(out, "sinew_splits_aborted", help, ended.saturating_sub(topology.splits.len() as u64));
-    let help = "Whether a growth has failed too often, and waits for the operator.";
+    let help = "Whether a growth has stopped after repeated failures; `sinew status` shows why.";
     gauge(out, "sinew_growth_stopped", help, u8::from(growth.is_some_and(Growth::is_stopped)));
 }
 

@@ -16,7 +16,7 @@ pub(super) fn render(o: &mut String, counts: &TxnCounts) {
     };
     counter("sinew_txn_batched_total", "Transactions that committed in a batch.", counts.batched);
     counter("sinew_txn_restarts_total", "Transactions restarted after yielding to older ones.", counts.restarted);
-    counter("sinew_txn_recoveries_total", "Transactions resolved by recovery.", counts.recovered);
+    counter("sinew_txn_recoveries_total", "Transactions resolved in place of their coordinators.", counts.recovered);
     counter("sinew_txn_rounds_total", "Rounds of messages from coordinators to partitions.", counts.rounds);
     counter("sinew_txn_waits_total", "Requests that had to wait for locks.", counts.waits);
     gauge(

@@ -280,6 +280,9 @@ impl Authorizer {
 
     fn audit_about(&self, caller: &Caller, about: &[&str], needs: &[Need], refused: Option<&Error>) {
         let Some(log) = &self.access.audit else { return };
+        if caller.is_repeated && refused.is_none() {
+            return;
+        }
         let (_, auth) = self.access.state.get();
         // A certificate identifies its owner even if authentication is disabled or the call is refused.
         let identity = self.access.identify(&auth, caller).ok().flatten();

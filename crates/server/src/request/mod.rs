@@ -85,7 +85,7 @@ pub(crate) use read_limits::{BlockingReads, ReadPermits, ResponsePermit};
 pub(crate) use remote::Remote;
 pub(crate) use remote_read::RemoteReads;
 pub(crate) use split::SplitHost;
-pub(crate) use topology::{Proposal, REPORT, Reports, TopologyEditor, own_report};
+pub(crate) use topology::{Proposal, REPORT, Reports, TopologyEditor, fetch_report, own_report};
 pub(crate) use views::Views;
 pub(crate) use write::Writer;
 

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tonic::Code;
 use tracing::debug;
 
-use super::{Context, NodeClient, OnLearner, Peers, Writer, reaches_version};
+use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, reaches_version};
 use crate::errors::{self, Error};
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
@@ -99,7 +99,8 @@ impl TopologyEditor {
         for member in self.member_list.members().into_iter().filter(|member| member.id != me) {
             let (peers, id) = (Arc::clone(&self.peers), member.id);
             calls.spawn(async move {
-                let fetched = tokio::time::timeout(REPORT_TIMEOUT, fetch_report(&peers, id, has_older_members)).await;
+                let fetch = async { fetch_report(&mut peers.connect(id).await?, id, has_older_members).await };
+                let fetched = tokio::time::timeout(REPORT_TIMEOUT, fetch).await;
                 let report = fetched.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
                 let log = |reason: &String| debug!(id = %format_args!("{:x}", id.0), %reason, "member sent no report");
                 Some((id, report.inspect_err(log).ok()?))
@@ -156,8 +157,9 @@ pub(crate) fn own_report(me: NodeId, node_status: &NodeStatus) -> ReportResponse
     ReportResponse { member_id: me.0, report: report.into() }
 }
 
-async fn fetch_report(peers: &Peers, id: NodeId, may_be_older: bool) -> Result<Report, String> {
-    match peers.connect(id).await?.call::<_, ReportResponse>(REPORT, ReportRequest {}).await {
+/// Fetches the report of the member `id`.
+pub(crate) async fn fetch_report(member: &mut OtherMember, id: NodeId, may_be_older: bool) -> Result<Report, String> {
+    match member.call::<_, ReportResponse>(REPORT, ReportRequest {}).await {
         Ok(response) if response.member_id == id.0 => {
             Report::decode(&mut base::Reader::new(response.report)).map_err(|error| error.to_string())
         }

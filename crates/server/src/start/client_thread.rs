@@ -16,6 +16,7 @@ use crate::client_port::dispatch::Services;
 use crate::client_port::listener;
 use crate::client_port::probes;
 use crate::config::Config;
+use crate::console::{self, Console};
 use crate::grpc::member_calls::MemberCalls;
 use crate::host::filling;
 use crate::http::Endpoints;
@@ -33,6 +34,7 @@ pub(super) struct ClientThread {
     pub(super) config: Arc<Config>,
     pub(super) state: Arc<MemberState>,
     pub(super) path: RequestPath,
+    pub(super) console: Arc<console::Shared>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) hub: Arc<LocalHub>,
     pub(super) node: mpsc::UnboundedSender<Vec<Event>>,
@@ -69,6 +71,8 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                 tokio::spawn(Arc::clone(&mailbox).hand_over(thread.node));
                 if number == 0 {
                     background::spawn_all(&config, &state, &path, &mailbox, &stop);
+                    let readiness = state.readiness.subscribe();
+                    tokio::spawn(super::bootstrap::record_instance_when_ready(Arc::clone(&config), readiness));
                     tokio::spawn(Arc::clone(&path.feeds).run(stop.clone()));
                     let (stores, maintenance) = (Arc::clone(&state.stores), Arc::clone(&state.maintenance));
                     tokio::spawn(filling::run(stores, maintenance, Arc::clone(&mailbox), stop.clone()));
@@ -89,7 +93,8 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                     }),
                     Err(fault) => return warn!(%fault, "cannot serve health and metrics"),
                 }
-                let services = Arc::new(Services::new(&config, &state, &path, &hub));
+                let console = Console::new(&config, &state, &path, &thread.console);
+                let services = Arc::new(Services::new(&config, &state, &path, &hub, console));
                 let mut serving = tokio::task::JoinSet::new();
                 for (listeners, role) in [(thread.listeners, Role::Clients), (thread.gateway_listeners, Role::HttpOnly)]
                 {

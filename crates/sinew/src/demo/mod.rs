@@ -179,6 +179,12 @@ fn welcome(members: &Members, arguments: &DemoArgs) -> String {
     for (name, ports) in members.running() {
         text.push_str(&format!("  {name}  {}\n", members.blueprint().url(ports.client)));
     }
+    if let Some((_, ports)) = members.running().next() {
+        text.push_str(&format!("\nConsole: {}/console", members.blueprint().url(ports.client)));
+        if certificates.is_some() {
+            text.push_str(" (the browser needs the certificates below)");
+        }
+    }
     // Use the name as invoked, because `sinew` may not be on the `PATH`.
     let sinew = std::env::args().next().unwrap_or_else(|| "sinew".to_owned());
     let certificates = certificates.as_ref().map(|made| format!("{}\n", cert::for_clients(&made.ca, &made.client)));

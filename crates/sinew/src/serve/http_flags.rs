@@ -1,4 +1,4 @@
-//! The flags for plain HTTP: the JSON gateway, its protection from browsers, and the URLs that serve no gRPC.
+//! The flags for plain HTTP: the JSON gateway, the console, their protection from browsers, and URLs without gRPC.
 //!
 //! Invariant: flags with which an earlier release started still work. Those releases ignored `--cors`, and served only
 //! health and metrics at `--listen-client-http-urls`. So unusable values are skipped with a warning, and such a URL
@@ -31,6 +31,10 @@ pub(crate) struct HttpFlags {
     #[arg(long, num_args = 0..=1, require_equals = true, value_name = "BOOL", default_missing_value = "true",
         value_parser = go_bool)]
     enable_grpc_gateway: Option<bool>,
+    /// Serve the read-only web console at /console. An edge never serves it [default: true]
+    #[arg(long, num_args = 0..=1, require_equals = true, value_name = "BOOL", default_missing_value = "true",
+        value_parser = go_bool)]
+    enable_console: Option<bool>,
     /// Origins of the web pages that may send requests, such as https://app.example.com, or * for all [default: none]
     #[arg(long, value_name = "ORIGIN,...")]
     cors: Option<String>,
@@ -82,7 +86,8 @@ pub(super) fn settings(
         _ if listen_gateway.is_empty() || includes_client_url => GatewayUrls::All,
         _ => GatewayUrls::HttpOnly,
     };
-    let config = HttpConfig { gateway, origins: origins(&flags.cors), hosts: hosts(&flags.host_whitelist)? };
+    let console = flags.enable_console.unwrap_or(true);
+    let config = HttpConfig { gateway, console, origins: origins(&flags.cors), hosts: hosts(&flags.host_whitelist)? };
     Ok(Http { config, listen_probes, listen_gateway, urls: [metrics_urls, gateway_urls, other_urls].concat() })
 }
 

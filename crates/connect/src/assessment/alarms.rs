@@ -9,8 +9,10 @@ const QUOTA_USED_PERCENT: i64 = 80;
 
 /// An alarm of a member, as the status of each member lists it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Alarm {
+pub enum Alarm {
+    /// This member is out of space.
     NoSpace(u64),
+    /// This member's data differs from that of the others.
     Corrupt(u64),
 }
 
@@ -26,7 +28,7 @@ fn parse(line: &str) -> Option<Alarm> {
 }
 
 /// Splits the reported errors into active alarms and other errors, without duplicates.
-pub(super) fn sort<'a>(errors: impl Iterator<Item = &'a String>) -> (BTreeSet<Alarm>, BTreeSet<&'a str>) {
+pub fn sort<'a>(errors: impl Iterator<Item = &'a String>) -> (BTreeSet<Alarm>, BTreeSet<&'a str>) {
     let (mut alarms, mut others) = (BTreeSet::new(), BTreeSet::new());
     for error in errors {
         match parse(error) {
@@ -37,18 +39,21 @@ pub(super) fn sort<'a>(errors: impl Iterator<Item = &'a String>) -> (BTreeSet<Al
     (alarms, others)
 }
 
+/// Whether a member has used all or most of its quota.
+pub fn is_near_quota(status: &StatusResponse) -> bool {
+    status.db_size_quota > 0 && status.db_size >= status.db_size_quota / 100 * QUOTA_USED_PERCENT
+}
+
 impl Alarm {
-    pub(super) const fn member(self) -> u64 {
+    /// The member that the alarm is about.
+    pub const fn member(self) -> u64 {
         match self {
             Self::NoSpace(member) | Self::Corrupt(member) => member,
         }
     }
 
     /// Describes this alarm of the member `name`, and what to do. `status` is present if the member responded.
-    pub(super) fn advice(self, name: &str, status: Option<&StatusResponse>) -> String {
-        let is_out_of_quota = |status: &StatusResponse| {
-            status.db_size_quota > 0 && status.db_size >= status.db_size_quota / 100 * QUOTA_USED_PERCENT
-        };
+    pub fn advice(self, name: &str, status: Option<&StatusResponse>) -> String {
         match (self, status) {
             // As in etcd, member ID 0 means the whole cluster.
             (Self::Corrupt(0), _) => String::from(
@@ -60,7 +65,7 @@ impl Alarm {
                 "{name} holds other data than the others (alarm CORRUPT): replace it, then clear the alarm \
                  with `sinew alarm disarm`"
             ),
-            (Self::NoSpace(_), Some(status)) if is_out_of_quota(status) => format!(
+            (Self::NoSpace(_), Some(status)) if is_near_quota(status) => format!(
                 "{name} has used up its quota (alarm NOSPACE): delete keys and compact history, or raise \
                  --quota-backend-bytes"
             ),

@@ -1,0 +1,142 @@
+//! What needs an operator's attention, as sentences. They reveal nothing that `sinew status` hides from a user.
+
+use api::sinew::v1::partition_placement::Health;
+use connect::assessment::{Assessment, LAG_ENTRIES_MAX, alarms};
+use connect::server_error::ServerError;
+use serde::Serialize;
+
+use super::survey::Survey;
+
+/// A finding names this many members or partitions, and counts the rest.
+const NAMED_MAX: usize = 8;
+
+#[derive(Serialize)]
+pub(super) struct Finding {
+    severity: Severity,
+    text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Severity {
+    /// Requests fail.
+    Critical,
+    Warning,
+    Info,
+}
+
+/// The findings, worst first.
+pub(super) fn list(survey: &Survey, assessment: &Assessment<'_>) -> Vec<Finding> {
+    let mut findings = Findings { survey, assessment, found: Vec::new() };
+    findings.check_members();
+    findings.check_space();
+    findings.check_placement();
+    if survey.is_standby {
+        findings.add(Severity::Info, "This cluster is a standby, and refuses writes until `sinew migrate --finish`");
+    }
+    findings.found.sort_by_key(|finding| finding.severity);
+    findings.found
+}
+
+struct Findings<'a> {
+    survey: &'a Survey,
+    assessment: &'a Assessment<'a>,
+    found: Vec<Finding>,
+}
+
+impl Findings<'_> {
+    fn check_members(&mut self) {
+        let mut leaderless = Vec::new();
+        for node in &self.survey.placement.nodes {
+            let Some(member) = self.survey.members.get(&node.id) else { continue };
+            let name = self.name(node.id);
+            let status = match &member.status {
+                Ok(status) => status,
+                Err(reason) => {
+                    let remedy = self.assessment.remedy(node.id);
+                    self.add(Severity::Warning, &format!("{name} is unreachable ({reason}); {remedy}"));
+                    continue;
+                }
+            };
+            for error in alarms::sort(status.errors.iter()).1 {
+                match ServerError::parse(error) {
+                    Some(ServerError::NoLeader) => leaderless.push(name.clone()),
+                    _ => self.add(Severity::Warning, &format!("{name} reports: {error}")),
+                }
+            }
+            let lag = self.assessment.lag(status);
+            if status.is_learner {
+                self.add(Severity::Info, &format!("{name} is a learner, {lag} entries behind"));
+            } else if lag > LAG_ENTRIES_MAX {
+                self.add(Severity::Info, &format!("{name} is catching up, {lag} entries behind"));
+            }
+        }
+        if !leaderless.is_empty() {
+            let advice = "check that a majority of the voters is running and reachable";
+            self.add(Severity::Critical, &format!("No leader is known to {}; {advice}", abridge(&leaderless)));
+        }
+    }
+
+    fn check_space(&mut self) {
+        let (survey, active) = (self.survey, self.assessment.alarms());
+        for alarm in &active {
+            self.add(Severity::Critical, &alarm.advice(&self.name(alarm.member()), survey.status(alarm.member())));
+        }
+        let nodes = survey.placement.nodes.iter().filter(|node| !active.contains(&alarms::Alarm::NoSpace(node.id)));
+        let filling = nodes.filter(|node| survey.status(node.id).is_some_and(alarms::is_near_quota));
+        let names: Vec<String> = filling.map(|node| self.name(node.id)).collect();
+        if !names.is_empty() {
+            let advice = "delete keys and compact history, or raise `--quota-backend-bytes`";
+            self.add(Severity::Warning, &format!("The quota is nearly used up on {}; {advice}", abridge(&names)));
+        }
+    }
+
+    fn check_placement(&mut self) {
+        let Some(placement) = self.assessment.managed() else { return };
+        let partitions = |health: Health| {
+            let found = placement.partitions.iter().filter(|partition| partition.health() == health);
+            match &found.map(|partition| partition.number.to_string()).collect::<Vec<_>>()[..] {
+                [] => None,
+                [only] => Some(format!("Partition {only} is")),
+                several => Some(format!("Partitions {} are", abridge(several))),
+            }
+        };
+        if let Some(subject) = partitions(Health::Unavailable) {
+            let advice = "start the missing nodes, or see `sinew partition recover`";
+            self.add(Severity::Critical, &format!("{subject} without a majority; {advice}"));
+        }
+        if let Some(subject) = partitions(Health::UnderReplicated) {
+            self.add(Severity::Warning, &format!("{subject} under-replicated"));
+        }
+        if let Some(growth) = placement.growth.as_ref().filter(|growth| growth.failures > 0) {
+            let next = match growth.stopped {
+                true => "repeat the command to resume the growth, or run `sinew partition grow --cancel`",
+                false => "it is being retried",
+            };
+            let text = format!("The split of partition {} has failed ({}); {next}", growth.source, growth.last_error);
+            self.add(Severity::Warning, &text);
+        }
+        if !placement.waiting.is_empty() {
+            let obstacle = placement.nodes.iter().fold(placement.waiting.clone(), |text, node| {
+                text.replace(&format!("node {:x} ", node.id), &format!("{} ", self.name(node.id)))
+            });
+            self.add(Severity::Info, &format!("Placement is waiting: {obstacle}"));
+        }
+    }
+
+    fn add(&mut self, severity: Severity, text: &str) {
+        self.found.push(Finding { severity, text: format!("{text}.") });
+    }
+
+    fn name(&self, id: u64) -> String {
+        let named = self.survey.placement.nodes.iter().find(|node| node.id == id && !node.name.is_empty());
+        named.map_or_else(|| format!("{id:x}"), |node| node.name.clone())
+    }
+}
+
+fn abridge(names: &[String]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((named, rest)) if !rest.is_empty() => format!("{} and {} more", named.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
