@@ -8,7 +8,10 @@
 //! client that cannot be installed fails the run, so that the check never silently tests less.
 
 mod compare;
+mod console;
 mod faults;
+mod guide;
+mod helm;
 mod jobs;
 mod lint;
 mod scenarios;
@@ -54,12 +57,15 @@ type Check = fn(&Path, &Path, &Path) -> Result<(), String>;
 /// Each with its name on the command line.
 const CHECKS: &[(&str, Check)] = &[
     (lint::NAME, |root, work, _| lint::run(root, work)),
+    (guide::NAME, guide::run),
     (jobs::NAME, jobs::run),
     (faults::NAME, faults::run),
     (scenarios::PATRONI, scenarios::patroni),
     (scenarios::HAPROXY, scenarios::haproxy),
     (scenarios::ROUND_TRIP, scenarios::round_trip),
     (scenarios::SWITCH, scenarios::switch),
+    (helm::NAME, helm::run),
+    (console::NAME, console::run),
 ];
 
 /// The folder of the packages in `tests/conformance/requirements.txt`.

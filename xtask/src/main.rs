@@ -12,7 +12,7 @@ const USAGE: &str = "usage: cargo xtask TASK
   conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|curl|etcd3gw]
                       run third-party clients against three real nodes, and compare the responses with
                       etcd's (installs the clients and etcd in target/)
-  conformance --only lint|jobs|faults|patroni|round-trip|switch
+  conformance --only lint|guide|jobs|faults|patroni|haproxy|round-trip|switch|helm|console
                       run one of its other checks
   release COMMIT      build the binary of an earlier commit, for upgrade tests
   dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]

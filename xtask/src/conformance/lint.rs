@@ -1,13 +1,14 @@
 //! Lints the scripts of the conformance tests and of CI: Python with ruff and mypy, and shell with ShellCheck. Also
-//! lints the load generator that shares a package with the Rust client's script.
+//! lints the examples, and the Go and Rust programs that are outside the workspace.
 
 use std::path::Path;
 use std::process::Command;
 
 use super::{
-    PYTHON, RUST_CLIENT, etcd_client_cargo, install, install_etcd_client, install_requirements, run_command, unpack,
+    GO_ROOT, PYTHON, RUST_CLIENT, etcd_client_cargo, faults, go, guide, install, install_clientv3, install_etcd_client,
+    install_requirements, run_command, unpack,
 };
-use crate::say;
+use crate::{output_of, say};
 
 /// Its name on the command line.
 pub(super) const NAME: &str = "lint";
@@ -25,19 +26,37 @@ pub(super) fn run(root: &Path, work: &Path) -> Result<(), String> {
         command.current_dir(root.join("tests/conformance"));
         command
     };
-    run_command(tool("ruff").args(["check", "--quiet", "--no-cache"]))?;
-    run_command(tool("ruff").args(["format", "--diff", "--quiet", "--no-cache"]))?;
-    run_command(tool("mypy").arg("--cache-dir").arg(work.join(PYTHON).join("mypy")).args(["--no-error-summary", "."]))?;
+    let example = root.join(guide::PYTHON);
+    let ruff = ["--quiet", "--no-cache", "--config=pyproject.toml", "."];
+    run_command(tool("ruff").arg("check").args(ruff).arg(&example))?;
+    run_command(tool("ruff").args(["format", "--diff"]).args(ruff).arg(&example))?;
+    let cache = work.join(PYTHON).join("mypy");
+    run_command(tool("mypy").arg("--cache-dir").arg(cache).args(["--no-error-summary", "."]).arg(&example))?;
     run_command(Command::new(work.join(SHELLCHECK).join("usr/bin/shellcheck")).args(SHELL_SCRIPTS).current_dir(root))?;
-    lint_load_generator(root, work)
+    lint_go(root, work)?;
+    lint_rust(root, work)
 }
 
-fn lint_load_generator(root: &Path, work: &Path) -> Result<(), String> {
+fn lint_go(root: &Path, work: &Path) -> Result<(), String> {
+    install("clientv3", work, install_clientv3)?;
+    say("==> gofmt and go vet");
+    let folder = work.join("clientv3");
+    for program in [faults::PROGRAM, guide::GO].map(|path| root.join(path)) {
+        let difference = output_of(Command::new(folder.join(GO_ROOT).join("bin/gofmt")).arg("-d").arg(&program))?;
+        if !difference.is_empty() {
+            return Err(format!("run gofmt:\n{difference}"));
+        }
+        run_command(go(&folder).arg("vet").arg(&program))?;
+    }
+    Ok(())
+}
+
+fn lint_rust(root: &Path, work: &Path) -> Result<(), String> {
     install(RUST_CLIENT, work, install_etcd_client)?;
     say("==> rustfmt and clippy");
     let scripts = root.join("tests/conformance");
     let cargo = |subcommand| etcd_client_cargo(subcommand, &work.join(RUST_CLIENT), &scripts);
     run_command(cargo("fmt").arg("--check"))?;
     // Unlike `cargo clippy`, this shares the compiled dependencies with the client's script.
-    run_command(cargo("build").arg("--bin=load").env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"))
+    run_command(cargo("build").args(["--bin=load", "--bin=guide"]).env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"))
 }

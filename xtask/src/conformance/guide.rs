@@ -1,0 +1,95 @@
+//! Runs the programs in `examples`, and checks that every code block of the client guide is an excerpt of one.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use super::{
+    RUST_CLIENT, drive_python, etcd_client_cargo, go, install, install_clientv3, install_etcd_client, install_etcd3,
+    run_command, start_cluster,
+};
+use crate::{output_of, say};
+
+/// Its name on the command line.
+pub(super) const NAME: &str = "guide";
+
+const PAGE: &str = "docs/clients.md";
+/// What each program must print.
+const OUTPUT: &str = "examples/output.txt";
+pub(super) const GO: &str = "examples/guide.go";
+pub(super) const PYTHON: &str = "examples/guide.py";
+const RUST: &str = "examples/guide.rs";
+/// Ends a program whose watch waits for an event that never arrives.
+const TIMEOUT: &str = "120s";
+
+/// Runs the programs against one cluster.
+pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
+    let read = |path: &str| fs::read_to_string(root.join(path)).map_err(|cause| format!("reading {path}: {cause}"));
+    let (page, expected) = (read(PAGE)?, read(OUTPUT)?);
+    for (language, path) in [("go", GO), ("python", PYTHON), ("rust", RUST)] {
+        check_excerpts(&page, language, &read(path)?).map_err(|cause| format!("{PAGE} and {path}: {cause}"))?;
+    }
+    let programs = build(root, work)?;
+    let cluster = start_cluster(binary, &work.join("cluster"), Some("raft"), &[], None)?;
+    let endpoints = cluster.endpoints();
+    // With several endpoints, a watch could reach a member that has not applied the compaction yet.
+    let endpoint = endpoints.split(',').next().unwrap_or_default();
+    for (path, program) in programs {
+        say(&format!("==> {path}"));
+        let mut command = Command::new("timeout");
+        command.arg(TIMEOUT).arg(program.get_program()).args(program.get_args()).arg(endpoint);
+        command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        check_output(&mut command, &expected).map_err(|cause| format!("{path}: {cause}\n{}", cluster.logs()))?;
+    }
+    Ok(())
+}
+
+/// Returns the command of each program. The libraries and their builds are shared with the clients' scripts.
+fn build(root: &Path, work: &Path) -> Result<[(&'static str, Command); 3], String> {
+    install("clientv3", work, install_clientv3)?;
+    install("etcd3", work, install_etcd3)?;
+    install(RUST_CLIENT, work, install_etcd_client)?;
+    let (go_program, rust) = (work.join("clientv3/guide"), work.join(RUST_CLIENT));
+    run_command(go(&work.join("clientv3")).args(["build", "-o"]).arg(&go_program).arg(root.join(GO)))?;
+    run_command(etcd_client_cargo("build", &rust, &root.join("tests/conformance")).arg("--bin=guide"))?;
+    Ok([
+        (GO, Command::new(go_program)),
+        (PYTHON, drive_python(&work.join("etcd3"), &root.join(PYTHON))),
+        (RUST, Command::new(rust.join("target/debug/guide"))),
+    ])
+}
+
+fn check_excerpts(page: &str, language: &str, source: &str) -> Result<(), String> {
+    let blocks: Vec<&str> = page.split("```").filter_map(|block| block.strip_prefix(language)).collect();
+    match blocks.iter().find(|block| !source.contains(**block)) {
+        Some(block) => Err(format!("this block differs from the program; copy it again:{block}")),
+        None if blocks.is_empty() => Err(format!("the page has no {language} block")),
+        None => Ok(()),
+    }
+}
+
+fn check_output(command: &mut Command, expected: &str) -> Result<(), String> {
+    let found = output_of(command)?;
+    if found == expected { Ok(()) } else { Err(format!("the output differs from {OUTPUT}:\n{found}")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_or_missing_excerpt_is_found() {
+        let check = |page| check_excerpts(page, "go", "package main\nput(a)\nget(a)\n");
+        assert_eq!(check("```go\nput(a)\n```\n```rust\nother\n```\n"), Ok(()));
+        assert!(check("```go\nput(a)\n```\n```go\nget(b)\n```\n").unwrap_err().contains("get(b)"));
+        assert!(check("text").unwrap_err().contains("no go block"));
+    }
+
+    #[test]
+    fn wrong_output_or_failure_is_found() {
+        let check = |script| check_output(Command::new("sh").args(["-c", script]), "right\n");
+        assert_eq!(check("echo right"), Ok(()));
+        assert!(check("echo wrong").is_err());
+        assert!(check("echo right; exit 1").is_err());
+    }
+}
