@@ -44,7 +44,7 @@ enum PartitionCommand {
     /// Manage the rules that determine which keys are stored together
     #[command(subcommand)]
     Rule(RuleCommand),
-    /// Take a running cluster to more partitions
+    /// Add partitions to a running cluster
     Grow(grow::GrowArgs),
     /// Spread one large or busy directory over new partitions
     Split(grow::SplitArgs),

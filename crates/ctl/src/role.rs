@@ -66,7 +66,7 @@ enum RoleCommand {
     GrantPermission {
         /// Name of the role
         role: String,
-        /// read, write or readwrite
+        /// Type of permission: read, write or readwrite
         permission: String,
         #[command(flatten)]
         keys: Keys,

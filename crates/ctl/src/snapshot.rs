@@ -92,15 +92,15 @@ enum SnapshotCommand {
         #[command(flatten)]
         periodic: PeriodicArgs,
     },
-    /// Verify a snapshot of Sinew or etcd and show its hash, revision, key count and size
+    /// Verify a Sinew or etcd snapshot and show its hash, revision, key count and size
     Status(InputArgs),
-    /// Restore a snapshot of Sinew or etcd into a data directory for one member of a new cluster
+    /// Restore a Sinew or etcd snapshot into a data directory for one member of a new cluster
     #[command(after_help = RESTORE_HELP)]
     Restore(Box<RestoreArgs>),
-    /// Convert a snapshot into one that etcd restores
+    /// Convert a snapshot to etcd's format
     #[command(after_help = EXPORT_HELP)]
     Export {
-        /// Snapshot of Sinew
+        /// Sinew snapshot to convert
         snapshot: PathBuf,
         /// File to create
         out: PathBuf,
@@ -121,7 +121,7 @@ enum ExportFormat {
 pub struct InputArgs {
     /// Snapshot file, or the data directory of a stopped etcd
     pub file: PathBuf,
-    /// Accept a database of etcd whose checksum is missing or wrong, such as a copy of member/snap/db
+    /// Accept an etcd database whose checksum is missing or wrong, such as a copy of member/snap/db
     #[arg(long)]
     pub skip_hash_check: bool,
     /// The --wal-dir of etcd, if FILE is its data directory and the log is elsewhere
@@ -167,8 +167,8 @@ struct RestoreArgs {
     /// Keep the revisions, and refuse writes until `sinew migrate --finish` has imported the later changes
     #[arg(long, conflicts_with = "bump_revision")]
     standby: bool,
-    // Accepted for compatibility with etcdctl, and ignored.
-    #[arg(long, hide = true)]
+    /// Accepted for compatibility with etcdctl, and ignored
+    #[arg(long, value_name = "BYTES", hide = true)]
     initial_memory_map_size: Option<u64>,
 }
 

@@ -194,7 +194,7 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
 }
 
 /// The complete command definition.
-fn command() -> Command {
+pub(crate) fn command() -> Command {
     documented().mut_subcommand("serve", |serve| go_style(crate::serve::with_compatibility(serve)))
 }
 
@@ -229,7 +229,7 @@ fn client_subcommands() -> Vec<String> {
 }
 
 /// Normalises the arguments, and adds the settings from environment variables and the configuration file.
-fn expand(
+pub(crate) fn expand(
     mut args: Vec<OsString>,
     lookup: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<(Vec<OsString>, Sources), clap::Error> {

@@ -8,6 +8,8 @@ mod cli;
 mod demo;
 mod logging;
 mod recover;
+#[cfg(test)]
+mod reference;
 mod running_server;
 mod serve;
 mod shell_docs;

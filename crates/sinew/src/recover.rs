@@ -58,7 +58,7 @@ pub(crate) struct RecoverArgs {
     /// Write the data to this snapshot file, and change no data directory
     #[arg(long, value_name = "FILE", conflicts_with = "bump_revision")]
     snapshot: Option<PathBuf>,
-    /// Give up the keys of the partitions that none of the directories holds
+    /// Accept the loss of the partitions that are in none of the directories
     #[arg(long)]
     allow_missing_partitions: bool,
     /// Increase the revision by this amount. Choose a value greater than the number of revisions that this member may

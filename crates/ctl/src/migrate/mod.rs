@@ -40,7 +40,7 @@ Example:
   # Start the clients with the endpoints of the target."
 )]
 pub struct MigrateArgs {
-    /// Endpoints of the source
+    /// Endpoints of the cluster to copy from
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
     from: Vec<String>,
     /// Copy the last changes and open the target for writes. Fails while clients write to the source

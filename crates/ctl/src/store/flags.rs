@@ -13,19 +13,19 @@ macro_rules! prefixed_flags {
         #[derive(Clone, Args)]
         #[command(about = None, long_about = None, next_help_heading = $heading)]
         pub(crate) struct $name {
-            /// Verify its certificates against the CA certificates in this file
+            /// Verify the other cluster's certificates against the CA certificates in this file
             #[arg(long = concat!($prefix, "-cacert"), value_name = "FILE")]
             other_cacert: Option<OsString>,
-            /// Client certificate for TLS
+            /// Client certificate for the other cluster
             #[arg(long = concat!($prefix, "-cert"), value_name = "FILE", requires = "other_key")]
             other_cert: Option<OsString>,
             /// Private key of the client certificate
             #[arg(long = concat!($prefix, "-key"), value_name = "FILE", requires = "other_cert")]
             other_key: Option<OsString>,
-            /// Do not verify its certificates (insecure)
+            /// Do not verify the other cluster's certificates (insecure)
             #[arg(long = concat!($prefix, "-insecure-skip-tls-verify"))]
             other_insecure_skip_tls_verify: bool,
-            /// User to authenticate as: NAME or NAME:PASSWORD
+            /// User in the other cluster: NAME or NAME:PASSWORD
             #[arg(long = concat!($prefix, "-user"), value_name = "USER")]
             other_user: Option<String>,
             /// Password, if the user does not include it

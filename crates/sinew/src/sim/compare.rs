@@ -16,7 +16,7 @@ use super::{commit, page};
 #[derive(Debug, Args)]
 #[command(after_help = help())]
 pub(crate) struct CompareArgs {
-    /// Fault scripts to run, from the list below [default: all]
+    /// Fault scripts to run, from the list at the end of --help [default: all]
     #[arg(long, value_name = "SCRIPT,...", value_delimiter = ',', value_parser = parse_script)]
     faults: Vec<Script>,
     /// Number of runs of each script and protocol, with consecutive seeds
