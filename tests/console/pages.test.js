@@ -67,6 +67,12 @@ check("only the current page of a visible tab polls", async (tab) => {
   );
 });
 
+check("a very long list of leases is not refreshed", async (tab) => {
+  await tab.route("**/api/leases", (route) => route.fulfill({ json: { count: 10_001, leases: [], locks: [] } }));
+  await open(tab, "leases");
+  await shows(tab.getByRole("main"), /too many leases or keys for live updates.*10,001 leases/s);
+});
+
 check("the menu of a phone navigates, and the chosen theme is remembered", async (tab) => {
   await tab.setViewportSize({ width: 360, height: 800 });
   await open(tab, "overview");
