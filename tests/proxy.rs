@@ -25,7 +25,7 @@ const HEADER_BYTES: usize = 8;
 /// Where a hello holds the varints of cluster and speaker.
 const MAGIC_BYTES: usize = 6;
 /// Precedes the hello of a connection for remote calls.
-const CALLS_MAGIC: &[u8] = b"SINEWR\x01";
+const CALLS_MAGIC: &[u8] = b"SINEWR\x02";
 
 /// What happens to messages, each per thousand.
 #[derive(Clone, Copy, Default)]

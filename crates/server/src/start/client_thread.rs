@@ -62,6 +62,7 @@ pub(super) struct RemoteCalls {
 pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, StartError> {
     // The blocking threads serve large reads; more than may run at a time would only wait.
     let runtime = super::runtime("client", 8).build().map_err(|error| StartError::Thread("client", error))?;
+    let registration = thread.remote_calls.outbound.register_thread();
     std::thread::Builder::new()
         .name(format!("sinew-client-{number}"))
         .spawn(move || {
@@ -116,7 +117,7 @@ pub(super) fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()
                 let RemoteCalls { outbound, inbound, accepted } = thread.remote_calls;
                 serving.spawn(inbound.serve(accepted, Arc::clone(&path.holder), stop.clone()));
                 serving.join_all().await;
-                outbound.drain().await;
+                outbound.drain(registration).await;
             });
         })
         .map_err(|error| StartError::Thread("client", error))

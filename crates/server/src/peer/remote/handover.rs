@@ -8,11 +8,11 @@ use std::io;
 use std::sync::Arc;
 
 use base::NodeId;
-use tls::Socket;
+use tls::{Coalesced, Socket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Precedes the hello of a call connection: "SINEWR" and the format version.
-pub(crate) const MAGIC: &[u8; 7] = b"SINEWR\x01";
+pub(crate) const MAGIC: &[u8; 7] = b"SINEWR\x02";
 /// The maximum number of inbound call connections, and of outbound ones that wait to be opened. Each member
 /// opens one, and may replace it before the old one is closed here.
 const CONNECTIONS_MAX: usize = 2 * placement::admin::NODES_MAX;
@@ -26,14 +26,14 @@ impl Detached {
     }
 
     /// Moves the socket to the runtime of the calling thread, and keeps its TLS session.
-    pub(super) fn attach(self) -> io::Result<Socket> {
+    pub(super) fn attach(self) -> io::Result<Coalesced<Socket>> {
         let mut socket = self.0;
         let stream = match &mut socket {
             Socket::Plain(stream) => stream,
             Socket::Secure(secure) => secure.get_mut().0,
         };
         stream.move_to_this_runtime()?;
-        Ok(socket)
+        Ok(Coalesced::new(socket))
     }
 }
 

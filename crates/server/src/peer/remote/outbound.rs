@@ -1,5 +1,7 @@
 //! Sends remote calls, on one connection to each member that all client threads share.
 //!
+//! A stream costs about as much as a small read, so small calls share one. No call waits for others to arrive.
+//!
 //! Invariant: [`CallFailure::NotSent`] is returned only before the body of the call is queued on a connection. Every
 //! later failure is [`CallFailure::Lost`], even if HTTP/2 reports that the stream was not processed.
 
@@ -10,19 +12,21 @@ use std::time::Duration;
 use base::NodeId;
 use base::limits::ADMISSION_UNIT_BYTES;
 use bytes::Bytes;
-use h2::client::{Connection, ResponseFuture, SendRequest};
-use http::{Request, Uri};
-use node::remote::{Call, CallFailure, REPLY_BYTES_MAX, Reply};
+use futures_util::TryFutureExt as _;
+use h2::client::{Connection, SendRequest};
+use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service};
 use parking_lot::Mutex;
-use tls::Socket;
+use tls::{Coalesced, Socket};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 use tracing::debug;
 
+use super::caller_stream::{CallerStream, Queue, Queued};
 use super::handover::Dial;
+use super::record;
 use super::stream::{
-    self, CONNECTION_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, SMALL_FRAME_BUDGET_BYTES,
-    STREAM_WINDOW_BYTES, STREAMS_MAX,
+    self, CONNECTION_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX,
 };
 
 /// How long calls wait for a new connection before they go to another holder.
@@ -31,6 +35,8 @@ const CONNECT_WAIT: Duration = Duration::from_secs(1);
 const REDIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The state of a link without a connection is dropped after this time, since its member may have been removed.
 const FAILED_LINK_RETENTION: Duration = Duration::from_secs(600);
+/// A call with a larger body has its own stream.
+const SHARED_BODY_BYTES_MAX: usize = 4096;
 
 /// The outbound call connections of a member.
 pub(crate) struct Connections {
@@ -38,6 +44,8 @@ pub(crate) struct Connections {
     ping_timeout: Duration,
     call_timeout: Duration,
     links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
+    /// The threads that still serve clients.
+    threads: TaskTracker,
 }
 
 /// The connection to one member.
@@ -45,6 +53,8 @@ struct Link {
     state: watch::Sender<State>,
     /// Bounds the calls in flight. A large call takes several permits.
     permits: Semaphore,
+    /// The newest stream for small calls.
+    shared: Mutex<Option<Queue>>,
 }
 
 enum State {
@@ -60,29 +70,38 @@ enum State {
 impl Connections {
     /// A call fails if its member leaves a ping unanswered for `ping_timeout`, and in any case after `call_timeout`.
     pub(crate) fn new(dials: mpsc::Sender<Dial>, ping_timeout: Duration, call_timeout: Duration) -> Self {
-        Self { dials, ping_timeout, call_timeout, links: Mutex::default() }
+        Self { dials, ping_timeout, call_timeout, links: Mutex::default(), threads: TaskTracker::new() }
     }
 
-    /// Sends a call once, and waits for the reply. Dropping the future cancels the call at the holder.
+    /// Registers a thread that may make calls for its clients, until it drops the token.
+    pub(crate) fn register_thread(&self) -> TaskTrackerToken {
+        self.threads.token()
+    }
+
+    /// Sends a call once, and waits for the reply. Dropping the future cancels the call at the holder, once no
+    /// other call of its stream is awaited.
     pub(crate) async fn call(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
+        // The holder would take its length for damage, after which a call is retried.
+        if call.body.len() > CALL_BYTES_MAX {
+            return Ok(record::refusal(HolderError::Invalid("etcdserver: request is too large".to_owned())));
+        }
         let link = self.link(to);
         let cost = u32::try_from(1 + call.body.len() / ADMISSION_UNIT_BYTES).unwrap_or(u32::MAX);
         let _permit = link.permits.try_acquire_many(cost).map_err(|_| CallFailure::NotSent)?;
         let sender = self.sender(to, &link).await.ok_or(CallFailure::NotSent)?;
-        let response = start(SendRequest::clone(&sender), call).map_err(|error| {
-            // The peer is shutting down, or the connection has used up its stream IDs.
-            debug!(id = %format_args!("{:x}", to.0), %error, "a call connection accepts no more calls");
-            link.close(Arc::as_ptr(&sender), State::Closed(Instant::now()));
-            CallFailure::NotSent
-        })?;
-        timeout(self.call_timeout, finish(response)).await.ok().flatten().ok_or(CallFailure::Lost)
+        let (caller, result) = oneshot::channel();
+        link.send(to, &sender, (call.clone(), caller))?;
+        timeout(self.call_timeout, result).await.ok().and_then(Result::ok).unwrap_or(Err(CallFailure::Lost))
     }
 
-    /// Waits until no call is in flight, for at most [`DRAIN_TIMEOUT`]. A thread does this before it stops, because it
-    /// may drive the connection that the calls of other threads use.
-    pub(crate) async fn drain(&self) {
-        let links: Vec<_> = self.links.lock().values().cloned().collect();
+    /// Waits until all threads have stopped serving and no call is in flight, for at most [`DRAIN_TIMEOUT`]. A thread
+    /// does this before it stops, because it may drive a connection or a stream that the calls of other threads use.
+    pub(crate) async fn drain(&self, thread: TaskTrackerToken) {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
+        drop(thread);
+        self.threads.close();
+        drop(timeout_at(deadline, self.threads.wait()).await);
+        let links: Vec<_> = self.links.lock().values().cloned().collect();
         for link in links {
             drop(timeout_at(deadline, link.permits.acquire_many(STREAMS_MAX as u32)).await);
         }
@@ -98,7 +117,8 @@ impl Connections {
             State::Connecting(_) | State::Open(_) => true,
         });
         let state = watch::Sender::new(State::Closed(Instant::now()));
-        Arc::clone(links.entry(to).or_insert(Arc::new(Link { state, permits: Semaphore::new(STREAMS_MAX) })))
+        let link = Link { state, permits: Semaphore::new(STREAMS_MAX), shared: Mutex::default() };
+        Arc::clone(links.entry(to).or_insert(Arc::new(link)))
     }
 
     /// The handle of an open connection. Starts to connect if there is none.
@@ -146,6 +166,36 @@ impl Connections {
 }
 
 impl Link {
+    /// Queues a call on the shared stream if that accepts it, and otherwise on a new one.
+    fn send(&self, to: NodeId, sender: &Arc<SendRequest<Bytes>>, call: Queued) -> Result<(), CallFailure> {
+        if !may_share_stream(&call.0) {
+            return self.open_stream(to, sender, call).map(drop);
+        }
+        let mut shared = self.shared.lock();
+        let pushed = match &mut *shared {
+            Some(queue) => queue.push(call),
+            None => Err(call),
+        };
+        if let Err(call) = pushed {
+            *shared = Some(self.open_stream(to, sender, call)?);
+        }
+        Ok(())
+    }
+
+    fn open_stream(&self, to: NodeId, sender: &Arc<SendRequest<Bytes>>, first: Queued) -> Result<Queue, CallFailure> {
+        let (stream, mut queue) = CallerStream::open(SendRequest::clone(sender)).map_err(|error| {
+            // The peer is shutting down, or the connection has used up its stream IDs.
+            debug!(id = %format_args!("{:x}", to.0), %error, "a call connection accepts no more calls");
+            self.close(Arc::as_ptr(sender), State::Closed(Instant::now()));
+            CallFailure::NotSent
+        })?;
+        queue.push(first).map_err(|_| CallFailure::NotSent)?;
+        tokio::spawn(stream.run().unwrap_or_else(move |error| {
+            debug!(id = %format_args!("{:x}", to.0), %error, "a stream of remote calls ended early");
+        }));
+        Ok(queue)
+    }
+
     fn sender(&self) -> Option<Arc<SendRequest<Bytes>>> {
         match &*self.state.borrow() {
             State::Open(sender) => Some(Arc::clone(sender)),
@@ -165,19 +215,12 @@ impl Link {
     }
 }
 
-/// Queues a call. After an error the holder cannot execute it, because its body was not queued.
-fn start(mut sender: SendRequest<Bytes>, call: &Call) -> Result<ResponseFuture, h2::Error> {
-    let request = Request::post(Uri::from_static("http://sinew/")).body(()).expect("the request is well-formed");
-    let mut body = Vec::with_capacity(call.body.len() + 32);
-    call.encode(&mut body);
-    let (response, mut request) = sender.send_request(request, false)?;
-    request.send_data(stream::seal(body, request.stream_id()).into(), true)?;
-    Ok(response)
-}
-
-async fn finish(response: ResponseFuture) -> Option<Reply> {
-    let mut body = response.await.ok()?.into_body();
-    Reply::decode(stream::receive(&mut body, REPLY_BYTES_MAX, |_| true).await.ok()?).ok()
+/// Calls that run for a long time have their own streams, so that each can be cancelled.
+fn may_share_stream(call: &Call) -> bool {
+    match call.service {
+        Service::Write | Service::Read | Service::Procedure => call.body.len() <= SHARED_BODY_BYTES_MAX,
+        Service::Feed | Service::Inspect | Service::Snapshot | Service::Split => false,
+    }
 }
 
 /// Opens a connection and drives it until it ends, which fails the calls that are in flight on it.
@@ -210,7 +253,10 @@ async fn run(to: NodeId, link: Arc<Link>, dials: mpsc::Sender<Dial>, ping_timeou
     link.close(handle.as_ptr(), next);
 }
 
-async fn connect(to: NodeId, dials: &mpsc::Sender<Dial>) -> Result<(SendRequest<Bytes>, Connection<Socket>), String> {
+async fn connect(
+    to: NodeId,
+    dials: &mpsc::Sender<Dial>,
+) -> Result<(SendRequest<Bytes>, Connection<Coalesced<Socket>>), String> {
     let (result, dialled) = oneshot::channel();
     dials.try_send(Dial { to, result }).map_err(|error| error.to_string())?;
     let socket = dialled.await.map_err(|_| "this member is stopping")??.attach().map_err(|error| error.to_string())?;
@@ -219,7 +265,8 @@ async fn connect(to: NodeId, dials: &mpsc::Sender<Dial>) -> Result<(SendRequest<
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_header_list_size(HEADER_BYTES_MAX)
-        .data_frame_budget(SMALL_FRAME_BUDGET_BYTES)
+        // `h2` never refunds a small frame of a cancelled stream, so any limit would close the connection in the end.
+        .data_frame_budget(usize::MAX / 2)
         .enable_push(false)
         // Many clients may cancel at once, and the replies to their calls still arrive.
         .max_concurrent_reset_streams(STREAMS_MAX)

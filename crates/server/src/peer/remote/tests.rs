@@ -3,15 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::limits::ANSWERS_BYTES_MAX;
 use base::{GroupId, NodeId};
-use bytes::Bytes;
-use node::remote::{Call, CallFailure, HolderError, Reply, Service};
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service};
 use tls::Socket;
+use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 
+use super::budget::Budget;
 use super::handover::{self, Detached, NodeSide};
-use super::{Connections, Handler, Listener};
+use super::record::{self, CALLS_MAX, Recipient};
+use super::{Connections, Handler, Listener, stream};
 
 /// Longer than any test.
 const LONG: Duration = Duration::from_secs(3600);
@@ -42,8 +48,33 @@ impl Handler for Echo {
             self.held.notify_one();
             self.release.notified().await;
         }
-        Reply { leaders: Vec::new(), result: Ok(call.body) }
+        served(call.body)
     }
+}
+
+fn served(body: impl Into<Bytes>) -> Reply {
+    Reply { leaders: Vec::new(), result: Ok(body.into()) }
+}
+
+fn write(body: impl Into<Bytes>) -> Call {
+    Call { service: Service::Write, partitions: vec![GroupId(1)], body: body.into() }
+}
+
+/// The two ends of a connection.
+async fn sockets() -> (Socket, Socket) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let outbound = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (inbound, _) = listener.accept().await.unwrap();
+    [&outbound, &inbound].into_iter().for_each(|stream| stream.set_nodelay(true).unwrap());
+    (Socket::Plain(outbound.into()), Socket::Plain(inbound.into()))
+}
+
+async fn read_to_end(mut body: h2::RecvStream) -> BytesMut {
+    let mut all = BytesMut::new();
+    while let Some(data) = stream::next_data(&mut body).await.unwrap() {
+        all.extend_from_slice(&data);
+    }
+    all
 }
 
 /// A caller and a holder. The test takes the place of their node threads.
@@ -51,6 +82,7 @@ struct Pair {
     connections: Connections,
     node: NodeSide,
     echo: Arc<Echo>,
+    budget: Budget,
     stop: watch::Sender<bool>,
 }
 
@@ -58,23 +90,22 @@ impl Pair {
     fn new(ping_timeout: Duration, call_timeout: Duration) -> Self {
         let (node, dials, mut accepted) = handover::channels(1);
         let (echo, stop) = (Arc::<Echo>::default(), watch::Sender::new(false));
-        tokio::spawn(Listener::new(LONG).serve(accepted.remove(0), Arc::clone(&echo), stop.subscribe()));
-        Self { connections: Connections::new(dials, ping_timeout, call_timeout), node, echo, stop }
+        let listener = Listener::new(LONG);
+        let budget = listener.budget.clone();
+        tokio::spawn(listener.serve(accepted.remove(0), Arc::clone(&echo), stop.subscribe()));
+        Self { connections: Connections::new(dials, ping_timeout, call_timeout), node, echo, budget, stop }
     }
 
     /// Opens a connection, and returns the holder's end of it.
     async fn dial(&mut self) -> Socket {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let outbound = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (inbound, _) = listener.accept().await.unwrap();
-        [&outbound, &inbound].into_iter().for_each(|stream| stream.set_nodelay(true).unwrap());
+        let (outbound, inbound) = sockets().await;
         self.connections.start_connecting(NodeId(2));
         let dial = self.node.dials.recv().await.unwrap();
-        assert!(dial.result.send(Ok(Detached::new(Socket::Plain(outbound.into())))).is_ok());
+        assert!(dial.result.send(Ok(Detached::new(outbound))).is_ok());
         while !self.connections.is_open(NodeId(2)) {
             tokio::task::yield_now().await;
         }
-        Socket::Plain(inbound.into())
+        inbound
     }
 
     async fn connected(call_timeout: Duration) -> Self {
@@ -84,9 +115,30 @@ impl Pair {
         pair
     }
 
+    /// Connects to a holder that receives each request to its end, and responds with the replies of `script`.
+    async fn scripted(script: fn(Vec<Bytes>) -> Vec<(Recipient, Reply)>) -> Self {
+        let mut pair = Self::new(LONG, LONG);
+        let mut connection = h2::server::handshake(pair.dial().await).await.unwrap();
+        tokio::spawn(async move {
+            while let Some(Ok((request, mut respond))) = connection.accept().await {
+                tokio::spawn(async move {
+                    let (id, mut body) = (respond.stream_id().as_u32(), read_to_end(request.into_body()).await);
+                    let calls =
+                        (0..=CALLS_MAX).map_while(|position| record::take_call(&mut body, id, position).unwrap());
+                    let mut replies = Vec::new();
+                    for (recipient, reply) in script(calls.collect()) {
+                        record::put_reply(&mut replies, id, recipient, &reply);
+                    }
+                    let mut response = respond.send_response(http::Response::new(()), false).unwrap();
+                    response.send_data(replies.into(), true).unwrap();
+                });
+            }
+        });
+        pair
+    }
+
     async fn call(&self, body: impl Into<Bytes>) -> Result<Result<Bytes, HolderError>, CallFailure> {
-        let call = Call { service: Service::Write, partitions: vec![GroupId(1)], body: body.into() };
-        self.connections.call(NodeId(2), &call).await.map(|reply| reply.result)
+        self.connections.call(NodeId(2), &write(body)).await.map(|reply| reply.result)
     }
 }
 
@@ -115,8 +167,14 @@ async fn a_waiting_call_and_a_large_one_do_not_block_others() {
 #[tokio::test]
 async fn a_call_is_lost_if_the_holder_closes_the_connection_or_freezes() {
     let mut pair = Pair::new(LONG, LONG);
-    let inbound = pair.dial().await;
-    let (result, ()) = tokio::join!(biased; pair.call("a"), async { drop(inbound) });
+    let mut inbound = pair.dial().await;
+    let close_after_the_call = async move {
+        let mut received = Vec::new();
+        while !received.ends_with(HOLD) {
+            received.push(inbound.read_u8().await.unwrap());
+        }
+    };
+    let (result, ()) = tokio::join!(pair.call(HOLD), close_after_the_call);
     assert_eq!(result, Err(CallFailure::Lost));
 
     let mut pair = Pair::new(SHORT, LONG);
@@ -151,4 +209,113 @@ async fn a_stopping_holder_finishes_its_calls() {
         pair.echo.release.notify_one();
     };
     assert_eq!(tokio::join!(pair.call(HOLD), stop).0, Ok(Ok(HOLD.into())));
+}
+
+#[tokio::test]
+async fn small_calls_share_a_stream() {
+    let pair = Pair::scripted(|calls| vec![(Recipient::From(0), served(calls.len().to_string()))]).await;
+    assert_eq!(pair.call("cancelled before it is sent").now_or_never(), None);
+    let sizes = tokio::join!(pair.call("a"), pair.call(vec![0; 5000]), pair.call("b"));
+    assert_eq!(sizes, (Ok(Ok("2".into())), Ok(Ok("1".into())), Ok(Ok("2".into()))));
+}
+
+#[tokio::test]
+async fn each_of_many_calls_receives_its_own_reply() {
+    let pair = Pair::connected(LONG).await;
+    let bodies = (0..3 * CALLS_MAX + 1).map(|number| Bytes::from(number.to_string().repeat(1000)));
+    let results = join_all(bodies.clone().map(|body| pair.call(body))).await;
+    assert!(results.into_iter().eq(bodies.map(|body| Ok(Ok(body)))));
+}
+
+#[tokio::test]
+async fn a_waiting_call_does_not_delay_its_stream_and_can_still_be_cancelled() {
+    let pair = Pair::connected(LONG).await;
+    tokio::select! {
+        biased;
+        result = pair.call(HOLD) => panic!("the call ended with {result:?}"),
+        result = pair.call("a") => assert_eq!(result, Ok(Ok("a".into()))),
+    }
+    pair.echo.ended.notified().await;
+}
+
+#[tokio::test]
+async fn cancelling_a_call_does_not_cancel_the_others_of_its_stream() {
+    let pair = Pair::connected(LONG).await;
+    let cancelled = async {
+        tokio::select! {
+            result = pair.call(HOLD) => panic!("the call ended with {result:?}"),
+            () = pair.echo.held.notified() => {}
+        }
+        // These calls fill the stream, so that its request ends, and continue on the next one.
+        for _ in 0..2 * CALLS_MAX {
+            assert_eq!(pair.call("a").await, Ok(Ok("a".into())));
+        }
+        pair.echo.release.notify_waiters();
+    };
+    assert_eq!(tokio::join!(biased; cancelled, pair.call(HOLD)).1, Ok(Ok(HOLD.into())));
+}
+
+#[tokio::test]
+async fn the_calls_that_a_response_omits_are_lost() {
+    let ended = Pair::scripted(|_| vec![(Recipient::One(1), served("b"))]).await;
+    let repeated = Pair::scripted(|_| [1, 1, 0].map(|at| (Recipient::One(at), served("b"))).into()).await;
+    let unknown = Pair::scripted(|_| [1, 2, 0].map(|at| (Recipient::One(at), served("b"))).into()).await;
+    for pair in [ended, repeated, unknown] {
+        assert_eq!(tokio::join!(biased; pair.call("a"), pair.call("b")), (Err(CallFailure::Lost), Ok(Ok("b".into()))));
+    }
+}
+
+#[tokio::test]
+async fn an_oversized_call_is_refused() {
+    let result = Pair::connected(LONG).await.call(vec![0; CALL_BYTES_MAX + 1]).await;
+    assert!(matches!(result, Ok(Err(HolderError::Invalid(_)))));
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_apply_to_a_call_that_has_started() {
+    let pair = Pair::connected(LONG).await;
+    let refused = async {
+        pair.echo.held.notified().await;
+        assert!(pair.budget.reserve(ANSWERS_BYTES_MAX).is_none(), "the running call is not counted");
+        let everything = pair.budget.hold(vec![0; ANSWERS_BYTES_MAX]);
+        let overloaded = Ok(Err(HolderError::Overloaded));
+        assert_eq!(tokio::join!(pair.call("a"), pair.call("b")), (overloaded.clone(), overloaded));
+        drop(everything);
+        assert_eq!(pair.call("c").await, Ok(Ok("c".into())));
+        pair.echo.release.notify_one();
+    };
+    assert_eq!(tokio::join!(pair.call(HOLD), refused).0, Ok(Ok(HOLD.into())));
+}
+
+#[tokio::test]
+async fn no_call_is_executed_after_a_refusal() {
+    let pair = Pair::new(LONG, LONG);
+    let (outbound, inbound) = sockets().await;
+    pair.node.distributor.hand_over(NodeId(1), inbound);
+    let (mut sender, connection) = h2::client::handshake(outbound).await.unwrap();
+    tokio::spawn(connection);
+    let head = http::Request::post("http://sinew/").body(()).unwrap();
+    let (response, mut request) = sender.send_request(head, false).unwrap();
+    let id = request.stream_id().as_u32();
+    for (position, is_last) in [(0, false), (2, false), (1, true)] {
+        let mut out = Vec::new();
+        record::put_call(&mut out, id, position, &write("a"));
+        request.send_data(out.into(), is_last).unwrap();
+    }
+    let mut body = read_to_end(response.await.unwrap().into_body()).await;
+    let records = std::iter::from_fn(|| record::take_reply(&mut body, id).unwrap());
+    let replies: Vec<_> = records.map(|(recipient, reply)| (recipient, Reply::decode(reply).unwrap())).collect();
+    assert_eq!(replies.len(), 2, "{replies:?}");
+    assert!(replies.contains(&(Recipient::One(0), served("a"))), "{replies:?}");
+    let refusal = replies.iter().find(|(recipient, _)| *recipient == Recipient::From(1)).unwrap();
+    assert!(matches!(refusal.1.result, Err(HolderError::Unavailable(_))), "{replies:?}");
+}
+
+#[tokio::test]
+async fn a_thread_stops_only_after_the_others_have_stopped_serving() {
+    let connections = Pair::new(LONG, LONG).connections;
+    let other = connections.register_thread();
+    let mut first = std::pin::pin!(connections.drain(connections.register_thread()));
+    assert_eq!(first.as_mut().now_or_never(), None);
+    assert_eq!((connections.drain(other).now_or_never(), first.now_or_never()), (Some(()), Some(())));
 }
