@@ -153,10 +153,14 @@ mod tests {
     #[test]
     fn damaged_input_is_decoded_or_rejected() {
         fuzz::Fuzz::new("call_records", env!("CARGO_MANIFEST_DIR")).seed(CALL).seed(REPLY).run(|input| {
-            if let Ok(Some((position, contents))) = take(&mut input.into(), STREAM, CALL_BYTES_MAX) {
-                let mut out = Vec::new();
-                put(&mut out, STREAM, position, |out| out.extend_from_slice(&contents));
-                assert!(input.starts_with(&out));
+            // Mutation alone hardly ever yields a matching checksum.
+            let covered = &input[..input.len().saturating_sub(CHECKSUM_BYTES)];
+            for input in [input, &[covered, &checksum(covered, STREAM)].concat()] {
+                if let Ok(Some((position, contents))) = take(&mut input.into(), STREAM, CALL_BYTES_MAX) {
+                    let mut out = Vec::new();
+                    put(&mut out, STREAM, position, |out| out.extend_from_slice(&contents));
+                    assert!(input.starts_with(&out));
+                }
             }
         });
     }

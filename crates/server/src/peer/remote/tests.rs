@@ -12,9 +12,10 @@ use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Servic
 use tls::Socket;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::budget::Budget;
+use super::caller_stream::CallerStream;
 use super::handover::{self, Detached, NodeSide};
 use super::record::{self, CALLS_MAX, Recipient};
 use super::{Connections, Handler, Listener, stream};
@@ -209,6 +210,25 @@ async fn a_stopping_holder_finishes_its_calls() {
         pair.echo.release.notify_one();
     };
     assert_eq!(tokio::join!(pair.call(HOLD), stop).0, Ok(Ok(HOLD.into())));
+}
+
+#[tokio::test]
+async fn an_open_stream_sends_no_call_after_the_holder_announces_its_shutdown() {
+    let (outbound, inbound) = sockets().await;
+    let (sender, connection) = h2::client::handshake(outbound).await.unwrap();
+    tokio::spawn(connection);
+    let (stream, mut queue) = CallerStream::open(sender.clone()).unwrap();
+    let mut holder = h2::server::handshake(inbound).await.unwrap();
+    let _unanswered = holder.accept().await.unwrap().unwrap();
+    holder.graceful_shutdown();
+    tokio::spawn(async move { holder.accept().await });
+    while sender.clone().ready().await.is_ok() {
+        tokio::task::yield_now().await;
+    }
+    let (caller, mut result) = oneshot::channel();
+    queue.push((write("a"), caller)).unwrap();
+    assert!(matches!(stream.run().now_or_never(), Some(Ok(()))), "the stream waits for a reply");
+    assert_eq!(result.try_recv(), Ok(Err(CallFailure::NotSent)));
 }
 
 #[tokio::test]
