@@ -59,6 +59,7 @@ const MANY_PARTITIONS: Setup = Setup::plain("serve --partitions=256 --partition-
 const DIRECTORIES: &str = "--directories=64";
 const TWO_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys --commit-protocol=two-phase");
 const THREE_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys --commit-protocol=three-phase");
+const SHORT_RANGE: Load = Bench("range --range-keys=50 --clients=16");
 const BOUNDED: Load = WithMetadata("get", "sinew-consistency=bounded=1s");
 const SESSION: Load = WithMetadata("get", "sinew-consistency=session=1");
 const EVENTUAL: Load = WithMetadata("get", "sinew-consistency=eventual");
@@ -82,8 +83,12 @@ pub(super) const GROUPS: &[Group] = &[
     Group { table: "targets", setup: ONE_PARTITION, reference: Etcd, data: "--keys=40 --value-size=1000000", cases: &[
         case("put-1mb", "put of 1 MB", Bench("put --clients=8"), &[Cpu(0.7)]),
     ] },
-    Group { table: "targets", setup: MANY_PARTITIONS, reference: UNPARTITIONED, data: "--keys=100000", cases: &[
-        case("range-256", "range of 50 keys, 256 partitions", Bench("range --range-keys=50 --clients=16"), &[Cpu(4.0)]),
+    // With the default cache, the current rows of about 100,000 keys stay in memory. These sizes are on either side.
+    Group { table: "targets", setup: MANY_PARTITIONS, reference: UNPARTITIONED, data: "--keys=50000", cases: &[
+        case("range-256", "range of 50 in 50,000 keys, 256 partitions", SHORT_RANGE, &[Cpu(4.0)]),
+    ] },
+    Group { table: "targets", setup: MANY_PARTITIONS, reference: UNPARTITIONED, data: "--keys=200000", cases: &[
+        case("range-256-uncached", "range of 50 in 200,000 keys, 256 partitions", SHORT_RANGE, &[Cpu(4.0)]),
     ] },
     Group { table: "library", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
         case("library-put", "put with etcd-client", Library("put"), &[]),
