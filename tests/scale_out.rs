@@ -33,6 +33,8 @@ const SPREAD: &str = "--directories=1000";
 const PUTS_PER_NODE: usize = 300;
 /// The processor time that a throttled node gets in each period of 100 ms.
 const QUOTA_US: u64 = 12_000;
+/// The number of rounds with a quota. Single rounds of one cluster differ by up to a half.
+const THROTTLED_ROUNDS: usize = 11;
 /// The directory of the CPU controller in cgroup version 1.
 const CPU_CGROUPS: &str = "/sys/fs/cgroup/cpu";
 /// Each value is alone in its block, so it does not compress although all values are alike.
@@ -128,7 +130,7 @@ async fn throttled_rate(cluster: &Cluster, keys: &str) -> f64 {
 /// Returns one series of the chart. The clusters take turns, so that a change in the machine's speed affects them all.
 async fn measure_throttled(clusters: &[Cluster], label: &str, keys: &str) -> Vec<Value> {
     let mut rates = vec![Vec::new(); clusters.len()];
-    for _ in 0..3 {
+    for _ in 0..THROTTLED_ROUNDS {
         for (cluster, rounds) in clusters.iter().zip(&mut rates) {
             rounds.push(throttled_rate(cluster, keys).await);
         }
@@ -137,7 +139,7 @@ async fn measure_throttled(clusters: &[Cluster], label: &str, keys: &str) -> Vec
         let size = cluster.nodes.len();
         say(&format!("{size} nodes, {label}, with a CPU quota: {rounds:.0?} puts per second"));
         rounds.sort_by(f64::total_cmp);
-        json!({"series": label, "nodes": size, "ops_per_second": rounds[1], "rounds": rounds})
+        json!({"series": label, "nodes": size, "ops_per_second": rounds[THROTTLED_ROUNDS / 2], "rounds": rounds})
     };
     clusters.iter().zip(rates).map(point).collect()
 }
@@ -149,7 +151,7 @@ async fn start_all_sizes(factor: &str) -> [Cluster; 3] {
 
 /// Writes the file from which `cargo xtask charts` draws the chart of scale-out.
 #[test]
-#[ignore = "a benchmark of four minutes that needs root; see the head of this file"]
+#[ignore = "a benchmark of eleven minutes that needs root; see the head of this file"]
 fn throughput_with_cpu_quota() {
     let folder = xtask::root().join("docs/benchmarks");
     std::fs::create_dir_all(&folder).expect("the directory of the results");
