@@ -21,12 +21,12 @@ const BYTES_PER_SEEK: u64 = 2 << 10;
 /// The compaction strategy for a tree whose current rows and leases are in memory, or are not. Scans have made
 /// `extra_seeks` that a compaction of level 0 would have saved, and the tables take `disk_bytes`.
 pub(super) fn strategy(resident: bool, extra_seeks: u64, disk_bytes: u64) -> Arc<Leveled> {
-    let runs = if !resident {
-        LEVEL0_RUNS
-    } else if extra_seeks > disk_bytes / BYTES_PER_SEEK {
+    let runs = if extra_seeks > disk_bytes / BYTES_PER_SEEK {
         LEVEL0_RUNS_SCANNED
-    } else {
+    } else if resident {
         LEVEL0_RUNS_RESIDENT
+    } else {
+        LEVEL0_RUNS
     };
     Arc::new(Leveled::default().with_l0_threshold(runs).with_table_target_size(TABLE_BYTES))
 }
