@@ -48,12 +48,14 @@ pub enum ServerError {
     DeleteTooLarge,
     /// The finish of an import has begun, so it accepts no more changes.
     ImportFrozen,
+    /// An import cannot be finished at the given revision, because it has accepted other changes.
+    ImportCursorMoved,
     /// The server does not implement the method.
     Unimplemented,
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 20] = [
+const PREFIXES: [(&str, ServerError); 21] = [
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
     ("etcdserver: revision of auth store is old", ServerError::StaleToken),
@@ -73,6 +75,7 @@ const PREFIXES: [(&str, ServerError); 20] = [
     // Sent only by Sinew.
     ("etcdserver: too much to delete", ServerError::DeleteTooLarge),
     ("sinew: the import is being finished", ServerError::ImportFrozen),
+    ("sinew: the import is at another revision", ServerError::ImportCursorMoved),
     ("no leader in ", ServerError::PartitionsWithoutLeader),
     // The gRPC code, as `describe` formats it.
     ("rpc error: code = Unimplemented", ServerError::Unimplemented),

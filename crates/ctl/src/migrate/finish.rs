@@ -118,7 +118,8 @@ async fn finish_at(target: &Store, cursor: i64) -> Result<Option<i64>, Error> {
     }
     // An attempt with an unknown outcome may have succeeded.
     let status = context::status(target).await?;
-    if status.importing && status.cursor == cursor {
+    // With several partitions, changes prevent the finish as soon as they are recorded, before the cursor shows them.
+    if status.importing && status.cursor == cursor && !error.is(ServerError::ImportCursorMoved) {
         return Err(error);
     }
     Ok((!status.importing).then_some(status.cursor))
