@@ -339,8 +339,7 @@ fn repeated_reads_of_the_past_search_one_run_however_long_history_is() {
 #[test]
 fn scans_bring_a_compaction_forward_when_current_rows_are_not_resident() {
     let dir = tempfile::tempdir().expect("temporary directory");
-    let options = EngineOptions { cache_bytes: 1 << 10, ..EngineOptions::default() };
-    let store = Arc::new(Store::create(dir.path(), 1, options, &Caches::new(1 << 20)).expect("create"));
+    let store = store_with(dir.path(), 1 << 10);
     store.write(Batch { rows: vec![(Bytes::from("ckey"), Some(Bytes::from(vec![7; 2 << 10])))] }).expect("write");
     write_history(&store, 0..6);
     assert_eq!(store.stats().resident_bytes, None);
