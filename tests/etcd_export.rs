@@ -110,7 +110,7 @@ fn the_exported_revision_is_the_last_one_even_without_keys() {
 }
 
 fn stored_snapshot(release: &str) -> String {
-    format!("{}/../../tests/data/{release}-release/snapshot", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/../../tests/data/{release}/snapshot", env!("CARGO_MANIFEST_DIR"))
 }
 
 #[test]
@@ -119,15 +119,15 @@ fn snapshots_of_earlier_releases_are_exported() {
         return;
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
-    for release in ["first", "second"] {
+    for release in ["0.1", "0.2"] {
         let (saved, exported) = (stored_snapshot(release), path_in(&folder, release));
         done(&export_words(&saved, &exported));
         let all = |file: &str| done(&["get", "", "--prefix", "--snapshot", file, "-w", "json"]);
         assert_eq!(all(&exported), all(&saved), "{release}");
     }
     let versions = |file: &str| done(&["get", "key/05", "--history", "--snapshot", file]);
-    assert_eq!(versions(&path_in(&folder, "first")), versions(&stored_snapshot("first")));
-    let (metadata, _) = contents(&path_in(&folder, "second"));
+    assert_eq!(versions(&path_in(&folder, "0.1")), versions(&stored_snapshot("0.1")));
+    let (metadata, _) = contents(&path_in(&folder, "0.2"));
     assert!(metadata.auth.is_enabled && metadata.auth.users["alice"].password.is_some(), "{metadata:?}");
     assert!(metadata.leases.iter().any(|lease| (lease.id.0, lease.ttl_s) == (0x12e5_67bb_e96b_a5af, 600_000)));
 }
@@ -156,7 +156,7 @@ fn an_export_never_overwrites_and_leaves_nothing_after_an_error() {
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [whole, cut, exported, new] = ["whole", "cut", "exported", "new"].map(|name| path_in(&folder, name));
-    let bytes = fs::read(stored_snapshot("first")).expect("the snapshot");
+    let bytes = fs::read(stored_snapshot("0.1")).expect("the snapshot");
     fs::write(&whole, &bytes).expect("a file");
     fs::write(&cut, &bytes[..bytes.len() - 1]).expect("a file");
     done(&export_words(&whole, &exported));

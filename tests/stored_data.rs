@@ -12,19 +12,20 @@ use crate::client::{Client, get_request, prefix_request, revision};
 use crate::cluster::{Cluster, binary, has_partitions, is_reference, run_to_end};
 use crate::{eventually, jobs, run};
 
-/// The member that wrote `tests/data/NAME-release`.
+/// The member that wrote `tests/data/RELEASE`.
 struct Stored {
+    release: &'static str,
     name: &'static str,
     /// Part of its identity. Nothing listens there in the tests.
     peer_url: &'static str,
 }
 
-const FIRST: Stored = Stored { name: "first", peer_url: "http://127.0.0.1:18380" };
-const SECOND: Stored = Stored { name: "second", peer_url: "http://127.0.0.1:51593" };
+const FIRST: Stored = Stored { release: "0.1", name: "first", peer_url: "http://127.0.0.1:18380" };
+const SECOND: Stored = Stored { release: "0.2", name: "second", peer_url: "http://127.0.0.1:51593" };
 
 impl Stored {
     fn path(&self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/data/{}-release", self.name))
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(self.release)
     }
 
     /// Starts the member on a copy of its directory. The log is stored without the zeros that fill up its files.
@@ -74,7 +75,7 @@ async fn value_at(client: &Client, key: &str, revision: i64) -> Result<String, S
 }
 
 #[test]
-fn a_directory_of_the_first_release_opens_whole() {
+fn a_directory_of_release_0_1_opens_whole() {
     if is_reference() {
         return;
     }
@@ -110,7 +111,7 @@ fn a_directory_of_the_first_release_opens_whole() {
 }
 
 #[test]
-fn a_snapshot_of_the_first_release_is_restored_whole() {
+fn a_snapshot_of_release_0_1_is_restored_whole() {
     if is_reference() {
         return;
     }
@@ -126,7 +127,7 @@ fn a_snapshot_of_the_first_release_is_restored_whole() {
     });
 }
 
-/// Checks the users of the second release, and disables authentication for the remaining checks.
+/// Checks the users of release 0.2, and disables authentication for the remaining checks.
 async fn check_users(cluster: &Cluster) {
     let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());
     eventually("root authenticates", || async {
@@ -198,8 +199,8 @@ fn finish_job(cluster: &Cluster) {
     assert!(verdict.contains("each of 10 tasks is accounted for exactly once"), "{verdict}");
 }
 
-/// Checks what the directory and the snapshot of the second release have in common, before and after a kill.
-async fn check_second_release(cluster: &mut Cluster, transaction: &str) {
+/// Checks what the directory and the snapshot of release 0.2 have in common, before and after a kill.
+async fn check_release_0_2(cluster: &mut Cluster, transaction: &str) {
     check_users(cluster).await;
     let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());
     check_keys(&client, transaction).await;
@@ -214,14 +215,14 @@ async fn check_second_release(cluster: &mut Cluster, transaction: &str) {
 }
 
 #[test]
-fn a_directory_of_the_second_release_opens_whole() {
+fn a_directory_of_release_0_2_opens_whole() {
     if is_reference() {
         return;
     }
     run(async {
         let mut cluster = SECOND.open();
         // All partitions had prepared the open transaction, so it is committed.
-        check_second_release(&mut cluster, "txn-2").await;
+        check_release_0_2(&mut cluster, "txn-2").await;
         let client = cluster.client(0);
         assert_eq!(value_at(&client, "dir05/05", 35).await.as_deref(), Ok("value-5"), "before it was overwritten");
         assert_eq!(value_at(&client, "dir19/59", 36).await.as_deref(), Ok("value-59"), "before it was deleted");
@@ -232,13 +233,13 @@ fn a_directory_of_the_second_release_opens_whole() {
 }
 
 #[test]
-fn a_snapshot_of_the_second_release_is_restored_whole() {
+fn a_snapshot_of_release_0_2_is_restored_whole() {
     if is_reference() {
         return;
     }
     run(async {
         // Snapshots of this release do not record partitions and rules.
         let mut cluster = SECOND.restore(&["--partitions", "16", "--partition-rule", "spread/=keys"]);
-        check_second_release(&mut cluster, "txn-0").await;
+        check_release_0_2(&mut cluster, "txn-0").await;
     });
 }

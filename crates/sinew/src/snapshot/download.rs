@@ -315,7 +315,7 @@ mod tests {
 
     #[tokio::test]
     async fn if_a_member_gives_no_whole_snapshot_the_next_one_is_asked() {
-        let saved = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/first-release/snapshot");
+        let saved = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/0.1/snapshot");
         let whole = Bytes::from(std::fs::read(saved).expect("a snapshot"));
         let half = whole.slice(..whole.len() / 2);
         let mut choices = Vec::new();
