@@ -69,7 +69,7 @@ fn a_wrong_total_of_keys_is_corrected_and_a_wrong_bucket_is_refused() {
         let expected = old.client(0).range(prefix_request("k")).await.expect("a range").kvs;
         drop(old);
 
-        // This is what release b16d0fc wrote if two keys were created while a transaction was open.
+        // This is what release 0.2 wrote if two keys were created while a transaction was open.
         miscount(&saved, &total, b"mstate");
         check(&["snapshot", "status", &total], 0);
         let mut new = Cluster::prepare(1, &["--partitions", "1"]);

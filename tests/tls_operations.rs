@@ -92,7 +92,7 @@ fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
 }
 
 #[test]
-fn flags_that_the_first_release_ignored_only_warn() {
+fn flags_that_release_0_1_ignored_only_warn() {
     if is_reference() {
         return;
     }

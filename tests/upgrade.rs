@@ -1,13 +1,14 @@
-//! Rolling upgrades of a running cluster from earlier releases, and their command-line tools against this one.
+//! Rolling upgrades of a running cluster from the previous release, and its command-line tools against this one.
+//!
+//! Releases are identified by their cluster versions. `older_releases` has the tests of the releases before it.
 
 use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use api::etcdserverpb::AuthUserAddRequest;
-use api::etcdserverpb::auth_client::AuthClient;
-use api::sinew::v1::ImportLeasesRequest;
+use base::ClusterVersion;
 use tonic::Code;
 
 use crate::background::Background;
@@ -21,112 +22,123 @@ use crate::transactions::SIXTEEN;
 use crate::watch::put;
 use crate::{TIMEOUT, eventually, run};
 
-/// The first release, as `cargo xtask release` builds it.
-fn first_release() -> PathBuf {
-    std::env::var_os("SINEW_FIRST_RELEASE").expect("SINEW_FIRST_RELEASE: the program to upgrade from").into()
+const PREVIOUS: ClusterVersion = ClusterVersion::PREVIOUS;
+/// Long enough for members to announce their versions twice, after which a leader would raise the cluster version.
+const ANNOUNCEMENTS: Duration = Duration::from_secs(3);
+
+/// The binary of a release, which `cargo xtask release` has built.
+pub(crate) fn program(release: ClusterVersion) -> PathBuf {
+    let program = xtask::release::program(&xtask::root(), &release.release());
+    assert!(program.exists(), "{} is missing: run `cargo xtask release {}`", program.display(), release.release());
+    program
 }
 
-/// The second release, built in the same way.
-fn second_release() -> PathBuf {
-    std::env::var_os("SINEW_SECOND_RELEASE").expect("SINEW_SECOND_RELEASE: the program to upgrade from").into()
-}
-
-/// The format of a data directory, which is the cluster level that it has reached.
+/// The format of a data directory, which is the cluster version that it has reached.
 fn format(data_dir: &Path) -> String {
     let identity = fs::read_to_string(data_dir.join("IDENTITY")).expect("an identity");
     identity.lines().next().expect("a first line").to_owned()
 }
 
-/// Stops a node as an operator does, and starts it as this program or as an earlier release.
-async fn start_as(cluster: &mut Cluster, at: usize, program: Option<PathBuf>) {
+/// Checks that the data directories of all members have this format.
+pub(crate) fn check_format(cluster: &Cluster, version: ClusterVersion) -> Result<(), String> {
+    let formats: Vec<_> = cluster.nodes.iter().map(|node| format(&node.data_dir)).collect();
+    let expected = format!("sinew-data {version}");
+    if formats.iter().all(|format| *format == expected) { Ok(()) } else { Err(format!("{formats:?}")) }
+}
+
+/// Waits until the data directories of all members have this format.
+pub(crate) async fn wait_for_format(cluster: &Cluster, version: ClusterVersion) {
+    eventually("all members reach the cluster version", || async { check_format(cluster, version) }).await;
+}
+
+/// Starts a cluster of a release, and waits until it has reached that release's cluster version.
+pub(crate) async fn start_with_release(release: ClusterVersion, size: usize, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(size, flags);
+    for at in 0..size {
+        cluster.nodes[at].program = Some(program(release));
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
+    wait_for_format(&cluster, release).await;
+    cluster
+}
+
+/// Stops a node as an operator does, and selects the release that it starts with next; `None` is this one.
+pub(crate) async fn install(cluster: &mut Cluster, at: usize, release: Option<ClusterVersion>) {
     cluster.terminate(at);
     assert!(cluster.wait_exit(at).await.success(), "node {at}");
-    cluster.nodes[at].program = program;
+    cluster.nodes[at].program = release.map(program);
+}
+
+/// Restarts a node with a release.
+pub(crate) async fn start_as(cluster: &mut Cluster, at: usize, release: Option<ClusterVersion>) {
+    install(cluster, at, release).await;
     cluster.restart(at);
     cluster.wait_ready().await;
 }
 
-/// Waits until the data directories of all members have this format.
-async fn wait_for_format(cluster: &Cluster, level: u32) {
-    let expected = format!("sinew-data {level}");
-    eventually("all members reach the level", || async {
-        let formats: Vec<_> = cluster.nodes.iter().map(|node| format(&node.data_dir)).collect();
-        if formats.iter().all(|format| *format == expected) { Ok(()) } else { Err(format!("{formats:?}")) }
-    })
-    .await;
+/// Upgrades the members one by one while clients write.
+async fn rolling_upgrade(mut cluster: Cluster) {
+    let load = Load::start(&cluster, 4, &mut crate::seed(41));
+    load.progress(200).await;
+    let last = cluster.nodes.len() - 1;
+    for at in 0..last {
+        start_as(&mut cluster, at, None).await;
+        load.progress(200).await;
+    }
+    tokio::time::sleep(ANNOUNCEMENTS).await;
+    // As long as one member runs the old release, every other can go back to it.
+    for (at, release) in [(0, Some(PREVIOUS)), (last, None), (0, None)] {
+        assert_eq!(check_format(&cluster, PREVIOUS), Ok(()));
+        start_as(&mut cluster, at, release).await;
+        load.progress(200).await;
+    }
+    wait_for_format(&cluster, ClusterVersion::LATEST).await;
+    load.progress(200).await;
+
+    // The check of the load fails if a client's revisions go back under a new leader, or if two writes share one.
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    load.progress(200).await;
+    cluster.restart(leader);
+    load.finish_and_check(&mut cluster).await;
+
+    cluster.kill(1);
+    let mut back = Command::new(program(PREVIOUS));
+    back.arg("serve").args(&cluster.nodes[1].flags);
+    let refused = run_to_end(back);
+    let reason = format!("has format {}, this program reads up to {PREVIOUS}", ClusterVersion::LATEST);
+    assert!(!refused.status.success() && refused.output.contains(&reason), "{}", refused.output);
 }
 
-/// Upgrades three members from the program `old`, whose level is `old_level`, while clients write.
-fn rolling_upgrade(old: &Path, old_level: u32, flags: &[&str]) {
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn rolling_upgrade_with_one_partition() {
+    within(async { rolling_upgrade(start_with_release(PREVIOUS, 3, &[]).await).await });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn rolling_upgrade_with_sixteen_partitions() {
+    within(async { rolling_upgrade(start_with_release(PREVIOUS, 3, &SIXTEEN).await).await });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn rolling_upgrade_of_a_managed_cluster_with_absent_replicas() {
     within(async {
-        let mut cluster = Cluster::prepare(3, flags);
-        for at in 0..3 {
-            cluster.nodes[at].program = Some(old.to_owned());
-            cluster.restart(at);
-        }
-        cluster.wait_ready().await;
-        wait_for_format(&cluster, old_level).await;
-        let load = Load::start(&cluster, 4, &mut crate::seed(41));
-        load.progress(200).await;
-        // As long as one member runs the old release, every other can go back to it.
-        for (at, program) in [(0, None), (1, None), (0, Some(old.to_owned())), (2, None), (0, None)] {
-            for node in &cluster.nodes {
-                assert_eq!(format(&node.data_dir), format!("sinew-data {old_level}"), "{}", node.name);
-            }
-            start_as(&mut cluster, at, program).await;
-            if at == 1 {
-                // An import step in the log would stop the member that runs the old release.
-                let refused = cluster.client(at).import().leases(ImportLeasesRequest::default()).await;
-                assert_eq!(refused.expect_err("it is not a standby").code(), Code::FailedPrecondition);
-                // So would a step of a split.
-                let refused = cluster.command(at, &["partition", "grow", "--to", "32", "--command-timeout=60s"]).await;
-                assert!(refused.code == Some(1) && refused.err.contains("version"), "{refused:?}");
-            }
-            load.progress(200).await;
-        }
-        wait_for_format(&cluster, 3).await;
-        load.progress(200).await;
-
-        // At the new level, a new leader of several partitions derives its first revision in another way. The check
-        // of the load fails if a client's revisions go back, or if two writes share one.
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        load.progress(200).await;
-        cluster.restart(leader);
-        load.finish_and_check(&mut cluster).await;
-
-        cluster.kill(1);
-        let mut back = Command::new(old);
-        back.arg("serve").args(&cluster.nodes[1].flags);
-        let refused = run_to_end(back);
-        let reason = format!("has format 3, this program reads up to {old_level}");
-        assert!(!refused.status.success() && refused.output.contains(&reason), "{}", refused.output);
+        let flags = ["--partitions=8", "--partition-rule==keys", "--replication-factor=3"];
+        let cluster = start_with_release(PREVIOUS, 5, &flags).await;
+        assert_even(cluster.settled().await.nodes.iter().map(|node| node.replicas), 24);
+        rolling_upgrade(cluster).await;
     });
 }
 
 #[test]
-#[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
-fn rolling_upgrade_from_second_release_with_one_partition() {
-    rolling_upgrade(&second_release(), 2, &[]);
-}
-
-#[test]
-#[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
-fn rolling_upgrade_from_second_release_with_sixteen_partitions() {
-    rolling_upgrade(&second_release(), 2, &SIXTEEN);
-}
-
-#[test]
-#[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
-fn with_an_upgrade_from_second_release_one_partition_grows_to_eight_on_five_nodes() {
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn after_the_upgrade_one_partition_grows_to_eight_on_five_nodes() {
     within(async {
-        let mut cluster = Cluster::prepare(3, &[]);
-        for at in 0..3 {
-            cluster.nodes[at].program = Some(second_release());
-            cluster.restart(at);
-        }
-        cluster.wait_ready().await;
-        wait_for_format(&cluster, 2).await;
+        let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
         let client = cluster.client(0);
         let first = put(&client, "old/0", "").await;
         for number in 0..200 {
@@ -138,7 +150,7 @@ fn with_an_upgrade_from_second_release_one_partition_grows_to_eight_on_five_node
         for at in 0..3 {
             start_as(&mut cluster, at, None).await;
         }
-        wait_for_format(&cluster, 3).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
         judge.verdict().await;
 
         // No member restarts from here on, so no request may fail and no watch may end.
@@ -162,8 +174,37 @@ fn with_an_upgrade_from_second_release_one_partition_grows_to_eight_on_five_node
 }
 
 #[test]
-#[ignore = "needs SINEW_SECOND_RELEASE, a build of the second release: `cargo xtask release b16d0fc`"]
-fn after_the_upgrade_from_second_release_its_tools_recognize_an_unknown_outcome() {
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn the_tools_of_the_previous_release_work() {
+    check_tools(PREVIOUS);
+    check_unknown_outcomes(PREVIOUS);
+}
+
+/// Runs the subcommands that every release has against this one.
+pub(crate) fn check_tools(release: ClusterVersion) {
+    run(async {
+        let cluster = Cluster::start(3).await;
+        let folder = tempfile::tempdir().expect("a directory");
+        let check = |arguments: &str, expected: &str| {
+            let mut command = Command::new(program(release));
+            command.args(arguments.split(' ')).current_dir(folder.path());
+            command.args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints", &cluster.nodes[0].endpoint()]);
+            let ended = run_to_end(command);
+            assert!(ended.status.success() && ended.output.contains(expected), "{arguments}: {}", ended.output);
+        };
+        check("put greeting hello", "OK\n");
+        check("get greet --prefix", "greeting\nhello\n");
+        check("lease grant 600", "granted with TTL(600s)");
+        check("member list", "started, n2");
+        check("endpoint health --cluster", "is healthy");
+        check("snapshot save saved", "saved");
+        check("del greeting", "1\n");
+        check("compaction 3", "compacted revision 3");
+    });
+}
+
+/// Checks that the command-line tools of a release report an unknown outcome as such.
+pub(crate) fn check_unknown_outcomes(release: ClusterVersion) {
     run(async {
         let cluster = Cluster::start(2).await;
         let (logs, rounds) = (tempfile::tempdir().expect("a directory"), Cell::new(0));
@@ -174,7 +215,7 @@ fn after_the_upgrade_from_second_release_its_tools_recognize_an_unknown_outcome(
             let leader = cluster.leader().await;
             let client = cluster.client(leader).with_timeout(TIMEOUT);
             let start = |arguments: &[&str]| {
-                let mut command = Command::new(second_release());
+                let mut command = Command::new(program(release));
                 command.args(arguments).args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints"]);
                 command.arg(cluster.nodes[leader].endpoint());
                 Background::start_interactive(command, logs.path().join(arguments[0]))
@@ -198,31 +239,5 @@ fn after_the_upgrade_from_second_release_its_tools_recognize_an_unknown_outcome(
         assert_eq!(status.code(), Code::Internal, "{status}");
         assert!(!put.status.success() && put.output.contains("etcdserver: request timed out"), "{}", put.output);
         assert_eq!(txn.status.code(), Some(3), "the exit code of an unknown outcome: {}", txn.output);
-    });
-}
-
-#[test]
-#[ignore = "needs SINEW_FIRST_RELEASE, a build of the first release: `cargo xtask release 4e58c20`"]
-fn rolling_upgrade_from_first_release() {
-    rolling_upgrade(&first_release(), 1, &[]);
-}
-
-async fn add_alice(cluster: &Cluster) -> Result<(), tonic::Status> {
-    let alice = AuthUserAddRequest { name: "alice".to_owned(), password: "a".to_owned(), ..Default::default() };
-    AuthClient::new(cluster.client(0).channel()).user_add(alice).await.map(drop)
-}
-
-#[test]
-#[ignore = "needs SINEW_FIRST_RELEASE, a build of the first release: `cargo xtask release 4e58c20`"]
-fn users_can_be_made_only_after_the_upgrade_from_first_release() {
-    within(async {
-        let mut cluster = Cluster::prepare(3, &[]);
-        cluster.nodes[2].program = Some(first_release());
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        let refused = add_alice(&cluster).await.expect_err("one member does not know users");
-        assert!(refused.message().contains("a version that supports users and roles"), "{refused}");
-        start_as(&mut cluster, 2, None).await;
-        eventually("a user", || async { add_alice(&cluster).await.map_err(|status| status.to_string()) }).await;
     });
 }

@@ -14,7 +14,8 @@ const USAGE: &str = "usage: cargo xtask TASK
                       etcd's (installs the clients and etcd in target/)
   conformance --only lint|guide|jobs|faults|patroni|haproxy|round-trip|switch|helm|console
                       run one of its other checks
-  release COMMIT      build the binary of an earlier commit, for upgrade tests
+  release NUMBER      build the binary of an earlier release, such as 0.3, or of a commit
+  upgrade [--all]     test the upgrade from the previous release, or from all releases
   dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]
                       build a Debian package, a tarball and debug symbols in target/dist, from a build with
                       profile-guided optimization, one without it, one with an earlier profile, a debug build,
@@ -39,7 +40,9 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
         ["conformance"] => conformance::run(&root, None),
-        ["release", commit] => release::build(&root, commit).map(|program| say(&program.display().to_string())),
+        ["release", number] => release::build(&root, number).map(|program| say(&program.display().to_string())),
+        ["upgrade"] => release::test_upgrades(&root, false),
+        ["upgrade", "--all"] => release::test_upgrades(&root, true),
         ["dist", arguments @ ..] => dist::run(&root, arguments),
         ["bench", arguments @ ..] => bench::run(&root, arguments),
         ["charts"] => charts::run(&root.join("docs/benchmarks")),

@@ -1,41 +1,83 @@
-//! `cargo xtask release COMMIT`: builds the binary of an earlier commit, for upgrade tests.
+//! `cargo xtask release` builds the binary of an earlier release, and `cargo xtask upgrade` runs the tests that use it.
 //!
-//! The build uses the existing target directory, so that dependencies are compiled only once. The workspace crates get
-//! a different version, because cargo would otherwise confuse them with the current ones.
+//! The build shares the intermediate files and the profiles of this workspace, so that libraries are compiled only
+//! once. The workspace crates get a different version, because cargo would otherwise confuse them with the current
+//! ones. They are not optimized: an upgrade test sends too few requests to benefit.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::{say, target};
+use crate::{cargo, say, target};
 
-/// The version of the crates built here. No release has it.
-const VERSION: &str = "0.0.0";
+/// The releases with their commits, oldest first, as in docs/upgrading.md.
+pub const RELEASES: [(&str, &str); 3] = [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8")];
 
-/// Crates that take long to optimize. An upgrade test sends too few requests to benefit from it.
-const UNOPTIMIZED: [&str; 9] = ["api", "check", "jobs", "kernel", "mvcc", "node", "sim", "tls", "txn"];
+/// What begins the profiles, which are the last sections of the workspace's manifest.
+const PROFILES: &str = "\n[profile.";
 
-/// Builds the binary at `commit` unless it already exists, and returns its path.
+/// Where [`build`] puts the binary of a release.
+#[must_use]
+pub fn program(root: &Path, release: &str) -> PathBuf {
+    target(root).join("releases").join(release).join("sinew")
+}
+
+/// Builds the binary of a release, or of any commit, unless it already exists. Returns its path.
 ///
 /// # Errors
 /// The commit is not in the history that was cloned, or does not build.
-pub fn build(root: &Path, commit: &str) -> Result<PathBuf, String> {
-    let folder = target(root).join("releases").join(commit);
-    let (program, source) = (folder.join("sinew"), folder.join("source"));
+pub fn build(root: &Path, release: &str) -> Result<PathBuf, String> {
+    let program = program(root, release);
     if program.exists() {
         return Ok(program);
     }
-    say(&format!("==> building {commit}"));
+    say(&format!("==> building {release}"));
+    let commit = RELEASES.iter().find(|(number, _)| *number == release).map_or(release, |(_, commit)| commit);
+    let source = program.with_file_name("source");
     fs::create_dir_all(&source).map_err(|error| format!("{}: {error}", source.display()))?;
     unpack(root, commit, &source)?;
-    rename_version(&source.join("Cargo.toml"))?;
+    let manifest = source.join("Cargo.toml");
+    let adapted = adapt(&read(&manifest)?, &read(&root.join("Cargo.toml"))?, commit)?;
+    fs::write(&manifest, adapted).map_err(|error| format!("{}: {error}", manifest.display()))?;
+
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--package", "sinew", "--target-dir"]).arg(target(root)).current_dir(&source);
-    cargo.args(UNOPTIMIZED.map(|name| format!("--config=profile.dev.package.{name}.opt-level=0")));
+    // With a target directory of its own, the build does not replace the binary that other tests are running.
+    cargo.args(["build", "--package", "sinew", "--target-dir", "target"]).current_dir(&source);
+    cargo.env("CARGO_BUILD_BUILD_DIR", root.join(target(root))).env("CARGO_INCREMENTAL", "0");
+    for entry in fs::read_dir(source.join("crates")).map_err(|error| format!("{}: {error}", source.display()))? {
+        let name = entry.map_err(|error| format!("{}: {error}", source.display()))?.file_name();
+        cargo.arg(format!("--config=profile.dev.package.{}.opt-level=0", name.display()));
+    }
     run(&mut cargo, "the build")?;
-    // The next build of the current sources overwrites this binary.
-    fs::copy(target(root).join("debug/sinew"), &program).map_err(|error| format!("{}: {error}", program.display()))?;
+    let built = source.join("target/debug/sinew");
+    fs::rename(&built, &program).map_err(|error| format!("{}: {error}", built.display()))?;
     Ok(program)
+}
+
+/// Tests the upgrade from the previous release, and with `all` the older releases too.
+///
+/// # Errors
+/// A build or a test fails.
+pub fn test_upgrades(root: &Path, all: bool) -> Result<(), String> {
+    let (count, filters): (_, &[_]) =
+        if all { (RELEASES.len(), &["upgrade::", "older_releases::"]) } else { (1, &["upgrade::"]) };
+    for (release, _) in RELEASES.iter().rev().take(count) {
+        build(root, release)?;
+    }
+    cargo(root, &[&["test", "--test", "black_box", "--", "--ignored"], filters].concat(), &[])
+}
+
+/// The manifest of an earlier commit, with a version of its own and with the current profiles.
+fn adapt(earlier: &str, current: &str, commit: &str) -> Result<String, String> {
+    let ((settings, _), (_, profiles)) =
+        earlier.split_once(PROFILES).zip(current.split_once(PROFILES)).ok_or("a manifest has no profiles")?;
+    let line = settings.lines().find(|line| line.starts_with("version = ")).ok_or("the workspace has no version")?;
+    let label: String = commit.chars().filter(char::is_ascii_alphanumeric).collect();
+    Ok([&settings.replacen(line, &format!("version = \"0.0.0-g{label}\""), 1), PROFILES, profiles].concat())
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn unpack(root: &Path, commit: &str, source: &Path) -> Result<(), String> {
@@ -51,14 +93,20 @@ fn unpack(root: &Path, commit: &str, source: &Path) -> Result<(), String> {
     }
 }
 
-fn rename_version(manifest: &Path) -> Result<(), String> {
-    let text = fs::read_to_string(manifest).map_err(|error| format!("{}: {error}", manifest.display()))?;
-    let line = text.lines().find(|line| line.starts_with("version = ")).ok_or("the workspace has no version")?;
-    let text = text.replacen(line, &format!("version = \"{VERSION}\""), 1);
-    fs::write(manifest, text).map_err(|error| format!("{}: {error}", manifest.display()))
-}
-
 fn run(command: &mut Command, what: &str) -> Result<(), String> {
     let status = command.status().map_err(|error| format!("{what}: {error}"))?;
     if status.success() { Ok(()) } else { Err(format!("{what} failed: {status}")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_each_release_with_its_commit() {
+        let manual = read(&crate::root().join("docs/upgrading.md")).expect("the page");
+        for (release, commit) in RELEASES {
+            assert!(manual.contains(&format!("| {release} | `{commit}` |")), "{release}");
+        }
+    }
 }

@@ -12,11 +12,13 @@ use std::fmt;
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// The initial version of every cluster, which release `4e58c20` supports. Frozen.
+    /// The initial version of every cluster, which release 0.1 supports. Frozen.
     pub const FIRST: Self = Self(1);
-    /// The version that release `b16d0fc` supports. Frozen: a new command, row, message or apply-time rule needs a
-    /// higher version.
+    /// The version that release 0.2 supports. Frozen.
     pub const SECOND: Self = Self(2);
+    /// The version that release 0.3 supports. Frozen: a new command, row, message or apply-time rule needs a higher
+    /// version.
+    pub const THIRD: Self = Self(3);
     /// Small writes use a reserve while a member's quota is exhausted.
     pub const RESERVED_SPACE: Self = Self(2);
     /// Hashes of the store cover its history.
@@ -25,8 +27,6 @@ impl ClusterVersion {
     pub const LARGE_ENTRIES: Self = Self(2);
     /// Users, roles, and commands that are executed on behalf of a user.
     pub const USERS: Self = Self(2);
-    /// A member that supports this version also receives messages on the connections that it opened.
-    pub const BIDIRECTIONAL_CONNECTIONS: Self = Self(2);
     /// Members send client requests to each other's peer ports, and may use TLS there.
     pub const PEER_PORT_REQUESTS: Self = Self(2);
     /// Required to open the data of a cluster with several partitions.
@@ -54,7 +54,15 @@ impl ClusterVersion {
     /// A partition can be split into new groups.
     pub const SPLITS: Self = Self(3);
     /// The highest version that this binary supports.
-    pub const LATEST: Self = Self(3);
+    pub const LATEST: Self = Self(4);
+    /// The version of the previous release. A member of an older release cannot be a peer of this one.
+    pub const PREVIOUS: Self = Self(Self::LATEST.0 - 1);
+
+    /// The number of the release that introduced this version.
+    #[must_use]
+    pub fn release(self) -> String {
+        format!("0.{}", self.0)
+    }
 }
 
 impl Default for ClusterVersion {

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a version is proposed only if every member of the group, including learners, announced support for it in
 //! the last few seconds. A member that is down therefore blocks the upgrade, because it may restart with the old
-//! release. See [`ClusterVersion`].
+//! release. In a managed cluster, a partition may move to any node, so it follows the version of group 0, which has all
+//! nodes as members. See [`ClusterVersion`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,8 +46,12 @@ impl PeerVersions {
     /// Raises each group that this node leads to the highest version that all its members support.
     pub(crate) fn raise(&self, turn: &mut Turn) {
         let (now, me, version_max) = (turn.now, turn.config.id, turn.config.version_max);
-        // Older releases cannot be members under a managed topology.
-        let known = if turn.config.topology.is_managed { ClusterVersion::TOPOLOGY } else { ClusterVersion::FIRST };
+        let is_managed = turn.config.topology.is_managed;
+        // Every node supports this version, whether or not it has announced that.
+        let known = match turn.groups.get(GroupId::META).filter(|_| is_managed) {
+            Some(meta) => meta.version.max(ClusterVersion::TOPOLOGY),
+            None => ClusterVersion::FIRST,
+        };
         turn.groups.update_awake(|group| {
             let is_raising = group.version_proposed_at.is_some_and(|index| index > group.applied);
             if group.version >= version_max || group.leading().is_none() || is_raising {
@@ -59,7 +64,8 @@ impl PeerVersions {
             }
             let others = membership.nodes.values().filter(|node| **node != me);
             let silent = if planted(Defect::SilentMembersAgree) { version_max } else { known };
-            let supported = others.map(|node| self.of(now, *node).unwrap_or(silent)).fold(version_max, Ord::min);
+            let announced = others.map(|node| self.of(now, *node).unwrap_or(silent)).fold(version_max, Ord::min);
+            let supported = if is_managed && group.id != GroupId::META { known } else { announced };
             if supported <= group.version {
                 return false;
             }
@@ -77,7 +83,7 @@ impl PeerVersions {
 
 /// Announces the version that this node supports. It is the first message on every connection.
 pub(crate) fn announce(turn: &mut Turn, to: NodeId) {
-    // The first release announces nothing.
+    // Release 0.1 announces nothing.
     if turn.config.version_max > ClusterVersion::FIRST {
         turn.send(to, PeerMessage::Understands(turn.config.version_max));
     }

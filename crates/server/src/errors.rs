@@ -147,7 +147,7 @@ impl Error {
         Self::Internal(message.into())
     }
 
-    /// Decodes the status of a call to another member. Release `b16d0fc` reports an unknown outcome as
+    /// Decodes the status of a call to another member. Release 0.2 reports an unknown outcome as
     /// `DeadlineExceeded`, and the transport reports a timeout as `Cancelled`; etcd's Go client would retry both.
     pub(crate) fn from_other_member(status: Status) -> Self {
         if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {

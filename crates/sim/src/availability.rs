@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use base::NodeId;
 use base::time::micros;
+use base::{ClusterVersion, NodeId};
 use node::LeaderPolicy;
 
 use crate::compare::leader_at;
@@ -139,8 +139,10 @@ impl Scenario {
             apply_us: (20, 200),
             apply_backlog_max: 20_000,
             replies_lost: 0,
-            // An older release would keep the leaders colocated.
-            upgrades_from: drawn.upgrades_from.filter(|_| leaders != LeaderPolicy::Spread),
+            // A release without pings would keep the leaders colocated.
+            upgrades_from: drawn
+                .upgrades_from
+                .filter(|old| *old >= ClusterVersion::PINGS || leaders != LeaderPolicy::Spread),
             ..drawn
         };
         let plan = Plan { shape, faults: Vec::new(), operations: operations(config.nodes, &fault) };

@@ -143,7 +143,7 @@ pub(crate) struct Process {
     /// The new replicas whose read barrier is in progress.
     pub(crate) completing: BTreeSet<GroupId>,
     pub(crate) peers: KnownPeers,
-    /// `None` in the first release, which does not record starts.
+    /// `None` in release 0.1, which does not record starts.
     pub(crate) starts: Option<Starts>,
     pub(crate) incarnation: u64,
     pub(crate) inbox: Vec<Event>,

@@ -99,17 +99,18 @@ fn draw_thresholds(prng: &mut Prng) -> Thresholds {
     if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
 }
 
-/// A quarter of the clusters start with members of an older release. No such release supports a managed topology or
-/// an import.
+/// A quarter of the clusters start with members of an older release that supports their features. The server refuses
+/// peers before the previous release, but it must raise a restarted cluster from their versions.
 fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     let prng = &mut stream(config.seed, 7);
-    // The first release does not support partitions.
-    let releases: &[ClusterVersion] = if config.is_partitioned() {
-        &[ClusterVersion::SECOND]
+    let releases: &[ClusterVersion] = if config.is_managed() || config.imports {
+        &[ClusterVersion::THIRD]
+    } else if config.is_partitioned() {
+        &[ClusterVersion::SECOND, ClusterVersion::THIRD]
     } else {
-        &[ClusterVersion::FIRST, ClusterVersion::SECOND]
+        &[ClusterVersion::FIRST, ClusterVersion::SECOND, ClusterVersion::THIRD]
     };
-    (percent(prng, 25) && !config.is_managed() && !config.imports).then(|| *pick(prng, releases))
+    percent(prng, 25).then(|| *pick(prng, releases))
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {

@@ -45,7 +45,7 @@ impl Buckets {
         if counted != keys {
             let detail = format!(
                 "{keys} keys exist and {counted} are counted: the data is corrupt, or was written by a version before \
-                 the first release; replace this member"
+                 release 0.1; replace this member"
             );
             return Err(Fault::Corrupt { place: "buckets of keys".into(), detail });
         }

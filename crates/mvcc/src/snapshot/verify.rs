@@ -48,7 +48,7 @@ impl Verifier {
         Ok(row)
     }
 
-    /// Release `b16d0fc` recorded a wrong number of keys in snapshots of several partitions that it saved during a
+    /// Release 0.2 recorded a wrong number of keys in snapshots of several partitions that it saved during a
     /// transaction. Their keys and buckets are complete, and they have no history; there the number is corrected.
     fn state(&self, row: Bytes) -> Result<State, Fault> {
         let state = State::read(row)?;

@@ -87,7 +87,7 @@ pub enum PeerMessage {
     /// The sender supports cluster versions up to this one. It is the first message on every connection; see
     /// `VERSIONS`.
     Understands(ClusterVersion),
-    /// A 62-bit value for the other node's host. Nodes ignore it, and so do hosts of the first release.
+    /// A 62-bit value for the other node's host. Nodes ignore it, and so do hosts of release 0.1.
     Host(u64),
     /// A message of the revision oracle. A cluster with one partition sends none.
     Oracle {
@@ -172,7 +172,7 @@ const FORWARD_REPLY: u8 = 3;
 const SNAPSHOT_CHUNK: u8 = 4;
 const SNAPSHOT_ACK: u8 = 5;
 const SNAPSHOT_REFUSED: u8 = 6;
-/// A snapshot refusal with an id from here on announces the sender's cluster version. The first release closes a
+/// A snapshot refusal with an id from here on announces the sender's cluster version. Release 0.1 closes a
 /// connection that carries an unknown kind of message, but ignores the refusal of a snapshot that it never sent. No
 /// snapshot has such an id.
 const VERSIONS: u64 = 1 << 63;

@@ -16,7 +16,7 @@ use node::{
 };
 use txn::{CommitProtocol, Entry, Message};
 
-use crate::harness::Setup;
+use crate::harness::{Host, START, Setup, membership};
 use crate::world::{Answer, Cluster, put};
 use crate::{LEASE, partition, seconds};
 
@@ -292,4 +292,21 @@ fn transactions_are_atomic_and_leases_end_under_message_loss_and_isolation() {
         assert_eq!((cluster.open_transactions(), cluster.leases(GroupId::META).len()), (0, 0), "seed {seed}");
         assert!(!cluster.all_keys().contains(&"k".to_owned()), "seed {seed}: a key outlives its lease");
     }
+}
+
+/// Otherwise the holders of a partition could not be rolled back, and the partition could not move to the older node.
+#[test]
+fn no_partition_is_raised_above_the_version_of_a_node_that_does_not_hold_it() {
+    let start = |id: u64| {
+        let level = if NodeId(id) == EMPTY { ClusterVersion::PREVIOUS } else { ClusterVersion::LATEST };
+        let setup =
+            Setup { leaders: LeaderPolicy::Spread, level, placed: Some((6, 3)), ..Setup::new(Protocol::Raft, 3) };
+        (NodeId(id), Host::start(setup, id, |_| membership(1..=6), START))
+    };
+    let mut cluster = Cluster::of((1..=6).map(start).collect());
+    cluster.leads_at(GroupId::META, NodeId(1));
+    cluster.run_for(seconds(10));
+    let stores = cluster.hosts.values().flat_map(|host| host.stores.values());
+    let versions: BTreeSet<_> = stores.map(|store| store.machine.level()).collect();
+    assert_eq!(versions, [ClusterVersion::PREVIOUS].into());
 }

@@ -1,7 +1,7 @@
 //! State shared by the tasks of all peer connections, which all run on the node thread.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -77,6 +77,8 @@ pub(crate) struct Shared {
     pub(crate) accepted: Cell<usize>,
     /// Set while the other members are being queried about an unknown node.
     pub(crate) asking: Cell<bool>,
+    /// The peers that were last seen with a release before the previous one.
+    pub(crate) too_old: RefCell<BTreeSet<NodeId>>,
 }
 
 /// The handshake message for member `to`.

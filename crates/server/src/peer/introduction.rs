@@ -1,6 +1,6 @@
 //! The first messages that a member sends on a connection: the list of its latest starts. See `storage::starts`.
 //!
-//! Invariant: no message from a member is processed before its starts are checked. The first release neither sends nor
+//! Invariant: no message from a member is processed before its starts are checked. Release 0.1 neither sends nor
 //! reads starts, so they are encoded in messages that it ignores, each of which carries one 62-bit word.
 //!
 //! ```text
@@ -60,9 +60,15 @@ pub(crate) fn frames(message: &HostMessage) -> Vec<u8> {
 pub(crate) struct Decoder {
     starts: LatestStarts,
     missing: usize,
+    has_starts: bool,
 }
 
 impl Decoder {
+    /// Whether a list of starts has begun on this connection.
+    pub(crate) const fn has_starts(&self) -> bool {
+        self.has_starts
+    }
+
     /// Whether a list of starts is incomplete, so that no other message may come yet.
     pub(crate) const fn is_incomplete(&self) -> bool {
         self.missing > 0
@@ -73,6 +79,7 @@ impl Decoder {
         let value = word & ((1 << BITS) - 1);
         match word >> BITS {
             LIST if !self.is_incomplete() => {
+                self.has_starts = true;
                 self.missing = (value & ((1 << COUNT_BITS) - 1)) as usize;
                 self.starts = LatestStarts { last: value >> COUNT_BITS, ids: Vec::new() };
                 if self.missing == 0 || self.missing > STARTS_MAX || self.missing as u64 > self.starts.last {

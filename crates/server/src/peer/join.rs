@@ -96,7 +96,7 @@ impl JoinRequest {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&self.incarnation.to_le_bytes());
-        // A member of the first release expects only URLs here, and ignores those that it does not know.
+        // A member of release 0.1 expects only URLs here, and ignores those that it does not know.
         let mut texts = self.peer_urls.clone();
         texts.push(format!("{VERSION_SCHEME}{}", self.level));
         put_texts(out, &texts);

@@ -16,6 +16,7 @@ mod outgoing;
 pub(crate) mod remote;
 mod renewal;
 pub(crate) mod socket;
+mod support_window;
 pub(crate) mod survey;
 pub(crate) mod transport;
 mod vetting;

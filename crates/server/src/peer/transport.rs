@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault, GroupId, NodeId};
+use base::{Fault, GroupId, NodeId};
 use bytes::BytesMut;
 use node::{Event, PeerMessage};
 use parking_lot::Mutex;
@@ -33,8 +33,8 @@ use crate::peer::outgoing::Outgoing;
 use crate::peer::remote::handover::{self, Detached, Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
 use crate::peer::socket::{self, PEERS, read_frame, read_one_frame, read_rest, set_keepalive};
-use crate::peer::survey;
 use crate::peer::vetting::{self, Refusal};
+use crate::peer::{support_window, survey};
 use crate::shared::listening::Acceptor;
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
@@ -101,6 +101,7 @@ impl Transport {
             call_connections: distributor,
             accepted: Cell::new(0),
             asking: Cell::new(false),
+            too_old: RefCell::default(),
         });
         tokio::task::spawn_local(keep_renewing(Rc::clone(&shared)));
         tokio::task::spawn_local(dial_for_calls(Rc::clone(&shared), dials));
@@ -136,7 +137,7 @@ impl Transport {
     /// Queues a message; dropped if the peer is not connected or its queue is full.
     pub(crate) fn send(&mut self, to: NodeId, message: &PeerMessage) {
         let peers = self.shared.peers.borrow();
-        let Some(peer) = peers.get(&to) else { return };
+        let Some(peer) = peers.get(&to).filter(|_| support_window::may_send(&self.shared, to, message)) else { return };
         if !peer.put(message) {
             self.shared.metrics.peer_dropped.add(1);
             self.shared.metrics.traffic.with(to).failures.add(1);
@@ -283,12 +284,6 @@ async fn close(ended: Ended, writer: &mut WriteHalf<Socket>) -> String {
     ended.reason
 }
 
-/// Whether this message shows that its sender reads from its outbound connection. Older peers close the connection when
-/// they receive a message on it.
-fn reads_outbound(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Understands(level) if *level >= ClusterVersion::BIDIRECTIONAL_CONNECTIONS)
-}
-
 /// Sends on an inbound connection whenever the peer is otherwise unreachable. Returns why the connection closed.
 async fn send_on_inbound(shared: &Shared, id: NodeId, writer: &mut WriteHalf<Socket>, can_send: &Notify) -> String {
     can_send.notified().await;
@@ -400,8 +395,8 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
     close(ended, &mut writer).await
 }
 
-/// Receives messages from a peer until the connection closes, and returns why. Notifies `can_send` once the peer is
-/// known to read from this connection.
+/// Receives messages from a peer until the connection closes, and returns why. Notifies `can_send` once the peer has
+/// announced a supported release.
 async fn receive_messages(
     shared: &Shared,
     (id, name): (NodeId, &str),
@@ -441,7 +436,10 @@ async fn receive_messages(
                 Ok(_) if decoder.is_incomplete() => return String::from("incomplete list of starts").into(),
                 Ok(message) => {
                     frame_deadline = None;
-                    if let Some(can_send) = can_send.filter(|_| reads_outbound(&message)) {
+                    if !support_window::may_receive(shared, (id, name), decoder.has_starts(), &message) {
+                        continue;
+                    }
+                    if let Some(can_send) = can_send.filter(|_| matches!(message, PeerMessage::Understands(_))) {
                         can_send.notify_one();
                     }
                     shared.inbox.push(Event::Peer(id, message));

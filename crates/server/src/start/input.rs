@@ -27,7 +27,7 @@ pub struct Summary {
     pub keys: u64,
     /// Bytes of the file.
     pub bytes: u64,
-    /// The cluster that was saved. Files of etcd and of releases up to `b16d0fc` do not describe it.
+    /// The cluster that was saved. Files of etcd and of releases up to 0.2 do not describe it.
     pub origin: Option<Origin>,
     /// Whether the snapshot has no history, which is true of every snapshot of several partitions.
     pub is_compacted: bool,

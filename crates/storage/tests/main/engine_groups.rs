@@ -289,9 +289,9 @@ fn after_kill_nine_in_an_installation_every_group_has_the_state_of_its_mark() {
     }
 }
 
-/// What a member of the first release left behind opens as it is, and others find space beside it.
+/// What a member of release 0.1 left behind opens as it is, and others find space beside it.
 #[test]
-fn a_tree_of_the_first_release_takes_in_other_groups() {
+fn a_tree_of_release_0_1_takes_in_other_groups() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let root = dir.path().join("engine");
     let left = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/0.1/data/engine");

@@ -101,9 +101,9 @@ fn others_are_told_what_was_found_and_what_to_do() {
     assert!(text.contains("replica r5") && text.contains("replica r6"), "{text}");
     let file = root.path().join("IDENTITY");
     let text = std::fs::read_to_string(&file).expect("read");
-    std::fs::write(&file, text.replace("sinew-data 1", "sinew-data 4")).expect("write");
+    std::fs::write(&file, text.replace("sinew-data 1", "sinew-data 5")).expect("write");
     let text = refusal(root.path(), &mine);
-    assert!(text.contains("format 4") && text.contains("reads up to 3"), "{text}");
+    assert!(text.contains("format 5") && text.contains("reads up to 4"), "{text}");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn the_format_grows_with_the_cluster_and_never_shrinks() {
         || std::fs::read_to_string(root.path().join("IDENTITY")).expect("read").lines().next().map(String::from);
     let mut data = open(root.path(), &identity()).expect("create");
     data.finish_creation().expect("finish");
-    assert_eq!(format().as_deref(), Some("sinew-data 1"), "the first release reads it until the cluster is raised");
+    assert_eq!(format().as_deref(), Some("sinew-data 1"), "release 0.1 reads it until the cluster is raised");
     data.raise_format(ClusterVersion(2)).expect("raise");
     drop(data);
     let data = open(root.path(), &identity()).expect("open");
@@ -178,7 +178,7 @@ fn a_damaged_identity_is_refused() {
 }
 
 #[test]
-fn a_directory_with_several_partitions_is_not_for_the_first_release() {
+fn a_directory_with_several_partitions_is_not_for_release_0_1() {
     let root = tempfile::tempdir().expect("temporary directory");
     let many = Identity { partitioning: Some("4 1 a%20/=keys".to_owned()), ..identity() };
     open(root.path(), &many).expect("a new directory").finish_creation().expect("finished");
