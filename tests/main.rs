@@ -104,6 +104,7 @@ mod slow_commit;
 mod snapshot;
 mod snapshot_counts;
 mod spread_leaders;
+mod stored_clusters;
 mod stored_data;
 mod support_window;
 mod tls;

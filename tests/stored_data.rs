@@ -1,4 +1,6 @@
 //! Data directories and snapshots from earlier releases open without loss. README.md describes their contents.
+//!
+//! This file covers the single members of releases 0.1 and 0.2, and has the checks that `stored_clusters` shares.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,10 +8,11 @@ use std::process::Command;
 
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
+use api::mvccpb::KeyValue;
 
 use crate::auth::{DENIED, ctl, says, sign_in};
 use crate::client::{Client, get_request, prefix_request, revision};
-use crate::cluster::{Cluster, binary, has_partitions, is_reference, run_to_end};
+use crate::cluster::{Cluster, Node, binary, has_partitions, is_reference, run_to_end};
 use crate::{eventually, jobs, run};
 
 /// The member that wrote `tests/data/RELEASE`.
@@ -25,7 +28,7 @@ const SECOND: Stored = Stored { release: "0.2", name: "second", peer_url: "http:
 
 impl Stored {
     fn path(&self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(self.release)
+        release_path(self.release)
     }
 
     /// Starts the member on a copy of its directory. The log is stored without the zeros that fill up its files.
@@ -47,8 +50,7 @@ impl Stored {
             ("--initial-cluster", format!("{}={}", self.name, self.peer_url)),
         ];
         for (flag, value) in values {
-            let at = node.flags.iter().position(|word| word == flag).expect("a flag of every node");
-            node.flags[at + 1] = value;
+            set_flag(node, flag, value);
         }
         cluster.restart(0);
         cluster
@@ -56,19 +58,34 @@ impl Stored {
 
     /// Starts a new cluster from the snapshot, which is restored with these flags.
     fn restore(&self, flags: &[&str]) -> Cluster {
-        let mut cluster = Cluster::prepare(1, &[]);
-        let mut restore = Command::new(binary());
-        restore.args(["snapshot", "restore"]).arg(self.path().join("snapshot")).args(flags);
-        let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
-        restore.args(cluster.nodes[0].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten());
-        let restored = run_to_end(restore);
-        assert!(restored.status.success(), "{}", restored.output);
-        cluster.restart(0);
-        cluster
+        restore(Cluster::prepare(1, &[]), &self.path().join("snapshot"), flags)
     }
 }
 
-async fn value_at(client: &Client, key: &str, revision: i64) -> Result<String, String> {
+/// The directory with the data of a release.
+pub(crate) fn release_path(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(release)
+}
+
+/// Replaces the value of a flag that the node already has.
+pub(crate) fn set_flag(node: &mut Node, flag: &str, value: String) {
+    let at = node.flags.iter().position(|word| word == flag).expect("a flag of every node");
+    node.flags[at + 1] = value;
+}
+
+/// Restores a snapshot with these flags for the only member of a prepared cluster, and starts it.
+pub(crate) fn restore(mut cluster: Cluster, snapshot: &Path, flags: &[&str]) -> Cluster {
+    let mut restore = Command::new(binary());
+    restore.args(["snapshot", "restore"]).arg(snapshot).args(flags);
+    let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
+    restore.args(cluster.nodes[0].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten());
+    let restored = run_to_end(restore);
+    assert!(restored.status.success(), "{}", restored.output);
+    cluster.restart(0);
+    cluster
+}
+
+pub(crate) async fn value_at(client: &Client, key: &str, revision: i64) -> Result<String, String> {
     let answer = client.range(RangeRequest { revision, ..get_request(key) }).await;
     let pairs = answer.map_err(|status| status.message().to_owned())?.kvs;
     Ok(pairs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()).unwrap_or_default())
@@ -142,25 +159,30 @@ async fn check_users(cluster: &Cluster) {
 }
 
 /// The keys with this prefix and their values. A count must agree with them.
-async fn pairs(client: &Client, prefix: &str) -> Vec<(String, String)> {
+pub(crate) async fn pairs(client: &Client, prefix: &str) -> Vec<(String, String)> {
     let found = client.range(prefix_request(prefix)).await.expect("a range").kvs;
     let counted = client.range(RangeRequest { count_only: true, ..prefix_request(prefix) }).await.expect("a count");
     assert_eq!(usize::try_from(counted.count), Ok(found.len()), "{prefix}");
+    texts(&found)
+}
+
+/// Keys and their values as text.
+pub(crate) fn texts(found: &[KeyValue]) -> Vec<(String, String)> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     found.iter().map(|pair| (text(&pair.key), text(&pair.value))).collect()
 }
 
-/// `transaction` is the value that the last transaction wrote to its eight keys.
-async fn check_keys(client: &Client, transaction: &str) {
+/// `transaction` is the value that the last transaction wrote to the eight keys with the prefix `spread`.
+pub(crate) async fn check_keys(client: &Client, spread: &str, transaction: &str) {
     let value = |number: u32| if number == 5 { "second-5".to_owned() } else { format!("value-{number}") };
     let mut expected: Vec<_> =
         (0..59).map(|number| (format!("dir{:02}/{number:02}", number % 20), value(number))).collect();
     expected.sort();
     assert_eq!(pairs(client, "dir").await, expected);
 
-    let expected: Vec<_> = (0..8).map(|number| (format!("spread/{number}"), transaction.to_owned())).collect();
-    assert_eq!(pairs(client, "spread/").await, expected);
-    let written = client.range(prefix_request("spread/")).await.expect("a range").kvs;
+    let expected: Vec<_> = (0..8).map(|number| (format!("{spread}{number}"), transaction.to_owned())).collect();
+    assert_eq!(pairs(client, spread).await, expected);
+    let written = client.range(prefix_request(spread)).await.expect("a range").kvs;
     assert!(written.iter().all(|pair| pair.mod_revision == written[0].mod_revision), "{written:?}");
     // A read of one key goes only to the partition that the rule names.
     for (key, value) in expected {
@@ -168,11 +190,10 @@ async fn check_keys(client: &Client, transaction: &str) {
     }
 }
 
-async fn check_leases(cluster: &Cluster) {
+/// Checks the keys and the TTL of each lease, and that revoking the leases deletes those keys.
+pub(crate) async fn check_leases(cluster: &Cluster, leases: &[(i64, &[&str])]) {
     let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());
-    let leases =
-        [(0x12e5_67bb_e96b_a5af, &["leased-a/1", "leased-b/1", "leased-c/1"][..]), (0x6201_2498_a910_e3b9, &[][..])];
-    for (id, expected) in leases {
+    for &(id, expected) in leases {
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let lease = LeaseClient::new(client.channel()).lease_time_to_live(request).await.expect("a lease").into_inner();
         let mut keys: Vec<String> = lease.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
@@ -203,15 +224,17 @@ fn finish_job(cluster: &Cluster) {
 async fn check_release_0_2(cluster: &mut Cluster, transaction: &str) {
     check_users(cluster).await;
     let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());
-    check_keys(&client, transaction).await;
+    check_keys(&client, "spread/", transaction).await;
     says(ctl(&endpoint, "", &["partition", "rule", "list"]), true, "spread/=keys");
     says(ctl(&endpoint, "", &["partition", "show", "spread/1"]), true, "partition 15,");
-    check_leases(cluster).await;
+    let leases =
+        [(0x12e5_67bb_e96b_a5af, &["leased-a/1", "leased-b/1", "leased-c/1"][..]), (0x6201_2498_a910_e3b9, &[][..])];
+    check_leases(cluster, &leases).await;
     finish_job(cluster);
     cluster.kill(0);
     cluster.restart(0);
     cluster.wait_ready().await;
-    check_keys(&cluster.client(0), transaction).await;
+    check_keys(&cluster.client(0), "spread/", transaction).await;
 }
 
 #[test]
