@@ -5,6 +5,7 @@
 
 pub mod cluster_version;
 pub mod codec;
+pub mod consistency;
 pub mod fault;
 pub mod ids;
 pub mod limits;
@@ -16,6 +17,7 @@ pub mod time;
 
 pub use cluster_version::ClusterVersion;
 pub use codec::{DecodeError, Reader};
+pub use consistency::{Ack, Consistency};
 pub use fault::Fault;
 pub use ids::{Ballot, ClusterId, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Revision};
 pub use planted::Defect;

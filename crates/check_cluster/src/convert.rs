@@ -14,11 +14,11 @@ use api::etcdserverpb::{
     RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use api::mvccpb::event::EventType;
+use base::Consistency;
 use check::history::{
     Bytes, Compare, CompareResult, CompareTarget, DeleteRange, Event, KeyValue, Level, Op, Put, Range, Response,
     SortOrder, SortTarget, Txn, Watch, WatchBatch,
 };
-use node::consistency::Consistency;
 
 fn bytes(bytes: &Bytes) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(bytes)

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
+use base::{Ack, Consistency};
 use clap::Args;
-use node::consistency::{Ack, Consistency};
 
 use crate::flags::{go_bool, go_duration};
 use crate::identity::{Identity, IdentityArgs};

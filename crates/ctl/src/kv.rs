@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use base::Consistency;
 use base::limits::REQUEST_BYTES_CEILING;
 use bytes::Bytes;
 use clap::Args;
 use connect::server_error::ServerError;
 use connect::{Failure, Format, Style};
 use mvcc::end_of_prefix;
-use node::consistency::Consistency;
 
 /// A range end of one zero byte means: everything from the key on.
 const FROM_KEY: &[u8] = b"\0";

@@ -3,7 +3,6 @@
 
 use base::Revision;
 use clap::Args;
-use node::backup::Layout;
 use placement::{PartitionCount, PartitionMap, Partitioning, Rule};
 use txn::CommitProtocol;
 
@@ -13,27 +12,19 @@ pub struct PartitionFlags {
     /// Number of partitions (shards) that the keys are divided into: 1, 2, 4, ... 256. Must be the same on all members
     /// of a new cluster; `sinew partition grow` adds more later [default: 1, or the cluster's existing number]
     #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
-    partitions: Option<PartitionCount>,
+    pub partitions: Option<PartitionCount>,
     /// Set how the keys under PREFIX are assigned to partitions. Keys that share their first N path components are
     /// stored together. For example, with /registry/=2, all keys under /registry/pods/ are in one partition. To spread
     /// the keys over all partitions, use the word `keys` instead of a number. An empty prefix matches all keys. By
     /// default, keys that share their first path component are stored together
     #[arg(long, value_name = "PREFIX=N", value_delimiter = ',', help_heading = "Cluster")]
-    partition_rule: Vec<Rule>,
+    pub partition_rule: Vec<Rule>,
     /// Commit protocol for cross-partition transactions: parallel, two-phase or three-phase; a request can override it
     #[arg(long, value_name = "NAME", default_value_t, help_heading = "Cluster")]
     pub commit_protocol: CommitProtocol,
 }
 
 impl PartitionFlags {
-    /// The layout of a snapshot, overridden by the flags.
-    ///
-    /// # Errors
-    /// The rules conflict.
-    pub fn layout(&self, saved: &Layout) -> Result<Layout, String> {
-        saved.overridden(self.partitions, &self.partition_rule).map_err(|error| format!("--partition-rule: {error}"))
-    }
-
     /// The partitioning that the flags specify; `None` if neither flag is given.
     ///
     /// # Errors

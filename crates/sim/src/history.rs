@@ -1,10 +1,9 @@
 //! The operations of a run as clients observed them: requests and replies.
 
-use base::{LeaseId, NodeId, Revision};
+use base::{Consistency, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Outcome, RangeRequest, RangeResponse, Reject, Txn};
 use node::LeaseTimes;
-use node::consistency::Consistency;
 
 /// A request as it was sent.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,12 +3,11 @@
 //! Invariant: the history is complete: it has an operation for every change to the store. With one partition, revisions
 //! are also dense.
 
-use base::{GroupId, NodeId, Revision};
+use base::{Consistency, GroupId, NodeId, Revision};
 use bytes::Bytes;
 use check::history::{self as record, Header, Numbering, Workload};
 use check::{History, Options, Outcome, Request, Response, Verdict};
 use mvcc::{Command, OutcomeResult, RangeResult, Reject, TxnResult};
-use node::consistency::Consistency;
 
 use crate::config::Config;
 use crate::groups::ByGroup;

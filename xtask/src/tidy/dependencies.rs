@@ -53,9 +53,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // For tests only.
     ("fake_server", &[]),
     // The command-line tools. They do not depend on `server` or `sim`, so they compile in parallel with those.
-    ("connect", &["base", "node", "api", "tls", "fake_server"]),
-    ("ctl", &["base", "mvcc", "node", "placement", "api", "client", "txn", "jobs", "connect"]),
-    ("check_cluster", &["base", "mvcc", "node", "api", "check", "connect"]),
+    ("connect", &["base", "api", "tls", "fake_server"]),
+    ("ctl", &["base", "mvcc", "placement", "api", "client", "txn", "jobs", "connect"]),
+    ("check_cluster", &["base", "mvcc", "api", "check", "connect"]),
     ("bench", &["base", "mvcc", "api", "tls", "connect", "fake_server"]),
     // The binary. It uses xtask only in tests.
     (

@@ -23,8 +23,8 @@ use api::sinew::v1::{
     AddRuleRequest, AddRuleResponse, ListPartitionsRequest, ListPartitionsResponse, ListTransactionsRequest,
     ListTransactionsResponse, LocateRequest, LocateResponse, ResolveRequest, ResolveResponse, TopRequest, TopResponse,
 };
+use base::{Ack, Consistency};
 use bytes::Bytes;
-use node::consistency::{Ack, Consistency};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;

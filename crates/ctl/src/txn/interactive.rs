@@ -4,11 +4,11 @@ use std::io::Read;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use base::Ack;
 use bytes::Bytes;
 use client::{Isolation, Outcome, Recorded, Store, Transaction, TxnId};
 use connect::client::{AttemptError, Kind, describe};
 use connect::{Client, Failure, Settings};
-use node::consistency::Ack;
 use tonic::{Code, Status};
 
 use super::lines::{Lines, check_count};

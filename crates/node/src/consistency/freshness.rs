@@ -22,11 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant, Revision};
+use base::{Consistency, GroupId, Instant, Revision};
 use mvcc::State;
 use txn::{OpenWrites, Span};
 
-use super::Consistency;
 use crate::revision_oracle::Frontier;
 
 /// How a read is served.

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::planted::{Defect, plant};
-use base::{GroupId, Instant, Revision};
+use base::{Consistency, GroupId, Instant, Revision};
 use mvcc::State;
 use txn::{Footprint, OpenWrites, Span};
 
-use super::{Consistency, Freshness, Plan};
+use super::{Freshness, Plan};
 
 const GROUP: GroupId = GroupId(1);
 const BOUNDED: Consistency = Consistency::Bounded(Duration::from_secs(1));

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use base::Consistency;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
-use node::consistency::{Consistency, Recency};
+use node::consistency::Recency;
 
 use super::reads;
 use super::standing::{Caller, LinkState};

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use base::limits::{ANSWER_BYTES_MAX, TXN_OPS_MAX};
-use base::{Instant, Revision};
+use base::{Consistency, Instant, Revision};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderValue;
 use mvcc::{
     Chunk, Engine as _, Limits, OutcomeResult, RangeRequest, RangeResult, RangeStream, ReadError, Reject, SortOrder,
     SortTarget, Span, Txn, View,
 };
-use node::consistency::{Consistency, Recency};
+use node::consistency::Recency;
 use prost::Message;
 use tokio::time::timeout;
 use tonic::{Response, Status};

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb as pb;
-use base::{Revision, limits};
+use base::{Consistency, Revision, limits};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use mvcc::{Command, Need};
-use node::consistency::{Consistency, Recency};
+use node::consistency::Recency;
 use prost::Message;
 use tokio::time::timeout;
 use tonic::body::Body;

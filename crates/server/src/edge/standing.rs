@@ -10,8 +10,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::{Instant, Revision};
-use node::consistency::{Consistency, Recency};
+use base::{Consistency, Instant, Revision};
+use node::consistency::Recency;
 
 /// Confirmations that may wait for the cursor. A further one replaces the last.
 const UNCONFIRMED_MAX: usize = 1024;

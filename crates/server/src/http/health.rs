@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Consistency;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
 use mvcc::AlarmKind;
-use node::consistency::Consistency;
 use tokio::sync::watch;
 
 use super::{Probe, Query, health_response, text};

@@ -5,10 +5,10 @@ mod guard;
 mod health;
 mod metrics;
 
+use base::Consistency;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use node::consistency::Consistency;
 use serde_json::json;
 
 use crate::config::API_VERSION;

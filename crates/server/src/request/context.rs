@@ -13,7 +13,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use node::consistency::{Ack, Consistency};
+use base::{Ack, Consistency};
 use tonic::metadata::MetadataMap;
 use txn::CommitProtocol;
 

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use base::{GroupId, LeaseId, NodeId, Revision};
+use base::{Consistency, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Outcome, OutcomeResult};
-use node::consistency::Consistency;
 use node::procedure::Decision;
 use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty};
 use txn::TxnId;

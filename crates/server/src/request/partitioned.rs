@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::limits::ANSWER_BYTES_MAX;
-use base::{Fault, GroupId, LeaseId, Revision};
+use base::{Ack, Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Identity, Lease, Need, Outcome, View};
-use node::consistency::Ack;
 use node::procedure::{self, AttachedKeys, Decision, Host, RuleRefusal};
 use node::routing::Routing;
 use node::{LeaseAsk, Transact, TxnPart};

@@ -6,14 +6,14 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use base::Revision;
 use base::limits::ANSWER_BYTES_MAX;
+use base::{Consistency, Revision};
 use bytes::Bytes;
 use mvcc::{
     Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Reject,
     Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
-use node::consistency::{Consistency, Recency};
+use node::consistency::Recency;
 use node::remote::read::{Host as _, Snapshot, Stream, Subject};
 
 use super::authorizer::Verdict;

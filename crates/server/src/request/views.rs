@@ -14,9 +14,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Revision;
+use base::{Consistency, Revision};
 use mvcc::Reject;
-use node::consistency::{Consistency, Plan, Recency};
+use node::consistency::{Plan, Recency};
 use node::remote::read::Subject;
 use placement::Reach;
 use tokio::time::Instant;

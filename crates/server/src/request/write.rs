@@ -6,9 +6,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{GroupId, Revision};
+use base::{Ack, GroupId, Revision};
 use mvcc::{AuthChange, Command, Limits, Outcome, OutcomeResult, Reject};
-use node::consistency::Ack;
 use node::routing::MoveWait;
 
 use super::write_authorizer::{Authorized, WriteAuthorizer};

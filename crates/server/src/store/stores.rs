@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use base::{Fault, GroupId, Instant, NodeId, Revision};
+use base::{Consistency, Fault, GroupId, Instant, NodeId, Revision};
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, ReadError, Reject, Space, State, View};
-use node::consistency::{Consistency, Freshness, Plan};
+use node::consistency::{Freshness, Plan};
 use node::routing::Routing;
 use parking_lot::{Mutex, RwLock};
 use placement::{PartitionId, PartitionMap, Partitioning, Reach, Role, Table, Topology};

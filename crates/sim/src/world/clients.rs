@@ -5,13 +5,12 @@ mod locking;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use base::{GroupId, LeaseId, NodeId, Revision};
+use base::{Consistency, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, LeaseGrant, LeaseRevoke, Op,
     OutcomeResult, Put, RangeRequest, Txn,
 };
-use node::consistency::Consistency;
 
 use super::START_US;
 use crate::history::{ClientReply, ClientRequest, Operation};

@@ -1,8 +1,8 @@
 //! Reads that may be stale. They use the node's local state if it meets their consistency level, by the server's rule.
 
-use base::{GroupId, Instant};
+use base::{Consistency, GroupId, Instant};
 use mvcc::RangeRequest;
-use node::consistency::{Consistency, Plan};
+use node::consistency::Plan;
 use node::remote::read::Subject;
 
 use super::World;

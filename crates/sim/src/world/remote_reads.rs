@@ -4,11 +4,11 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use base::{GroupId, Revision};
+use base::{Consistency, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{AddedRules, Joined, ListCounts, Outcome, OutcomeResult, ReadError, Reject, View};
-use node::consistency::{Consistency, Freshness, Recency};
+use node::consistency::{Freshness, Recency};
 use node::procedure::{Failure, Host as _};
 use node::remote::read::{self, Confirmations, Snapshot, Subject};
 use node::routing::Routing;

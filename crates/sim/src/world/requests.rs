@@ -2,9 +2,8 @@
 
 use std::fmt::Debug;
 
-use base::{GroupId, NodeId};
+use base::{Consistency, GroupId, NodeId};
 use mvcc::{Command, ReadError, View};
-use node::consistency::Consistency;
 use node::{Event, LeaseAsk, Request, Response, Ticket};
 
 use super::clients::{Call, Caller, Next, Reading, is_conflict};

@@ -115,8 +115,9 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
         writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
     }
     let (origin, may_have_had_partitions) = (input.origin(), input.may_omit_partitions());
+    let layout = origin.layout.overridden(arguments.partitions.partitions, &arguments.partitions.partition_rule);
     let options = RestoreOptions {
-        layout: arguments.partitions.layout(&origin.layout).map_err(Failure::Usage)?,
+        layout: layout.map_err(|error| Failure::Usage(format!("--partition-rule: {error}")))?,
         bump: arguments.bump_revision,
         marks_compacted: arguments.mark_compacted,
         is_standby: arguments.standby,

@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use base::{GroupId, Revision};
+use base::{Consistency, GroupId, Revision};
 use futures_util::future::{Either, select};
 use mvcc::{Reject, State};
 use placement::Reach;
@@ -14,7 +14,7 @@ use placement::Reach;
 use super::host::{Error, Host};
 use super::message::{At, Request};
 use super::scatter::scatter;
-use crate::consistency::{Consistency, Recency};
+use crate::consistency::Recency;
 use crate::remote::Caller as _;
 
 /// How long a read that may be stale waits for the current revision.

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use base::{GroupId, Revision};
+use base::{Consistency, GroupId, Revision};
 use mvcc::cross_partition::locked;
 use mvcc::{ListCounts, Need, RangeRequest, RangeResponse, RangeStream, Reject, Span, Txn, TxnResult};
 use placement::Reach;
@@ -17,7 +17,7 @@ use super::message::{At, Request};
 use super::scatter::{Header, scatter};
 use super::stream::Stream;
 use super::txn;
-use crate::consistency::{Consistency, Recency};
+use crate::consistency::Recency;
 use crate::routing::{self, Routing};
 
 /// The maximum number of attempts for a read that compactions or new rules overtake.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::planted::{Defect, plant};
 use base::threshold::Thresholds;
-use base::{Prng, Revision};
+use base::{Consistency, Prng, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use mvcc::partial::PAGE_BYTES_MAX;
@@ -19,7 +19,7 @@ use placement::Reach;
 use super::message::{At, Request};
 use super::test_cluster::{Cluster, MEMBERS, Member, NoLeader};
 use super::{Error, Host as _, Snapshot, Stream, Subject, make_visible, serve};
-use crate::consistency::{Consistency, Recency};
+use crate::consistency::Recency;
 use crate::remote::Caller as _;
 use crate::routing::Routing;
 
