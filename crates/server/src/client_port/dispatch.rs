@@ -20,8 +20,6 @@ use http::{Request, Response};
 use tonic::Streaming;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, CompressionEncoding};
-use tonic::service::Routes;
-use tonic_health::pb::health_server::HealthServer;
 use tonic_prost::ProstCodec;
 use tower::Service as _;
 
@@ -30,10 +28,10 @@ use crate::access::caller::{CertificateName, Origin};
 use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::call_options::{CallOptions, LeaderWait};
 use crate::client_port::counted::{self, Received};
-use crate::client_port::grpc_health::HealthService;
 use crate::client_port::open_calls::{self, OpenBody};
 use crate::client_port::service::{Common, Service};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
+use crate::client_port::standard_services::StandardServices;
 use crate::client_port::{gzip, streaming, unary};
 use crate::config::Config;
 use crate::console::Console;
@@ -42,7 +40,7 @@ use crate::grpc::{
     AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService, LockService,
     MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
 };
-use crate::http::{Endpoints, Health, HttpEndpoints as _, Probe};
+use crate::http::{Endpoints, Health, HttpEndpoints as _};
 use crate::jobs::JobsService;
 use crate::metrics::calls::{Call, Calls};
 use crate::request::{Authorizer, RequestPath};
@@ -63,8 +61,6 @@ const INSIGHT: &str = "/sinew.v1.Insight/";
 const PARTITIONS: &str = "/sinew.v1.Partitions/";
 const NODES: &str = "/sinew.v1.Nodes/";
 const JOBS: &str = "/sinew.v1.Jobs/";
-const HEALTH: &str = "/grpc.health.v1.Health/";
-const REFLECTION: &str = "/grpc.reflection.";
 
 /// The compression that clients may use. Streamed responses are not compressed, because that would delay the other
 /// clients of the thread.
@@ -103,8 +99,7 @@ pub(crate) struct Services {
     partitions: PartitionsServer<PartitionsService>,
     nodes: NodesServer<NodesService>,
     jobs: JobsServer<JobsService>,
-    /// Health and reflection: seldom called, so they may take the longer way through a router.
-    rest: Routes,
+    standard: StandardServices,
 }
 
 impl Services {
@@ -144,7 +139,7 @@ impl Services {
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
         let calls = state.metrics.calls.for_thread();
-        let rest = health_and_reflection(Arc::new(Health::new(state, path)));
+        let standard = StandardServices::new(Arc::new(Health::new(state, path)));
         Self {
             authorizer: Arc::clone(&path.authorizer),
             access: Arc::clone(&state.access),
@@ -170,7 +165,7 @@ impl Services {
             partitions,
             nodes,
             jobs,
-            rest,
+            standard,
         }
     }
 }
@@ -331,7 +326,7 @@ impl Services {
     /// Whether the path of a request names a gRPC method.
     fn has_method<B>(&self, request: &Request<B>) -> bool {
         let path = request.uri().path();
-        is_health_or_reflection(path) || self.common.gateway.is_grpc_path(path)
+        StandardServices::has_path(path) || self.common.gateway.is_grpc_path(path)
     }
 
     async fn any(
@@ -364,8 +359,8 @@ impl Services {
             self.nodes.clone().call(request).await?
         } else if grpc && path.starts_with(JOBS) {
             self.jobs.clone().call(request).await?
-        } else if grpc && is_health_or_reflection(path) {
-            self.rest.clone().call(request.map(Body::new)).await?
+        } else if grpc && StandardServices::has_path(path) {
+            self.standard.call(request.map(Body::new)).await
         } else if is_grpc(&request) {
             tonic::Status::from(errors::unknown_method(path)).into_http()
         } else {
@@ -373,24 +368,6 @@ impl Services {
         };
         Ok(response.map(AnswerBody::from))
     }
-}
-
-pub(crate) fn health_and_reflection(probe: Arc<impl Probe>) -> Routes {
-    let health = HealthServer::new(HealthService(probe)).accept_compressed(GZIP);
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(api::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let valid = "the committed descriptors are valid: checked by a test";
-    Routes::new(health)
-        .add_service(reflection().build_v1().expect(valid))
-        .add_service(reflection().build_v1alpha().expect(valid))
-        .prepare()
-}
-
-pub(crate) fn is_health_or_reflection(path: &str) -> bool {
-    path.starts_with(HEALTH) || path.starts_with(REFLECTION)
 }
 
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {

@@ -34,5 +34,6 @@ mod presence;
 pub(crate) mod probes;
 pub(crate) mod service;
 mod slow_calls;
+pub(crate) mod standard_services;
 pub(crate) mod streaming;
 pub(crate) mod unary;

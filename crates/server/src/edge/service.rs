@@ -19,10 +19,8 @@ use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, CompressionEncoding};
 use tonic::metadata::MetadataMap;
-use tonic::service::Routes;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
-use tower::Service as _;
 
 use super::endpoints::EdgeEndpoints;
 use super::forwarder::{self, Effect, Forwarder};
@@ -35,9 +33,10 @@ use crate::access::caller::CertificateName;
 use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::call_options::{API_VERSION, CallOptions};
 use crate::client_port::counted::{self, Received};
-use crate::client_port::dispatch::{health_and_reflection, is_grpc, is_health_or_reflection};
+use crate::client_port::dispatch::is_grpc;
 use crate::client_port::open_calls::{self, OpenBody};
 use crate::client_port::service::{Common, Service};
+use crate::client_port::standard_services::StandardServices;
 use crate::client_port::{gzip, streaming, unary};
 use crate::config::ClientPing;
 use crate::errors::{self, Error};
@@ -71,7 +70,7 @@ pub(super) struct EdgeService {
     thread: usize,
     forwarder: Arc<Forwarder>,
     pub(super) endpoints: Arc<EdgeEndpoints>,
-    health_and_reflection: Routes,
+    standard: StandardServices,
     calls: Arc<Calls>,
     /// The largest message of a request, in bytes.
     receive_max: usize,
@@ -158,7 +157,7 @@ impl EdgeService {
             common: Common::new(&edge.clients, &edge.metrics, ClientPing::default(), receive_max),
             thread,
             forwarder: Arc::new(Forwarder::new(edge)),
-            health_and_reflection: health_and_reflection(Arc::clone(&endpoints)),
+            standard: StandardServices::new(Arc::clone(&endpoints)),
             endpoints,
             calls: edge.metrics.calls.for_thread(),
             receive_max,
@@ -203,9 +202,8 @@ impl EdgeService {
                 self.catch_up(Consistency::Strong).await;
                 response
             }
-            path if is_health_or_reflection(path) => {
-                let Ok(response) = self.health_and_reflection.clone().call(request.map(Body::new)).await;
-                Ok(response.map(AnswerBody::from))
+            path if StandardServices::has_path(path) => {
+                Ok(self.standard.call(request.map(Body::new)).await.map(AnswerBody::from))
             }
             path => {
                 let (effect, (head, body)) = (Effect::of(path), request.into_parts());
