@@ -76,6 +76,18 @@ fn protocols_are_compared_under_the_same_fault() {
 }
 
 #[test]
+fn a_planted_defect_is_found_by_a_debug_build_and_refused_by_a_release() {
+    if is_reference() {
+        return;
+    }
+    let ended = sinew(&["sim", "--plant", "C4", "--profile", "calm", "--seed", "1"]);
+    let is_refused = ended.status.code() == Some(2) && ended.output.contains("build with --profile planted");
+    let is_found = ended.status.code() == Some(1) && ended.output.contains("durab");
+    let is_debug_build = cfg!(debug_assertions) && std::env::var_os("SINEW_TEST_BINARY").is_none();
+    assert!(is_found || (is_refused && !is_debug_build), "{}", ended.output);
+}
+
+#[test]
 fn what_is_not_known_is_named_with_what_is() {
     if is_reference() {
         return;
@@ -83,7 +95,7 @@ fn what_is_not_known_is_named_with_what_is() {
     for (words, said) in [
         (&["sim", "--profile", "hurricane"][..], "over-the-limit"),
         (&["sim", "--protocol", "viewstamped"], "multi-paxos"),
-        (&["sim", "--plant", "C1"], "--features planted"),
+        (&["sim", "--plant", "Q1"], "C1"),
         (&["compare-protocols", "--faults", "meteor"], "leader-crash"),
     ] {
         let ended = sinew(words);

@@ -28,7 +28,7 @@ enum Amount {
 /// The arguments are invalid, the build fails, or a check fails.
 pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     let amount = parse(arguments)?;
-    let build = ["build", "--profile", "planted", "--package", "sim", "--features", "planted", "--example", "soak"];
+    let build = ["build", "--profile", "planted", "--package", "sim", "--example", "soak"];
     cargo(root, &build, &[])?;
     match amount {
         Amount::Minutes(minutes) => {
@@ -59,7 +59,7 @@ fn parse(arguments: &[&str]) -> Result<Amount, String> {
 }
 
 fn soak(root: &Path, arguments: &[&str]) -> Result<(), String> {
-    let run = ["run", "--quiet", "--profile", "planted", "--package", "sim", "--features", "planted"];
+    let run = ["run", "--quiet", "--profile", "planted", "--package", "sim"];
     cargo(root, &[&run[..], &["--example", "soak", "--"], arguments].concat(), &[])
 }
 

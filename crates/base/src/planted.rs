@@ -1,11 +1,13 @@
 //! Defects that can be planted, one at a time, to prove that each check can fail.
 //!
-//! Invariant: without the build feature `planted`, [`planted`] is `false` at compile time, and a build without debug
-//! assertions cannot enable the feature. Every defect is behind a call of [`planted`]. Production code has one
-//! condition or one call for it, and any longer body is in a `planted.rs` next to that code.
+//! Invariant: in a build without debug assertions, such as a release, [`planted`] is `false` at compile time. Every
+//! defect is behind a call of [`planted`]. Production code has one condition or one call for it, and any longer body is
+//! in a `planted.rs` next to that code.
 
-#[cfg(all(feature = "planted", not(debug_assertions)))]
-compile_error!("the feature `planted` is for builds with debug assertions: it must never be in a released binary");
+use std::cell::Cell;
+
+/// Whether defects can be planted in this build.
+pub const IS_AVAILABLE: bool = cfg!(debug_assertions);
 
 /// Defines the defects with their ids and descriptions.
 macro_rules! defects {
@@ -355,55 +357,32 @@ defects! {
     SealedAdvancesWatches = "G10",
 }
 
-#[cfg(feature = "planted")]
-mod switch {
-    use std::cell::Cell;
-
-    use super::Defect;
-
-    // Thread-local, so that concurrent tests do not affect each other. A simulation runs on one thread.
-    thread_local! {
-        static ACTIVE: Cell<Option<Defect>> = const { Cell::new(None) };
-    }
-
-    /// Switches one defect on, or all off, for the code that runs on this thread.
-    pub fn plant(defect: Option<Defect>) {
-        ACTIVE.set(defect);
-    }
-
-    /// Whether this defect is enabled.
-    #[must_use]
-    #[inline]
-    pub fn planted(defect: Defect) -> bool {
-        ACTIVE.get() == Some(defect)
-    }
+// Thread-local, so that concurrent tests do not affect each other. A simulation runs on one thread.
+thread_local! {
+    static ACTIVE: Cell<Option<Defect>> = const { Cell::new(None) };
 }
 
-#[cfg(feature = "planted")]
-pub use switch::{plant, planted};
-
-/// No defect can be enabled in this build.
+/// Switches one defect on, or all off, for the code that runs on this thread.
 ///
 /// # Panics
-/// If a defect is requested: a run that silently lacked it would give a misleading result.
-#[cfg(not(feature = "planted"))]
+/// If this build cannot have the defect: a run that silently lacked it would give a misleading result.
 pub fn plant(defect: Option<Defect>) {
-    assert!(defect.is_none(), "{defect:?} cannot be planted: build with the feature `planted` of the crate `base`");
+    assert!(IS_AVAILABLE || defect.is_none(), "{defect:?} cannot be planted in a build without debug assertions");
+    ACTIVE.set(defect);
 }
 
-/// Whether this defect is enabled: never, in this build.
-#[cfg(not(feature = "planted"))]
+/// Whether this defect is enabled.
 #[must_use]
 #[inline]
-pub const fn planted(_: Defect) -> bool {
-    false
+pub fn planted(defect: Defect) -> bool {
+    IS_AVAILABLE && ACTIVE.get() == Some(defect)
 }
 
-/// A value that only a planted defect stores. Without the feature `planted` it is zero-sized and always empty.
+/// A value that only a planted defect stores. Without debug assertions it is zero-sized and always empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct DefectState<T>([Option<T>; STATE_SLOTS]);
 
-const STATE_SLOTS: usize = if cfg!(feature = "planted") { 1 } else { 0 };
+const STATE_SLOTS: usize = if IS_AVAILABLE { 1 } else { 0 };
 
 impl<T: Copy> DefectState<T> {
     /// Stores `value` if defects can be planted in this build.

@@ -200,7 +200,7 @@ pub struct Config {
     pub operations_per_second: u64,
     /// A job whose workers run as additional clients.
     pub job: Option<JobWork>,
-    /// A defect to plant in the code under test; needs the build feature `planted` of the crate `base`.
+    /// A defect to plant in the code under test; needs a build with debug assertions.
     pub defect: Option<Defect>,
     /// Whether to keep a line for each event.
     pub trace: bool,

@@ -74,7 +74,7 @@ pub(crate) struct SimArgs {
     /// Do not search for a shorter failing run when a check fails
     #[arg(long)]
     no_shrink: bool,
-    /// Enable the deliberate defect with this ID, to test the checks; requires a build with the `planted` feature
+    /// Enable the deliberate defect with this ID, to test the checks; requires a build with debug assertions
     #[arg(long, value_name = "ID", value_parser = parse_defect)]
     plant: Option<Defect>,
     /// Output format
@@ -90,13 +90,14 @@ fn parse_profile(name: &str) -> Result<Profile, String> {
 }
 
 fn parse_defect(id: &str) -> Result<Defect, String> {
-    if !cfg!(feature = "planted") {
-        return Err("this build has no planted defects: build with --profile planted --features planted".to_owned());
-    }
-    Defect::from_id(id).ok_or_else(|| {
+    let defect = Defect::from_id(id).ok_or_else(|| {
         let ids: Vec<_> = Defect::ALL.iter().map(|defect| defect.id()).collect();
         format!("unknown defect '{id}': choose one of {}", ids.join(", "))
-    })
+    })?;
+    if !base::planted::IS_AVAILABLE {
+        return Err("this build has no planted defects: build with --profile planted".to_owned());
+    }
+    Ok(defect)
 }
 
 /// Runs the seeds.
