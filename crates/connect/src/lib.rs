@@ -1,7 +1,7 @@
 //! What the command-line tools share: connections to a cluster (endpoints, TLS, authentication), their flags, the
 //! error type [`Failure`], process-level helpers, and the [`assessment`] of a cluster's availability.
 //!
-//! Invariant: it does not depend on `server`, so the tools compile in parallel with it.
+//! Invariant: it depends on neither `node` nor `member`, so the tools compile in parallel with those.
 
 pub mod assessment;
 pub mod client;

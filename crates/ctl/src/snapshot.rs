@@ -186,7 +186,7 @@ struct PeriodicArgs {
 /// An operation of [`SnapshotFiles`] in progress.
 pub type Operation<'a, T = ()> = Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
 
-/// Operations on snapshot files. The binary implements them, because they need the crate `server`.
+/// Operations on snapshot files. The binary implements them, because they need the crate `offline`.
 pub trait SnapshotFiles {
     /// Downloads a snapshot to the file `path` and verifies it; with a schedule, repeatedly into the directory `path`.
     fn save<'a>(

@@ -1,6 +1,6 @@
 //! The `sinew` binary: server, demo cluster, client and load generator in one program.
 //!
-//! This crate turns arguments, environment variables and files into validated values such as `server::Config`, and
+//! This crate turns arguments, environment variables and files into validated values such as a member's `Config`, and
 //! dispatches to the subcommands. It makes no decisions about the data.
 
 mod cert;

@@ -7,7 +7,7 @@ use base::GroupId;
 use clap::Args;
 use connect::{Failure, private_files};
 use node::backup::BUMP_REVISION;
-use server::{RecoverOptions, Recovered, RecoverySource};
+use offline::{RecoverOptions, Recovered, RecoverySource};
 
 /// Instructions printed after a recovery.
 const NEXT_STEPS: &str = "
@@ -81,7 +81,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<(), Failure> {
         bump: arguments.bump_revision,
         dry_run: arguments.dry_run,
     };
-    let recovered = server::recover(&options).map_err(|fault| Failure::Request(fault.to_string()))?;
+    let recovered = offline::recover(&options).map_err(|fault| Failure::Request(fault.to_string()))?;
     Ok(std::io::stdout().lock().write_all(report(&options, &recovered).as_bytes())?)
 }
 

@@ -1,6 +1,8 @@
 //! A running server as `serve` and `demo` use it: startup, failure notification and graceful shutdown.
 
-use server::{Address, Config, Readiness, Server};
+use member::config::{Address, Config};
+use member::shared::readiness::Readiness;
+use server::Server;
 use tokio::sync::watch;
 
 /// The target is part of each log line, so it does not follow the module path.

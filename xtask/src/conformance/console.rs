@@ -14,7 +14,7 @@ use crate::say;
 /// Its name on the command line.
 pub(super) const NAME: &str = "console";
 
-const PAGES: &str = "crates/server/console";
+const PAGES: &str = "crates/api_server/console";
 const TESTS: &str = "tests/console";
 
 /// Runs the scripts `lint` and `test` of `tests/console/package.json`.

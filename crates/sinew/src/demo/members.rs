@@ -12,8 +12,9 @@ use base::limits;
 use clap::{Args as _, Command, FromArgMatches as _};
 use connect::{Client, Failure, Globals, rlimit};
 use kernel::Protocol;
+use member::config::{ClientPing, ClusterState, Config, InitialMember, Listen, TlsMode};
+use member::shared::readiness::Readiness;
 use placement::Partitioning;
-use server::{ClientPing, ClusterState, Config, InitialMember, Listen, Readiness, TlsMode};
 use tokio::sync::watch;
 use txn::CommitProtocol;
 
@@ -217,7 +218,7 @@ impl Blueprint {
     fn config(&self, number: u16, ports: Ports) -> Config {
         let certificates = self.certificates.as_ref();
         let tls_mode = if certificates.is_some() { TlsMode::Tls } else { TlsMode::Plain };
-        let address = |port: u16| server::Address::Tcp((Ipv4Addr::LOCALHOST, port).into());
+        let address = |port: u16| member::config::Address::Tcp((Ipv4Addr::LOCALHOST, port).into());
         let listen = |port| vec![Listen { address: address(port), tls_mode }];
         // The members share the descriptor limit of one process.
         let descriptors_max = rlimit::descriptors() / self.founders.len().max(usize::from(number) + 1) as u64;
@@ -233,8 +234,8 @@ impl Blueprint {
             advertise_client_urls: vec![self.url(ports.client)],
             listen_client_http: Vec::new(),
             listen_http: Vec::new(),
-            socket_mode: server::PRIVATE_SOCKET_MODE,
-            http: server::HttpConfig::default(),
+            socket_mode: member::config::PRIVATE_SOCKET_MODE,
+            http: member::config::HttpConfig::default(),
             listen_peer: listen(ports.peer),
             client_tls: certificates.map(tls_settings),
             peer_tls: certificates.map(tls_settings),
@@ -261,13 +262,13 @@ impl Blueprint {
             quota_backend_bytes: 0,
             auto_compaction: None,
             corrupt_check_interval: None,
-            slow_request: server::SLOW_REQUEST,
+            slow_request: member::config::SLOW_REQUEST,
             client_ping: ClientPing::default(),
             watch_progress_interval: limits::WATCH_PROGRESS_INTERVAL,
             client_threads: 1,
             descriptors_max,
             cache_bytes: CACHE_BYTES,
-            access: server::AccessConfig::default(),
+            access: member::access::AccessConfig::default(),
             force_new_cluster: false,
             unsafe_no_fsync: false,
         }

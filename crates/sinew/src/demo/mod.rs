@@ -17,8 +17,8 @@ use clap::Args;
 use connect::{Failure, private_files, rlimit};
 use ctl::PartitionFlags;
 use kernel::Protocol;
+use member::shared::readiness::Readiness;
 use parking_lot::Mutex;
-use server::Readiness;
 use storage::disk::create_directories;
 use tokio::sync::watch;
 

@@ -19,6 +19,12 @@ pub(super) struct Literal {
 }
 
 impl Literal {
+    /// Whether it is in the code of a member or an edge.
+    pub(super) fn is_in_server(&self) -> bool {
+        let crates = ["member", "api_server", "edge", "offline", "server"];
+        crates.iter().any(|name| self.location.starts_with(&format!("crates/{name}/")))
+    }
+
     /// Whether it comes directly after one of these pieces of code.
     pub(super) fn follows(&self, code: &[&str]) -> bool {
         self.contexts.iter().any(|context| code.iter().any(|code| context.ends_with(code)))

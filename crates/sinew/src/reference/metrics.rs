@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use server::MetricSamples;
+use member::metrics::samples::MetricSamples;
 
 use super::literals::{self, Literal};
 use super::markdown::{codes, prose, table};
@@ -15,7 +15,7 @@ Histogram buckets double from 62 µs to 8.192 s. The labels `To`, `From`, `Local
 member IDs. The series for a peer, an error code or the latency of a method appears when it is first used.
 The [glossary](../glossary.md) defines group 0 and managed clusters.
 ";
-const SAMPLES: &str = "crates/server/src/metrics/samples.rs";
+const SAMPLES: &str = "crates/member/src/metrics/samples.rs";
 
 /// The name, type, labels and help of a metric.
 type Row = [String; 4];
@@ -66,7 +66,7 @@ fn row(family: &str) -> Result<Row, String> {
 fn is_metric(literal: &Literal) -> bool {
     let has_prefix = ["sinew_", "etcd_", "grpc_server_"].iter().any(|prefix| literal.text.starts_with(prefix));
     let is_rendered = literal.text.contains('_') && literal.follows(&["(o,", "(out,"]);
-    literal.location.starts_with("crates/server/") && (has_prefix || is_rendered)
+    literal.is_in_server() && (has_prefix || is_rendered)
 }
 
 #[test]

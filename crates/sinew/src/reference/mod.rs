@@ -32,7 +32,7 @@ fn pages_are_current() {
         ("flags", flags::servers(&command)),
         ("commands", flags::commands(&command)),
         ("variables", variables::page(&command, &literals)),
-        ("metrics", metrics::page(&server::MetricSamples::render(), &literals)),
+        ("metrics", metrics::page(&member::metrics::samples::MetricSamples::render(), &literals)),
         ("metadata", metadata::page(&literals)),
     ];
     let results = pages.map(|(name, page)| {

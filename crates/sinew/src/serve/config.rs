@@ -1,4 +1,4 @@
-//! Validates the flags and converts them to a [`server::Config`], before anything is opened.
+//! Validates the flags and converts them to a [`member::config::Config`], before anything is opened.
 //!
 //! Each error names the flag, the problem and the fix.
 
@@ -9,8 +9,9 @@ use std::time::Duration;
 use base::limits;
 use connect::flags::go_duration;
 use connect::rlimit;
-use server::config::INSTANCE_ID_BYTES_MAX;
-use server::{AccessConfig, AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, TokenKind};
+use member::access::{AccessConfig, TokenKind};
+use member::config::INSTANCE_ID_BYTES_MAX;
+use member::config::{AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen};
 
 use super::flags::ServeFlags;
 use super::http_flags;
@@ -51,7 +52,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     for Listen { address: client, .. } in &listen_client {
         if let Some(Listen { address: peer, .. }) = listen_peer.iter().find(|peer| urls::collide(client, &peer.address))
         {
-            let part = if matches!(client, server::Address::Unix(_)) { "path" } else { "port" };
+            let part = if matches!(client, member::config::Address::Unix(_)) { "path" } else { "port" };
             return Err(format!(
                 "--listen-client-urls and --listen-peer-urls conflict at {client} ({peer}); give one of them another \
                  {part}"
@@ -72,7 +73,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         advertise_client_urls: texts(&advertise_client),
         listen_client_http: http.listen_gateway,
         listen_http: http.listen_probes,
-        socket_mode: server::PRIVATE_SOCKET_MODE,
+        socket_mode: member::config::PRIVATE_SOCKET_MODE,
         http: http.config,
         listen_peer,
         initial_advertise_peer_urls: texts(&advertise_peer),
@@ -106,7 +107,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         slow_request: flags
             .warning_unary_request_duration
             .or(flags.experimental_warning_unary_request_duration)
-            .unwrap_or(server::SLOW_REQUEST),
+            .unwrap_or(member::config::SLOW_REQUEST),
         client_ping: client_ping(flags),
         watch_progress_interval: progress_interval(
             flags.watch_progress_notify_interval.or(flags.experimental_watch_progress_notify_interval),
@@ -430,7 +431,7 @@ fn check_own_entry(name: &str, cluster: &Cluster, advertised: &[Url]) -> Result<
             texts(advertised).join(&format!(",{name}="))
         ));
     };
-    if server::same_peer_urls(&texts(listed), &texts(advertised)) {
+    if member::shared::peer_url::same_peer_urls(&texts(listed), &texts(advertised)) {
         return Ok(());
     }
     Err(format!(
@@ -447,7 +448,7 @@ fn texts(urls: &[Url]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use clap::{Args, Command, FromArgMatches};
-    use server::TlsMode;
+    use member::config::TlsMode;
 
     use super::*;
 
@@ -459,7 +460,7 @@ mod tests {
     }
 
     fn plain(address: &str) -> Listen {
-        Listen { address: server::Address::Tcp(address.parse().expect("address")), tls_mode: TlsMode::Plain }
+        Listen { address: member::config::Address::Tcp(address.parse().expect("address")), tls_mode: TlsMode::Plain }
     }
 
     fn refused(args: &[&str], expected: &str) {

@@ -14,7 +14,7 @@ use connect::flags::{go_duration, go_style};
 use connect::identity::Identity;
 use connect::security::{Security, Target};
 use connect::{Failure, Globals, Settings, private_files, rlimit};
-use server::{Edge, EdgeConfig};
+use edge::{Edge, EdgeConfig};
 
 use super::config::{auto_compaction, check_request_bytes, progress_interval};
 use super::flags::CACHE_BYTES;

@@ -8,8 +8,8 @@ use clap::Args;
 use connect::flags::go_duration;
 use ctl::PartitionFlags;
 use kernel::Protocol;
+use member::access::AccessConfig;
 use placement::Factor;
-use server::AccessConfig;
 
 use super::http_flags::HttpFlags;
 use super::tls_flags::TlsFlags;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use connect::flags::go_bool;
-use server::{AllowList, GatewayUrls, HostName, HttpConfig, Listen, WebOrigin};
+use member::config::{AllowList, GatewayUrls, HostName, HttpConfig, Listen, WebOrigin};
 
 use super::tls_flags::TlsFlags;
 use super::urls::{self, Url};
@@ -172,7 +172,7 @@ fn is_among(listen: &Listen, others: &[Listen]) -> bool {
 mod tests {
     use super::*;
 
-    fn convert(args: &str) -> Result<server::Config, String> {
+    fn convert(args: &str) -> Result<member::config::Config, String> {
         let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
         crate::serve::config_of(&args).map_err(|failure| format!("{failure:?}"))
     }

@@ -1,7 +1,7 @@
 //! `sinew serve`: runs one cluster member, configured with etcd's flags. `edge` runs an edge with some of them.
 //!
 //! ```text
-//! arguments, variables, file -> flags -> server::Config -> running member -> signal or fault -> exit code
+//! arguments, variables, file -> flags -> member::config::Config -> running member -> signal or fault -> exit code
 //! ```
 
 mod compatibility;
@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use clap::{Args as _, FromArgMatches as _};
 use connect::{Failure, private_files, rlimit};
-use server::AuditLog;
+use member::access::AuditLog;
 use systemd::ServiceManager;
 
 use crate::logging::{self, AuditFile, Outputs, Rotation};
@@ -40,7 +40,7 @@ use sources::unknown_variables;
 ///
 /// # Errors
 /// Fails if the flags are invalid.
-pub(crate) fn config_of(args: &[String]) -> Result<server::Config, Failure> {
+pub(crate) fn config_of(args: &[String]) -> Result<member::config::Config, Failure> {
     let command = ServeFlags::augment_args(clap::Command::new("serve").no_binary_name(true));
     let matches = command.try_get_matches_from(args).map_err(|error| Failure::Usage(error.to_string()))?;
     let flags = ServeFlags::from_arg_matches(&matches).map_err(|error| Failure::Usage(error.to_string()))?;
@@ -61,7 +61,7 @@ pub(crate) fn run(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> 
 /// The first line is etcd's: scripts read the version from it.
 fn print_version() -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    Ok(writeln!(out, "etcd Version: {}\nSinew Version: {}", server::API_VERSION, env!("CARGO_PKG_VERSION"))?)
+    Ok(writeln!(out, "etcd Version: {}\nSinew Version: {}", member::config::API_VERSION, env!("CARGO_PKG_VERSION"))?)
 }
 
 fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {

@@ -7,7 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use connect::Failure;
-use server::{Address, Readiness};
+use member::config::Address;
+use member::shared::readiness::Readiness;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::timeout;

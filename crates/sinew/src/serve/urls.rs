@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
-use server::{Address, Listen, TlsMode};
+use member::config::{Address, Listen, TlsMode};
 use tls::UnixUrl;
 
 /// The default port for clients.

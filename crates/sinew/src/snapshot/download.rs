@@ -11,7 +11,7 @@ use api::etcdserverpb::{RangeRequest, SnapshotRequest};
 use bytes::Bytes;
 use connect::client::describe;
 use connect::{Client, Failure, Settings, for_each, private_files};
-use server::Summary;
+use offline::Summary;
 use storage::disk::sync_name;
 
 /// The state of the member at an endpoint.
@@ -254,7 +254,7 @@ async fn receive(client: &Client, part: &Path) -> Result<Summary, DownloadError>
     }
     output.sync_all().map_err(DownloadError::Local)?;
     // Verify the file on disk, because that is what will be restored.
-    server::summary(part).map_err(|fault| DownloadError::Remote(fault.to_string()))
+    offline::summary(part).map_err(|fault| DownloadError::Remote(fault.to_string()))
 }
 
 #[cfg(test)]

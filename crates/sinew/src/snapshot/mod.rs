@@ -1,5 +1,5 @@
-//! Snapshot files for the client subcommands: saves them, reads and exports them through `server`, and restores members
-//! from them.
+//! Snapshot files for the client subcommands: saves them, reads and exports them through `offline`, and restores
+//! members from them.
 
 mod download;
 mod periodic;
@@ -15,8 +15,8 @@ use api::sinew::v1::ImportUsersRequest;
 use bytes::Bytes;
 use connect::{Failure, Settings, private_files};
 use ctl::{InputArgs, Operation, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary, Streams};
+use offline::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
 use placement::Partitioning;
-use server::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
 use tonic::Status;
 
 use self::download::Part;
@@ -58,7 +58,7 @@ impl SnapshotFiles for LocalSnapshots {
     }
 
     fn users(&self, file: &Path) -> Result<ImportUsersRequest, Failure> {
-        server::saved_users(file).map_err(failure)
+        offline::saved_users(file).map_err(failure)
     }
 
     fn keys(&self, file: &Path, key: &Bytes, range_end: &Bytes) -> Result<Box<dyn SnapshotKeys>, Failure> {
@@ -123,8 +123,9 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
         is_standby: arguments.standby,
     };
     let map = options.layout.map().clone();
-    let restored =
-        task::run(Leaves::Files, move |progress| server::restore(&config, &input, &options, progress).map_err(failure));
+    let restored = task::run(Leaves::Files, move |progress| {
+        offline::restore(&config, &input, &options, progress).map_err(failure)
+    });
     let Restored { member, revision, warnings } = restored.await?;
 
     writeln!(streams.out, "Restored member {:x} at revision {revision} in {}", member.0, data_dir.display())?;
@@ -151,7 +152,7 @@ async fn copy_of_pipe(input: &Path, data_dir: &Path) -> Result<Option<Part>, Fai
     let failed = move |error| Failure::Request(format!("cannot {action}: {error}"));
     let (input, mut output) = (input.to_owned(), private_files::create(part.path()).map_err(&failed)?);
     // The pipe may never end, so an interrupt does not wait for it. Dropping `part` removes the copy.
-    let copy = move |_: &dyn server::Progress| {
+    let copy = move |_: &dyn offline::Progress| {
         File::open(input).and_then(|mut from| std::io::copy(&mut from, &mut output)).map_err(failed)
     };
     task::run(Leaves::Nothing, copy).await?;
@@ -162,7 +163,7 @@ async fn export_to_etcd(file: &Path, output: &Path, streams: &mut Streams<'_>) -
     private_files::by_default();
     let (from, to) = (file.to_owned(), output.to_owned());
     let exported =
-        task::run(Leaves::Files, move |progress| server::export_to_etcd(&from, &to, progress).map_err(failure));
+        task::run(Leaves::Files, move |progress| offline::export_to_etcd(&from, &to, progress).map_err(failure));
     let Exported { revision, keys, warnings } = exported.await?;
     let plural = if keys == 1 { "" } else { "s" };
     writeln!(streams.out, "Exported {keys} key{plural} at revision {revision} to {}", output.display())?;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use base::Fault;
 use connect::{Failure, progress_bar, signals};
 use indicatif::ProgressBar;
-use server::Progress;
+use offline::Progress;
 use tokio::sync::oneshot;
 
 /// The length of the progress bar.

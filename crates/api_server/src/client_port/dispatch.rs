@@ -1,0 +1,377 @@
+//! Registers the gRPC services, with their message size limits and compression, and dispatches each call to one.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use api::etcdserverpb as pb;
+use api::etcdserverpb::kv_server::Kv as _;
+use api::etcdserverpb::lease_server::Lease as _;
+use api::sinew::v1::import_server::ImportServer;
+use api::sinew::v1::insight_server::InsightServer;
+use api::sinew::v1::jobs_server::JobsServer;
+use api::sinew::v1::nodes_server::NodesServer;
+use api::sinew::v1::partitions_server::PartitionsServer;
+use api::v3electionpb::election_server::ElectionServer;
+use api::v3lockpb::lock_server::LockServer;
+use base::limits;
+use http::{Request, Response};
+use member::access::Access;
+use member::access::caller::{CertificateName, Origin};
+use member::config::Config;
+use member::errors;
+use member::metrics::calls::{Call, Calls};
+use member::request::{Authorizer, RequestPath};
+use member::shared::call_timing;
+use member::shared::clients::{Connection, ConnectionId};
+use member::state::MemberState;
+use member::watch::LocalHub;
+use tonic::Streaming;
+use tonic::body::Body;
+use tonic::codec::{BufferSettings, CompressionEncoding};
+use tonic_prost::ProstCodec;
+use tower::Service as _;
+
+use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::call_options::{CallOptions, LeaderWait};
+use crate::client_port::counted::{self, Received};
+use crate::client_port::open_calls::{self, OpenBody};
+use crate::client_port::service::{Common, Service};
+use crate::client_port::slow_calls::{SlowLog, TimedCall};
+use crate::client_port::standard_services::StandardServices;
+use crate::client_port::{gzip, streaming, unary};
+use crate::console::Console;
+use crate::grpc::{
+    AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService, LockService,
+    MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
+};
+use crate::http::{Endpoints, Health, HttpEndpoints as _};
+use crate::jobs::JobsService;
+
+const KV: &str = "/etcdserverpb.KV/";
+const LEASE: &str = "/etcdserverpb.Lease/";
+const MAINTENANCE: &str = "/etcdserverpb.Maintenance/";
+const CLUSTER: &str = "/etcdserverpb.Cluster/";
+const LOCK: &str = "/v3lockpb.Lock/";
+const ELECTION: &str = "/v3electionpb.Election/";
+const AUTH: &str = "/etcdserverpb.Auth/";
+const IMPORT: &str = "/sinew.v1.Import/";
+const INSIGHT: &str = "/sinew.v1.Insight/";
+const PARTITIONS: &str = "/sinew.v1.Partitions/";
+const NODES: &str = "/sinew.v1.Nodes/";
+const JOBS: &str = "/sinew.v1.Jobs/";
+
+/// The compression that clients may use. Streamed responses are not compressed, because that would delay the other
+/// clients of the thread.
+const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
+
+/// The future that produces a response. It is boxed, since it is moved several times before it is polled.
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<AnswerBody>, Infallible>> + Send>>;
+/// What a handler of one of the generated traits returns.
+type HandlerFuture<'a, R> = Pin<Box<dyn Future<Output = Result<tonic::Response<R>, tonic::Status>> + Send + 'a>>;
+type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> HandlerFuture<'a, R>;
+
+/// Everything a client thread serves.
+pub(crate) struct Services {
+    authorizer: Arc<Authorizer>,
+    access: Arc<Access>,
+    common: Common,
+    leader_wait: LeaderWait,
+    slow_log: Arc<SlowLog>,
+    endpoints: Endpoints,
+    console: Console,
+    watches: Arc<WatchService>,
+    calls: Arc<Calls>,
+    /// The largest message of a request, in bytes.
+    receive_max: usize,
+    kv_calls: KvService,
+    lease_calls: LeaseService,
+    kv: pb::kv_server::KvServer<KvService>,
+    lease: pb::lease_server::LeaseServer<LeaseService>,
+    maintenance: pb::maintenance_server::MaintenanceServer<MaintenanceService>,
+    cluster: pb::cluster_server::ClusterServer<ClusterService>,
+    lock: LockServer<LockService>,
+    election: ElectionServer<ElectionService>,
+    auth: pb::auth_server::AuthServer<AuthService>,
+    import: ImportServer<ImportService>,
+    insight: InsightServer<InsightService>,
+    partitions: PartitionsServer<PartitionsService>,
+    nodes: NodesServer<NodesService>,
+    jobs: JobsServer<JobsService>,
+    standard: StandardServices,
+}
+
+impl Services {
+    pub(crate) fn new(
+        config: &Config,
+        state: &MemberState,
+        path: &RequestPath,
+        hub: &Arc<LocalHub>,
+        console: Console,
+    ) -> Self {
+        // gRPC itself refuses a larger message, as in etcd.
+        let receive_max = config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
+        let kv_calls = KvService::new(state, path);
+        let lease_calls = LeaseService::new(state, path);
+        let kv = pb::kv_server::KvServer::new(kv_calls.clone())
+            .max_decoding_message_size(receive_max)
+            .max_encoding_message_size(i32::MAX as usize)
+            .accept_compressed(GZIP);
+        let lease = pb::lease_server::LeaseServer::new(lease_calls.clone())
+            .max_encoding_message_size(i32::MAX as usize)
+            .accept_compressed(GZIP);
+        let maintenance = pb::maintenance_server::MaintenanceServer::new(MaintenanceService::new(state, path))
+            .accept_compressed(GZIP);
+        let cluster = pb::cluster_server::ClusterServer::new(ClusterService::new(state, path)).accept_compressed(GZIP);
+        let lock = LockServer::new(LockService::new(state, path)).accept_compressed(GZIP);
+        let election = ElectionServer::new(ElectionService::new(state, path))
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(GZIP);
+        let auth = pb::auth_server::AuthServer::new(AuthService::new(state, path)).accept_compressed(GZIP);
+        let import = ImportServer::new(ImportService::new(config, state, path))
+            .max_decoding_message_size(ImportService::request_bytes_max(config))
+            .accept_compressed(GZIP);
+        let insight = InsightServer::new(InsightService::new(state, path)).accept_compressed(GZIP);
+        let partitions = PartitionsServer::new(PartitionsService::new(state, path)).accept_compressed(GZIP);
+        let nodes = NodesServer::new(NodesService::new(state, path)).accept_compressed(GZIP);
+        let jobs = JobsServer::new(JobsService::new(state, path))
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(GZIP);
+        let calls = state.metrics.calls.for_thread();
+        let standard = StandardServices::new(Arc::new(Health::new(state, path)));
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            access: Arc::clone(&state.access),
+            common: Common::new(&state.clients, &state.metrics, config.client_ping, receive_max),
+            leader_wait: LeaderWait::new(config, state),
+            slow_log: Arc::new(SlowLog::new(config, state)),
+            endpoints: Endpoints::new(state, path),
+            console,
+            watches: Arc::new(WatchService::new(config, state, path, hub)),
+            calls,
+            receive_max,
+            kv_calls,
+            lease_calls,
+            kv,
+            lease,
+            maintenance,
+            cluster,
+            lock,
+            election,
+            auth,
+            import,
+            insight,
+            partitions,
+            nodes,
+            jobs,
+            standard,
+        }
+    }
+}
+
+impl Service for Services {
+    fn common(&self) -> &Common {
+        &self.common
+    }
+
+    fn console(&self) -> Option<&Console> {
+        Some(&self.console)
+    }
+
+    fn identify<B>(&self, request: &mut Request<B>, address: SocketAddr, certificate: Option<&CertificateName>) {
+        if self.access.is_on() {
+            let call = request.uri().path().into();
+            request.extensions_mut().insert(Origin { address, call });
+            if let Some(certificate) = certificate.filter(|_| self.access.certificates_name_users) {
+                request.extensions_mut().insert(certificate.clone());
+            }
+        }
+    }
+
+    fn call(
+        self: Arc<Self>,
+        connection: &Arc<Connection>,
+        request: Request<RequestBody>,
+    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
+        let open = self.common.open.begin(&request);
+        let is_grpc = request.method() == http::Method::POST;
+        let version = request.headers().get(&super::call_options::API_VERSION);
+        let call = if is_grpc && open.is_some() { self.calls.start(request.uri().path(), version) } else { None };
+        if let Some(call) = &call {
+            connection.calls(call.begun());
+        }
+        let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, call));
+        let responding = open.map(|open| (open, self.dispatch(connection.id, request, call)));
+        async move {
+            let Some((open, responding)) = responding else { return Ok(open_calls::refusal()) };
+            let Some(mut timed) = timed else { return responding.await.map(|response| open.hold(response, None)) };
+            let Ok(response) = call_timing::follow(Arc::clone(&timed.timing), responding).await;
+            timed.on_response(&response);
+            Ok(open.hold(response, Some(timed)))
+        }
+    }
+}
+
+impl Services {
+    fn dispatch(
+        self: Arc<Self>,
+        connection: ConnectionId,
+        request: Request<RequestBody>,
+        call: Option<Call>,
+    ) -> ResponseFuture {
+        if request.method() != http::Method::POST {
+            return self.other(request, call);
+        }
+        match request.uri().path() {
+            "/etcdserverpb.KV/Range" => self.unary(request, call, |services, input| services.kv_calls.range(input)),
+            "/etcdserverpb.KV/Put" => self.unary(request, call, |services, input| services.kv_calls.put(input)),
+            "/etcdserverpb.KV/Txn" => self.unary(request, call, |services, input| services.kv_calls.txn(input)),
+            "/etcdserverpb.KV/DeleteRange" => {
+                self.unary(request, call, |services, input| services.kv_calls.delete_range(input))
+            }
+            "/etcdserverpb.KV/Compact" => self.unary(request, call, |services, input| services.kv_calls.compact(input)),
+            "/etcdserverpb.Lease/LeaseGrant" => {
+                self.unary(request, call, |services, input| services.lease_calls.lease_grant(input))
+            }
+            "/etcdserverpb.Lease/LeaseRevoke" => {
+                self.unary(request, call, |services, input| services.lease_calls.lease_revoke(input))
+            }
+            "/etcdserverpb.Watch/Watch" => self.watch(connection, request, call),
+            _ => self.other(request, call),
+        }
+    }
+
+    /// Serves one of the most frequent calls.
+    fn unary<M, R>(
+        self: Arc<Self>,
+        request: Request<RequestBody>,
+        call: Option<Call>,
+        handler: Handler<M, R>,
+    ) -> ResponseFuture
+    where
+        M: prost::Message + Default + 'static,
+        R: prost::Message + 'static,
+    {
+        Box::pin(async move {
+            let options = CallOptions::read(request.headers());
+            let request = request.map(|body| counted::request(call.as_ref(), body));
+            let serving = unary::serve(request, self.receive_max, |input| handler(&self, input));
+            let response = match options {
+                None => serving.await.map(AnswerBody::Unary),
+                Some(options) => {
+                    let serving = async { serving.await.map(AnswerBody::Unary) };
+                    Box::pin(options.serve(Some(&self.leader_wait), true, Box::pin(serving))).await
+                }
+            };
+            Ok(counted::response(call, response))
+        })
+    }
+
+    /// Serves a watch stream.
+    fn watch(
+        self: Arc<Self>,
+        connection: ConnectionId,
+        request: Request<RequestBody>,
+        call: Option<Call>,
+    ) -> ResponseFuture {
+        Box::pin(async move {
+            let options = CallOptions::read(request.headers());
+            let open = async {
+                let encoding = gzip::is_used(request.headers())?.then_some(GZIP);
+                let context = self.authorizer.context_of(request.headers(), request.extensions());
+                // Requests are small and few, and each stream keeps a buffer.
+                let decoder = ProstCodec::<pb::WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
+                let body = counted::request(call.as_ref(), request.into_body());
+                let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
+                Ok(streaming::response(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?))
+            };
+            let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(AnswerBody::from) };
+            let response = match options {
+                None => opening.await,
+                Some(options) => options.serve(Some(&self.leader_wait), false, Box::pin(opening)).await,
+            };
+            Ok(counted::response(call, response))
+        })
+    }
+
+    fn other(self: Arc<Self>, request: Request<RequestBody>, call: Option<Call>) -> ResponseFuture {
+        Box::pin(async move {
+            let grpc = request.method() == http::Method::POST && (is_grpc(&request) || self.has_method(&request));
+            let options = if grpc { CallOptions::read(request.headers()) } else { None };
+            let request = request.map(|body| counted::request(call.as_ref(), body));
+            let serving = async {
+                let path = request.uri().path();
+                // Authorize regardless of the content type, since the services below ignore it too.
+                if grpc {
+                    let context = self.authorizer.context_of(request.headers(), request.extensions());
+                    if let Err(refused) = self.authorizer.admit_call(&context, path).await {
+                        return tonic::Status::from(refused).into_http();
+                    }
+                }
+                let Ok(response) = self.any(request, grpc).await;
+                response
+            };
+            let response = match options {
+                None => serving.await,
+                Some(options) => {
+                    let is_unary = call.as_ref().is_some_and(Call::is_unary);
+                    options.serve(Some(&self.leader_wait), is_unary, Box::pin(serving)).await
+                }
+            };
+            Ok(counted::response(call, response))
+        })
+    }
+
+    /// Whether the path of a request names a gRPC method.
+    fn has_method<B>(&self, request: &Request<B>) -> bool {
+        let path = request.uri().path();
+        StandardServices::has_path(path) || self.common.gateway.is_grpc_path(path)
+    }
+
+    async fn any(
+        &self,
+        request: Request<Received<RequestBody>>,
+        grpc: bool,
+    ) -> Result<Response<AnswerBody>, Infallible> {
+        let path = request.uri().path();
+        let response = if grpc && path.starts_with(KV) {
+            self.kv.clone().call(request).await?
+        } else if grpc && path.starts_with(LEASE) {
+            self.lease.clone().call(request).await?
+        } else if grpc && path.starts_with(MAINTENANCE) {
+            self.maintenance.clone().call(request).await?
+        } else if grpc && path.starts_with(CLUSTER) {
+            self.cluster.clone().call(request).await?
+        } else if grpc && path.starts_with(LOCK) {
+            self.lock.clone().call(request).await?
+        } else if grpc && path.starts_with(ELECTION) {
+            self.election.clone().call(request).await?
+        } else if grpc && path.starts_with(AUTH) {
+            self.auth.clone().call(request).await?
+        } else if grpc && path.starts_with(IMPORT) {
+            self.import.clone().call(request).await?
+        } else if grpc && path.starts_with(INSIGHT) {
+            self.insight.clone().call(request).await?
+        } else if grpc && path.starts_with(PARTITIONS) {
+            self.partitions.clone().call(request).await?
+        } else if grpc && path.starts_with(NODES) {
+            self.nodes.clone().call(request).await?
+        } else if grpc && path.starts_with(JOBS) {
+            self.jobs.clone().call(request).await?
+        } else if grpc && StandardServices::has_path(path) {
+            self.standard.call(request.map(Body::new)).await
+        } else if is_grpc(&request) {
+            tonic::Status::from(errors::unknown_method(path)).into_http()
+        } else {
+            self.endpoints.serve(&request.map(drop)).await.map(Body::new)
+        };
+        Ok(response.map(AnswerBody::from))
+    }
+}
+
+/// Whether the content type of a request is gRPC's.
+pub fn is_grpc<B>(request: &Request<B>) -> bool {
+    let kind = request.headers().get(http::header::CONTENT_TYPE);
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}

@@ -1,0 +1,54 @@
+//! Connects the JSON gateway to the dispatch of gRPC calls.
+//!
+//! Invariant: a call of the gateway counts as one open call from its headers on. One that could continue
+//! indefinitely ends when its client leaves; any other responds even to a client that has closed its sending side.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use http::{Request, Response};
+use hyper::body::Incoming;
+use member::errors;
+use member::shared::clients::Connection;
+use tonic::body::Body;
+
+use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::open_calls::{OpenBody, OpenCall};
+use crate::client_port::presence::Presence;
+use crate::client_port::service::Service;
+use crate::gateway::{self, Dispatch};
+
+/// Serves a request for one of the gateway's paths.
+pub(super) async fn respond(
+    services: Arc<impl Service>,
+    connection: Arc<Connection>,
+    mut request: Request<Incoming>,
+) -> Result<Response<OpenBody<AnswerBody>>, Infallible> {
+    let (common, path) = (services.common(), request.uri().path());
+    let is_open_ended = common.gateway.is_open_ended(path);
+    let presence = request.extensions_mut().remove::<Presence>();
+    let required = presence.filter(|_| is_open_ended).map(Presence::require);
+    let response = match common.open.begin(&request) {
+        Some(receiving) => {
+            let call = JsonCall { services: Arc::clone(&services), connection, receiving };
+            common.gateway.serve(request, call).await
+        }
+        None => gateway::refusal(&errors::overloaded().into()),
+    };
+    Ok(response.map(|body| OpenBody::uncounted(body.into()).requiring(required)))
+}
+
+struct JsonCall<S> {
+    services: Arc<S>,
+    connection: Arc<Connection>,
+    /// Counts the call until the dispatch does.
+    receiving: OpenCall,
+}
+
+impl<S: Service> Dispatch for JsonCall<S> {
+    async fn call(self, request: Request<Body>) -> Response<Body> {
+        drop(self.receiving);
+        let Ok(response) = self.services.call(&self.connection, request.map(RequestBody::Json)).await;
+        response.map(Body::new)
+    }
+}

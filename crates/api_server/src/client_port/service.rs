@@ -1,0 +1,56 @@
+//! What the client port needs from the process behind it, which is a member or an edge.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::{Request, Response};
+use member::access::caller::CertificateName;
+use member::config::ClientPing;
+use member::metrics::Metrics;
+use member::shared::clients::{Clients, Connection};
+
+use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::open_calls::{OpenBody, OpenCalls};
+use crate::console::Console;
+use crate::gateway::Gateway;
+
+/// Serves the calls of one client thread.
+pub trait Service: Send + Sync + 'static {
+    /// The state of the client port on this thread.
+    fn common(&self) -> &Common;
+
+    /// The web console, which only a member has.
+    fn console(&self) -> Option<&Console> {
+        None
+    }
+
+    /// Adds to a request what the service needs to know about its connection.
+    fn identify<B>(&self, request: &mut Request<B>, address: SocketAddr, certificate: Option<&CertificateName>);
+
+    /// Serves a gRPC call, or a request for one of the [`HttpEndpoints`](crate::http::HttpEndpoints).
+    fn call(
+        self: Arc<Self>,
+        connection: &Arc<Connection>,
+        request: Request<RequestBody>,
+    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<Self>;
+}
+
+/// The state of the client port on one thread.
+pub struct Common {
+    pub(super) clients: Arc<Clients>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) client_ping: ClientPing,
+    /// Transcodes JSON requests to gRPC calls.
+    pub gateway: Gateway,
+    /// The calls in progress, which a shutdown waits for.
+    pub open: OpenCalls,
+}
+
+impl Common {
+    /// For services that accept messages of up to `receive_max` bytes.
+    pub fn new(clients: &Arc<Clients>, metrics: &Arc<Metrics>, client_ping: ClientPing, receive_max: usize) -> Self {
+        let (clients, metrics) = (Arc::clone(clients), Arc::clone(metrics));
+        Self { clients, metrics, client_ping, gateway: Gateway::new(receive_max), open: OpenCalls::default() }
+    }
+}

@@ -1,0 +1,130 @@
+//! Starts a client thread: a single-threaded runtime that accepts connections and serves them.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use futures_util::future::BoxFuture;
+use member::background;
+use member::config::Config;
+use member::host::filling;
+use member::peer::call::Asked;
+use member::peer::remote::handover::Accepted;
+use member::peer::remote::{Connections, Listener};
+use member::request::RequestPath;
+use member::shared::mailbox::{AnswerBatch, Mailbox};
+use member::startup::sockets::{Bound, to_async};
+use member::startup::{StartError, runtime};
+use member::state::MemberState;
+use member::watch::LocalHub;
+use node::Event;
+use tokio::sync::{mpsc, watch};
+use tracing::warn;
+
+use crate::client_port::admission::{Admission, Role};
+use crate::client_port::connection_limit::Permits;
+use crate::client_port::dispatch::Services;
+use crate::client_port::listener;
+use crate::client_port::probes;
+use crate::console::{self, Console};
+use crate::grpc::member_calls::MemberCalls;
+use crate::http::Endpoints;
+use crate::jobs::reaper;
+
+/// What one client thread needs.
+#[expect(missing_docs, reason = "each field is a handle, which its type describes")]
+pub struct ClientThread {
+    pub config: Arc<Config>,
+    pub state: Arc<MemberState>,
+    pub path: RequestPath,
+    pub console: Arc<console::Shared>,
+    pub mailbox: Arc<Mailbox>,
+    pub hub: Arc<LocalHub>,
+    pub node: mpsc::UnboundedSender<Vec<Event>>,
+    pub batches: mpsc::UnboundedReceiver<AnswerBatch>,
+    pub listeners: Vec<Bound>,
+    /// Listeners that serve the gateway, health and metrics, but not gRPC.
+    pub gateway_listeners: Vec<Bound>,
+    /// Listeners that serve only health and metrics.
+    pub http_listeners: Vec<Bound>,
+    /// Calls from other members; only one thread serves them.
+    pub questions: Option<mpsc::Receiver<Asked>>,
+    /// What remains of the member's startup once it runs; only one thread has it.
+    pub startup_task: Option<BoxFuture<'static, ()>>,
+    pub remote_calls: RemoteCalls,
+    pub connections: Permits,
+    pub stop: watch::Receiver<bool>,
+}
+
+/// One client thread's part in remote calls.
+#[expect(missing_docs, reason = "each field is a handle, which its type describes")]
+pub struct RemoteCalls {
+    pub outbound: Arc<Connections>,
+    pub inbound: Listener,
+    pub accepted: mpsc::UnboundedReceiver<Accepted>,
+}
+
+/// Starts client thread `number`. The first one also does the background work of the member.
+pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, StartError> {
+    // The blocking threads serve large reads; more than may run at a time would only wait.
+    let runtime = runtime("client", 8).build().map_err(|error| StartError::Thread("client", error))?;
+    let registration = thread.remote_calls.outbound.register_thread();
+    std::thread::Builder::new()
+        .name(format!("sinew-client-{number}"))
+        .spawn(move || {
+            runtime.block_on(async move {
+                let ClientThread { config, state, path, mailbox, hub, stop, .. } = thread;
+                tokio::spawn(Arc::clone(&mailbox).deliver(thread.batches));
+                tokio::spawn(Arc::clone(&mailbox).hand_over(thread.node));
+                if number == 0 {
+                    background::spawn_all(&config, &state, &path, &mailbox, &stop);
+                    tokio::spawn(Arc::clone(&path.feeds).run(stop.clone()));
+                    let (stores, maintenance) = (Arc::clone(&state.stores), Arc::clone(&state.maintenance));
+                    tokio::spawn(filling::run(stores, maintenance, Arc::clone(&mailbox), stop.clone()));
+                    tokio::spawn(reaper::task(&state, &path, stop.clone()));
+                }
+                if let Some(task) = thread.startup_task {
+                    tokio::spawn(task);
+                }
+                if let Some(questions) = thread.questions {
+                    tokio::spawn(MemberCalls::new(&state, &path).serve(questions));
+                }
+                tokio::spawn(Arc::clone(&hub).run(stop.clone()));
+                match to_async(thread.http_listeners) {
+                    Ok(listeners) => listeners.into_iter().for_each(|(listener, port)| {
+                        tokio::spawn(probes::serve(
+                            Arc::new(Endpoints::new(&state, &path)),
+                            listener,
+                            port,
+                            stop.clone(),
+                        ));
+                    }),
+                    Err(fault) => return warn!(%fault, "cannot serve health and metrics"),
+                }
+                let console = Console::new(&config, &state, &path, &thread.console);
+                let services = Arc::new(Services::new(&config, &state, &path, &hub, console));
+                let mut serving = tokio::task::JoinSet::new();
+                for (listeners, role) in [(thread.listeners, Role::Clients), (thread.gateway_listeners, Role::HttpOnly)]
+                {
+                    let listeners = match to_async(listeners) {
+                        Ok(listeners) => listeners,
+                        Err(fault) => return warn!(%fault, "a client thread cannot accept connections"),
+                    };
+                    for (listener, port) in listeners {
+                        serving.spawn(listener::serve(
+                            Arc::clone(&services),
+                            listener,
+                            Arc::new(Admission::new(&config.http, &config.advertise_client_urls, port, role)),
+                            thread.connections.clone(),
+                            config.max_concurrent_streams,
+                            stop.clone(),
+                        ));
+                    }
+                }
+                let RemoteCalls { outbound, inbound, accepted } = thread.remote_calls;
+                serving.spawn(inbound.serve(accepted, Arc::clone(&path.holder), stop.clone()));
+                serving.join_all().await;
+                outbound.drain(registration).await;
+            });
+        })
+        .map_err(|error| StartError::Thread("client", error))
+}

@@ -1,0 +1,151 @@
+//! Hot prefixes, clients, transactions, jobs and advice: the responses of the gRPC services, in the console's encoding.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::sinew::v1 as pb;
+use api::sinew::v1::insight_server::Insight as _;
+use base::NodeId;
+use member::errors::Error;
+use member::request::{Context, Peers, RequestPath};
+use member::state::MemberState;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tonic::Request;
+
+use super::json::{base64, id, read_id};
+use crate::grpc::InsightService;
+use crate::grpc::advice::Advisor;
+use crate::grpc::member_calls::TOP;
+use crate::grpc::transactions::Transactions;
+use crate::jobs::JobsService;
+
+/// The number of prefixes, keys and clients for each measure by which they are ranked.
+const TOP_ENTRIES: u32 = 25;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct TopRequest {
+    #[serde(deserialize_with = "read_id")]
+    member: Option<u64>,
+}
+
+/// Reports what clients are doing.
+pub(super) struct Activity {
+    me: NodeId,
+    peers: Arc<Peers>,
+    advisor: Advisor,
+    insight: InsightService,
+    transactions: Transactions,
+    jobs: JobsService,
+}
+
+impl Activity {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            me: state.member_list.me().id,
+            peers: Arc::clone(&path.peers),
+            advisor: Advisor::new(state, path),
+            insight: InsightService::new(state, path),
+            transactions: Transactions::new(state, path),
+            jobs: JobsService::new(state, path),
+        }
+    }
+
+    pub(super) async fn advice(&self) -> Value {
+        let advice = self.advisor.advise().await;
+        let (finding, command) = advice.map(|it| (it.finding.to_string(), it.remedy.to_string())).unwrap_or_default();
+        json!({ "finding": finding, "command": command })
+    }
+
+    pub(super) async fn top(&self, TopRequest { member }: TopRequest) -> Result<Value, Error> {
+        let request = pb::TopRequest { limit: TOP_ENTRIES };
+        let Some(member) = member.filter(|member| *member != self.me.0) else {
+            return Ok(top(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner()));
+        };
+        let unreachable = |reason| Error::unavailable(format!("sinew: cannot reach member {member:x}: {reason}"));
+        self.peers.connect(NodeId(member)).await.map_err(unreachable)?.call(TOP, request).await.map(top)
+    }
+
+    pub(super) async fn transactions(&self) -> Result<Value, Error> {
+        let mut listed = self.transactions.list(pb::ListTransactionsRequest::default()).await?;
+        listed.transactions.sort_by_key(|txn| Reverse(txn.age_ms));
+        Ok(json!({
+            "silent": listed.silent.iter().copied().map(id).collect::<Value>(),
+            "transactions": listed.transactions.iter().map(transaction).collect::<Value>(),
+        }))
+    }
+
+    pub(super) async fn jobs(&self, context: Context) -> Result<Value, Error> {
+        let jobs = self.jobs.list_for(context).await?;
+        Ok(json!({ "jobs": jobs.iter().map(job).collect::<Value>() }))
+    }
+}
+
+fn top(top: pb::TopResponse) -> Value {
+    let prefix = |prefix: &pb::Prefix| {
+        json!({
+            "prefix": base64(&prefix.prefix),
+            "reads_per_second": prefix.reads_per_second,
+            "writes_per_second": prefix.writes_per_second,
+            "written_bytes_per_second": prefix.written_bytes_per_second,
+            "keys": prefix.keys,
+            "bytes": prefix.bytes,
+        })
+    };
+    let client = |client: &pb::Caller| {
+        json!({
+            "address": client.address,
+            "connections": client.connections,
+            "calls_per_second": client.calls_per_second,
+            "watches": client.watches,
+        })
+    };
+    let large = |large: &pb::LargeKey| json!({ "key": base64(&large.key), "bytes": large.bytes });
+    let stored = top.stored.unwrap_or_default();
+    json!({
+        "member": id(top.member_id),
+        "reads_per_second": top.reads_per_second,
+        "writes_per_second": top.writes_per_second,
+        "connections": top.connections,
+        "stored_keys": stored.keys,
+        "stored_bytes": stored.bytes,
+        "prefixes": top.prefixes.iter().map(prefix).collect::<Value>(),
+        "largest": stored.largest.iter().map(large).collect::<Value>(),
+        "clients": top.callers.iter().map(client).collect::<Value>(),
+    })
+}
+
+fn transaction(txn: &pb::Transaction) -> Value {
+    let part = |part: &pb::TransactionPart| {
+        let state = part.state().as_str_name().to_ascii_lowercase();
+        json!({ "partition": part.partition, "state": state, "waits_for": part.waits_for })
+    };
+    json!({
+        "id": txn.id,
+        "coordinator": id(txn.coordinator),
+        "age_ms": txn.age_ms,
+        "protocol": txn.commit_protocol,
+        "attempts": txn.tries,
+        "waits_for": txn.parts.iter().flat_map(|part| &part.waits_for).collect::<BTreeSet<_>>(),
+        "blocks": txn.parts.iter().flat_map(|part| &part.waiting).collect::<BTreeSet<_>>(),
+        "blocked_writes": txn.parts.iter().map(|part| part.waiting_writes).fold(0, u64::saturating_add),
+        "parts": txn.parts.iter().map(part).collect::<Value>(),
+    })
+}
+
+fn job(job: &pb::ProgressResponse) -> Value {
+    json!({
+        "name": job.job,
+        "state": job.state,
+        "reason": job.reason,
+        "initial": job.initial,
+        "running": job.running,
+        "delayed": job.delayed,
+        "committed": job.committed,
+        "failed": job.failed,
+        "cancelled": job.cancelled,
+        "repeated": job.repeated_after_error.saturating_add(job.repeated_after_loss),
+    })
+}

@@ -1,0 +1,235 @@
+//! The key browser: pages of keys, one value, and the history of a key.
+//!
+//! Invariant: the values that a request reads and returns are bounded, however large they are in the store.
+
+use std::sync::Arc;
+
+use base::Revision;
+use bytes::Bytes;
+use member::errors::Error;
+use member::request::{Context, Reader, RequestPath};
+use member::shared::node_status::NodeStatus;
+use member::state::MemberState;
+use member::store::Stores;
+use mvcc::{EventBudget, KeyValue, RangeRequest, Reject, Span, end_of_prefix};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::json::{base64, id, preview, read_bytes, read_revision};
+use super::session::Interval;
+
+const PAGE_KEYS: usize = 50;
+const PAGE_KEYS_MAX: usize = 200;
+/// A page ends once this much has been read.
+const PAGE_BYTES_MAX: usize = 8 << 20;
+/// How much of a value is returned in a list.
+const PREVIEW_BYTES_MAX: usize = 256;
+/// How much of a single value is returned.
+const VALUE_BYTES_MAX: usize = 64 << 10;
+const VERSIONS_MAX: usize = 20;
+/// The number of revisions that a search for a deletion covers at least.
+const SEARCH_REVISIONS_MIN: i64 = 10_000;
+/// Beyond those, it takes no more steps than this. It examines the events of all keys in the partition.
+const SEARCH_STEPS_MAX: usize = 24;
+/// The part of a search that runs without yielding to other clients.
+const SEARCH_STEP: EventBudget = EventBudget { events_max: 2_000, bytes_max: 1 << 20 };
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct ListRequest {
+    #[serde(deserialize_with = "read_bytes")]
+    prefix: Bytes,
+    #[serde(deserialize_with = "read_bytes")]
+    from: Bytes,
+    limit: Option<usize>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct KeyRequest {
+    #[serde(deserialize_with = "read_bytes")]
+    key: Bytes,
+    #[serde(default, deserialize_with = "read_revision")]
+    revision: Revision,
+}
+
+/// A page of keys that is being filled.
+#[derive(Default)]
+struct Page {
+    limit: usize,
+    pairs: Vec<Value>,
+    bytes: usize,
+    /// The first key that did not fit.
+    next: Option<Bytes>,
+}
+
+/// Reads keys on behalf of a user.
+pub(super) struct Keys {
+    reader: Arc<Reader>,
+    stores: Arc<Stores>,
+    node_status: Arc<NodeStatus>,
+}
+
+impl Keys {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            reader: Arc::clone(&path.reader),
+            stores: Arc::clone(&state.stores),
+            node_status: Arc::clone(&state.node_status),
+        }
+    }
+
+    pub(super) async fn list(
+        &self,
+        context: &Context,
+        readable: &[Interval],
+        ListRequest { prefix, from, limit }: ListRequest,
+    ) -> Result<Value, Error> {
+        let limit = limit.unwrap_or(PAGE_KEYS);
+        if !(1..=PAGE_KEYS_MAX).contains(&limit) {
+            return Err(Error::invalid(format!("sinew: limit must be between 1 and {PAGE_KEYS_MAX}")));
+        }
+        let wanted = Interval::of(Span::new((&prefix).max(&from), &end_of_prefix(&prefix)));
+        let intervals: Vec<_> = readable.iter().filter_map(|keys| keys.intersect(&wanted)).collect();
+        let (serializable, mut page) = (self.is_stale(), Page { limit, ..Page::default() });
+        let (mut count, mut revision) = (from.is_empty().then_some(0), None);
+        for Interval { key, end } in intervals {
+            let range_end = end.unwrap_or(Bytes::from_static(&[0]));
+            let range = RangeRequest { key, range_end, serializable, ..RangeRequest::default() };
+            // Later pages need only the revision, and one key is enough for that.
+            let range_end = if count.is_some() { range.range_end.clone() } else { Bytes::new() };
+            let counting = RangeRequest { count_only: true, range_end, ..range.clone() };
+            let counted = self.reader.range(context, counting).await?.response;
+            count = count.map(|count| count + counted.result.count);
+            revision.get_or_insert(counted.revision);
+            if page.next.is_none() {
+                self.fill(context, range, &mut page).await?;
+            }
+        }
+        Ok(json!({
+            "pairs": page.pairs,
+            "next": page.next.as_deref().map(base64),
+            "count": count,
+            "revision": revision.map_or_else(|| self.stores.revision(), Ok)?.0.to_string(),
+            "stale": serializable,
+        }))
+    }
+
+    pub(super) async fn value(&self, context: &Context, request: KeyRequest) -> Result<Value, Error> {
+        let is_stale = self.is_stale();
+        let (_, found) = self.get(context, &request.key, request.revision, is_stale).await?;
+        Ok(json!({
+            "pair": found.map(|found| pair(&found, VALUE_BYTES_MAX)),
+            "partition": self.stores.routing().map().partition_of(&request.key).0,
+            "stale": is_stale,
+        }))
+    }
+
+    /// Walks back from each version to the revision before it.
+    pub(super) async fn history(&self, context: &Context, request: KeyRequest) -> Result<Value, Error> {
+        let KeyRequest { key, revision: mut at } = request;
+        let (is_stale, mut versions) = (self.is_stale(), Vec::new());
+        let floor = self.stores.held_state()?.compacted;
+        let is_compacted = loop {
+            let (revision, version) = match self.last_change(context, &key, at, floor, is_stale).await {
+                Err(Error::Rejected(Reject::Compacted)) => break true,
+                change => change?,
+            };
+            at = Revision(revision.0 - 1);
+            let is_search_over = version.is_none();
+            versions.extend(version.map(|pair| json!({ "revision": revision.0.to_string(), "pair": pair })));
+            if is_search_over || at.0 < 1 || versions.len() == VERSIONS_MAX {
+                break at < floor;
+            }
+        };
+        let next = (!is_compacted && at.0 > 0).then(|| at.0.to_string());
+        Ok(json!({ "versions": versions, "next": next, "compacted": is_compacted, "stale": is_stale }))
+    }
+
+    /// The revision of the key's last change up to `at`, with its pair, or with null for a deletion. If the search
+    /// finds none, this is the oldest revision that it has covered.
+    async fn last_change(
+        &self,
+        context: &Context,
+        key: &Bytes,
+        at: Revision,
+        floor: Revision,
+        is_stale: bool,
+    ) -> Result<(Revision, Option<Value>), Error> {
+        let (current, found) = self.get(context, key, at, is_stale).await?;
+        if let Some(found) = found {
+            return Ok((found.mod_revision, Some(pair(&found, PREVIEW_BYTES_MAX))));
+        }
+        // Events can be read only in ascending order, and revisions may have large gaps. So the search goes back in
+        // windows of increasing width.
+        let (mut last, mut width, mut steps) = (if at.0 > 0 { at } else { current }, SEARCH_REVISIONS_MIN, 0);
+        let floor = floor.max(Revision(1));
+        loop {
+            let first = Revision(last.0.saturating_sub(width)).max(floor);
+            let (mut from, mut deleted) = (first, None);
+            while from <= last {
+                steps += 1;
+                if steps > SEARCH_STEPS_MAX && width > SEARCH_REVISIONS_MIN {
+                    return Ok((Revision(last.0 + 1), None));
+                }
+                let page = self.reader.key_history(context, key, from, SEARCH_STEP).await?;
+                deleted = page.changes.iter().map(|change| change.revision).rfind(|found| *found <= last).or(deleted);
+                if page.next > page.current {
+                    break;
+                }
+                from = page.next;
+                tokio::task::yield_now().await;
+            }
+            if deleted.is_some() || first == floor {
+                return Ok((deleted.unwrap_or(first), deleted.map(|_| Value::Null)));
+            }
+            (last, width) = (Revision(first.0 - 1), width.saturating_mul(4));
+        }
+    }
+
+    /// The current revision, and the pair at `revision`.
+    async fn get(
+        &self,
+        context: &Context,
+        key: &Bytes,
+        revision: Revision,
+        serializable: bool,
+    ) -> Result<(Revision, Option<KeyValue>), Error> {
+        let request = RangeRequest { key: key.clone(), revision, serializable, ..RangeRequest::default() };
+        let mut response = self.reader.range(context, request).await?.response;
+        Ok((response.revision, response.result.kvs.pop()))
+    }
+
+    async fn fill(&self, context: &Context, range: RangeRequest, page: &mut Page) -> Result<(), Error> {
+        let mut cursor = self.reader.open_cursor(context.clone(), range).await?;
+        while let Some((rest, chunk)) = self.reader.next_chunk(cursor, page.limit + 1 - page.pairs.len()).await? {
+            for found in chunk.kvs {
+                if page.pairs.len() == page.limit || page.bytes >= PAGE_BYTES_MAX {
+                    page.next = Some(found.key);
+                    return Ok(());
+                }
+                page.bytes += found.key.len() + found.value.len();
+                page.pairs.push(pair(&found, PREVIEW_BYTES_MAX));
+            }
+            cursor = rest;
+        }
+        Ok(())
+    }
+
+    /// Whether this member can serve only its local state.
+    fn is_stale(&self) -> bool {
+        self.node_status.is_learner() || self.node_status.look(|status| status.leader.is_none())
+    }
+}
+
+fn pair(pair: &KeyValue, value_bytes_max: usize) -> Value {
+    json!({
+        "key": base64(&pair.key),
+        "value": preview(&pair.value, value_bytes_max),
+        "value_bytes": pair.value.len(),
+        "create_revision": pair.create_revision.0.to_string(),
+        "mod_revision": pair.mod_revision.0.to_string(),
+        "version": pair.version,
+        "lease": id(pair.lease.0.cast_unsigned()),
+    })
+}

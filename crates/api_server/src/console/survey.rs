@@ -1,0 +1,232 @@
+//! Gathers the status, the report and the counters of every member.
+//!
+//! Invariant: a survey runs only on request, and all open consoles of a member share it. It reads no keys and contacts
+//! no partition, so idle partitions stay idle.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::etcdserverpb::maintenance_server::Maintenance as _;
+use api::etcdserverpb::{StatusRequest, StatusResponse};
+use api::sinew::v1::ListNodesResponse;
+use base::{ClusterVersion, NodeId};
+use connect::assessment::{Assessment, Observed};
+use futures_util::future::join_all;
+use member::clock;
+use member::errors::{self, Error};
+use member::metrics::Metrics;
+use member::metrics::calls::kv::KvCalls;
+use member::request::{NodeClient, OnLearner, OtherMember, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
+use member::shared::member_list::MemberList;
+use member::shared::node_status::{NodeStatus, learns};
+use member::shared::quota::StorageQuota;
+use member::state::MemberState;
+use member::store::Stores;
+use placement::Report;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tonic::{Code, Request};
+
+use super::load::Load;
+use crate::grpc::MaintenanceService;
+use crate::grpc::member_calls::CALLS;
+use crate::grpc::node_list::NodeList;
+
+/// How long a member or a quorum may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A survey is reused for this long, and longer for each member, since its cost grows with their number.
+const REUSE: Duration = Duration::from_millis(500);
+const REUSE_PER_MEMBER: Duration = Duration::from_millis(80);
+/// Rates over a longer time would not describe the present.
+const LOAD_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+/// The cluster as one member sees it.
+pub(super) struct Survey {
+    finished: Instant,
+    pub(super) unix_ms: u64,
+    pub(super) members: BTreeMap<u64, Member>,
+    pub(super) reports: Reports,
+    pub(super) placement: ListNodesResponse,
+    /// Whether the serving member could not confirm its state with a quorum.
+    pub(super) is_stale: bool,
+    pub(super) read_failure: Option<String>,
+    pub(super) is_standby: bool,
+}
+
+/// One member in a survey.
+pub(super) struct Member {
+    is_learner: bool,
+    pub(super) client_urls: Vec<String>,
+    /// Its status, or why it is unreachable.
+    pub(super) status: Result<StatusResponse, String>,
+    calls: Option<(Instant, KvCalls)>,
+    pub(super) load: Option<Load>,
+}
+
+impl Survey {
+    pub(super) fn assessment(&self) -> Assessment<'_> {
+        let members = self.members.iter().map(|(id, member)| Observed {
+            id: *id,
+            is_learner: member.is_learner,
+            status: member.status.as_ref().ok(),
+        });
+        let read_failure = self.read_failure.as_deref();
+        Assessment { members: members.collect(), placement: Some(&self.placement), read_failure }
+    }
+
+    pub(super) fn status(&self, id: u64) -> Option<&StatusResponse> {
+        self.members.get(&id)?.status.as_ref().ok()
+    }
+
+    /// The load of a member between this survey and a later reading of its counters.
+    fn load_until(&self, id: NodeId, (now, after): &(Instant, KvCalls)) -> Option<Load> {
+        let (then, before) = self.members.get(&id.0)?.calls.as_ref()?;
+        let elapsed = Some(now.duration_since(*then)).filter(|elapsed| *elapsed < LOAD_INTERVAL_MAX)?;
+        Load::between(before, after, elapsed)
+    }
+}
+
+/// What one survey leaves for the next. Its lock is held while a survey runs.
+pub(super) type Cache = Mutex<Retained>;
+
+#[derive(Default)]
+pub(super) struct Retained {
+    survey: Option<Arc<Survey>>,
+    /// TLS handshakes would cost more than the rest of a survey.
+    connections: BTreeMap<NodeId, OtherMember>,
+}
+
+/// The responses of one member.
+struct Responses {
+    status: StatusResponse,
+    report: Report,
+    /// `None` from an older release.
+    calls: Option<(Instant, KvCalls)>,
+    connection: Option<OtherMember>,
+}
+
+/// Surveys the cluster.
+pub(super) struct Surveyor {
+    cache: Arc<Cache>,
+    node: Arc<NodeClient>,
+    peers: Arc<Peers>,
+    editor: Arc<TopologyEditor>,
+    maintenance: MaintenanceService,
+    list: NodeList,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    metrics: Arc<Metrics>,
+    quota: Arc<StorageQuota>,
+    stores: Arc<Stores>,
+}
+
+impl Surveyor {
+    pub(super) fn new(state: &MemberState, path: &RequestPath, cache: &Arc<Cache>) -> Self {
+        Self {
+            cache: Arc::clone(cache),
+            node: Arc::clone(&path.node),
+            peers: Arc::clone(&path.peers),
+            editor: Arc::clone(&path.topology_editor),
+            maintenance: MaintenanceService::new(state, path),
+            list: NodeList::new(state),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            metrics: Arc::clone(&state.metrics),
+            quota: Arc::clone(&state.quota),
+            stores: Arc::clone(&state.stores),
+        }
+    }
+
+    /// The last survey if it is recent, and otherwise a new one.
+    pub(super) async fn recent(&self) -> Arc<Survey> {
+        let mut retained = self.cache.lock().await;
+        if let Some(survey) = &retained.survey
+            && survey.finished.elapsed() < REUSE + REUSE_PER_MEMBER * survey.members.len() as u32
+        {
+            return Arc::clone(survey);
+        }
+        let survey = Arc::new(self.survey(&mut retained).await);
+        Arc::clone(retained.survey.insert(survey))
+    }
+
+    async fn survey(&self, retained: &mut Retained) -> Survey {
+        // If the request is cancelled, the connections are closed, so none is reused with a response outstanding.
+        let mut open = std::mem::take(&mut retained.connections);
+        let ids: Vec<NodeId> = self.member_list.members().iter().map(|member| member.id).collect();
+        let queries: Vec<_> =
+            ids.iter().map(|id| timeout(RESPONSE_TIMEOUT, self.query(*id, open.remove(id)))).collect();
+        let (responses, quorum) = tokio::join!(join_all(queries), self.confirm_quorum());
+        let (mut members, mut reports) = (BTreeMap::new(), Reports::new());
+        for (id, responses) in ids.into_iter().zip(responses) {
+            let (status, calls) = match responses {
+                Ok(Ok(Responses { status, report, calls, connection })) => {
+                    reports.insert(id, report);
+                    retained.connections.extend(connection.map(|connection| (id, connection)));
+                    (Ok(status), calls)
+                }
+                Ok(Err(reason)) => (Err(reason), None),
+                Err(_) => (Err(format!("no response within {RESPONSE_TIMEOUT:?}")), None),
+            };
+            let load = calls.as_ref().and_then(|calls| retained.survey.as_ref()?.load_until(id, calls));
+            let is_learner = self.node_status.look(|status| learns(status, id));
+            let client_urls = self.member_list.client_urls(id);
+            members.insert(id.0, Member { is_learner, client_urls, status, calls, load });
+        }
+        let cluster = self.editor.cluster(reports);
+        let placement = self.list.describe(&cluster);
+        Survey {
+            finished: Instant::now(),
+            unix_ms: clock::unix_ms(),
+            members,
+            reports: cluster.reports,
+            is_stale: quorum.is_err(),
+            read_failure: quorum.err().or_else(|| self.quota.is_corrupt().then(|| errors::corrupt().to_string())),
+            placement,
+            is_standby: self.stores.is_importing(),
+        }
+    }
+
+    async fn confirm_quorum(&self) -> Result<(), String> {
+        if self.node_status.look(|status| status.leader.is_none()) {
+            return Err("this member has no leader".to_owned());
+        }
+        match timeout(RESPONSE_TIMEOUT, self.node.read_point(OnLearner::Serve)).await {
+            Ok(confirmed) => confirmed.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no quorum responded to this member within {RESPONSE_TIMEOUT:?}")),
+        }
+    }
+
+    async fn query(&self, id: NodeId, open: Option<OtherMember>) -> Result<Responses, String> {
+        if id == self.member_list.me().id {
+            let status = self.maintenance.status(Request::new(StatusRequest {})).await;
+            return Ok(Responses {
+                status: status.map_err(|status| status.message().to_owned())?.into_inner(),
+                report: Report::clone(&self.node_status.report()),
+                calls: Some((Instant::now(), self.metrics.calls.kv())),
+                connection: None,
+            });
+        }
+        // The member may have closed an idle connection, or restarted. Only a new one shows that it is unreachable.
+        if let Some(connection) = open
+            && let Ok(responses) = self.query_over(id, connection).await
+        {
+            return Ok(responses);
+        }
+        self.query_over(id, self.peers.connect(id).await?).await
+    }
+
+    async fn query_over(&self, id: NodeId, mut connection: OtherMember) -> Result<Responses, String> {
+        let status = connection.call::<_, StatusResponse>("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+        let status = status.map_err(|error| error.to_string())?;
+        let report = fetch_report(&mut connection, id, self.member_list.level() < ClusterVersion::TOPOLOGY).await?;
+        let calls = match connection.call::<_, KvCalls>(CALLS, ()).await {
+            Ok(calls) => Some((Instant::now(), calls)),
+            Err(Error::Foreign(status)) if status.code() == Code::Unimplemented => None,
+            Err(error) => return Err(error.to_string()),
+        };
+        // A client port serves no reports, so the peer port is tried again next time.
+        let connection = matches!(connection, OtherMember::AsMember(_)).then_some(connection);
+        Ok(Responses { status, report, calls, connection })
+    }
+}

@@ -1,0 +1,72 @@
+//! The `sinew.v1.Insight` service: a member's hot prefixes, largest keys and busiest clients.
+
+use std::sync::Arc;
+
+use api::sinew::v1 as pb;
+use base::NodeId;
+use member::request::{Insight, Inspector, RequestPath};
+use member::state::MemberState;
+use tonic::{Request, Response, Status};
+
+/// The default number of entries in each list.
+const ENTRIES: usize = 10;
+/// The maximum number of entries in each list.
+const ENTRIES_MAX: usize = 100;
+
+/// Serves `sinew.v1.Insight`.
+pub(crate) struct InsightService {
+    inspector: Arc<Inspector>,
+    me: NodeId,
+}
+
+impl InsightService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self { inspector: Arc::clone(&path.inspector), me: state.member_list.me().id }
+    }
+}
+
+#[tonic::async_trait]
+impl pb::insight_server::Insight for InsightService {
+    async fn top(&self, request: Request<pb::TopRequest>) -> Result<Response<pb::TopResponse>, Status> {
+        let limit = match request.into_inner().limit {
+            0 => ENTRIES,
+            limit => ENTRIES_MAX.min(limit as usize),
+        };
+        let found = self.inspector.report(limit).await?;
+        Ok(Response::new(top_response(self.me.0, found, limit)))
+    }
+}
+
+fn top_response(member_id: u64, found: Insight, limit: usize) -> pb::TopResponse {
+    let Insight { all, prefixes, stored, connections, callers } = found;
+    let prefixes = prefixes.into_iter().map(|(prefix, heat, size)| pb::Prefix {
+        prefix: prefix.into(),
+        reads_per_second: heat.reads,
+        writes_per_second: heat.writes,
+        written_bytes_per_second: heat.written_bytes,
+        keys: size.keys,
+        bytes: size.bytes,
+    });
+    let largest =
+        stored.largest.iter().take(limit).map(|(key, bytes)| pb::LargeKey { key: key.clone(), bytes: *bytes });
+    let callers = callers.into_iter().map(|(address, caller)| pb::Caller {
+        address: address.to_string(),
+        connections: caller.connections,
+        calls_per_second: caller.calls_per_second,
+        watches: caller.watches,
+    });
+    pb::TopResponse {
+        member_id,
+        reads_per_second: all.reads,
+        writes_per_second: all.writes,
+        prefixes: prefixes.collect(),
+        stored: Some(pb::Stored {
+            keys: stored.all.keys,
+            bytes: stored.all.bytes,
+            keys_seen: stored.keys_seen,
+            largest: largest.collect(),
+        }),
+        connections: connections as u64,
+        callers: callers.collect(),
+    }
+}

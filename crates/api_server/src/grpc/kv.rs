@@ -1,0 +1,173 @@
+//! The `etcdserverpb.KV` service: reads, writes, transactions and compaction.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use api::etcdserverpb as pb;
+use base::Revision;
+use member::convert;
+use member::errors::{self, Error};
+use member::host::maintenance::Maintenance;
+use member::metrics::Metrics;
+use member::request::{Authorizer, BlockingReads, Fences, Kv, Reader, RequestPath, Writer};
+use member::state::MemberState;
+use mvcc::{Command, Op, OpResult, OutcomeResult};
+use prost::Message;
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::Headers;
+use crate::grpc::range_stream;
+
+/// Chunks of a range stream read ahead of the client.
+const STREAM_AHEAD: usize = 2;
+
+/// Serves `etcdserverpb.KV`.
+#[derive(Clone)]
+pub(crate) struct KvService {
+    authorizer: Arc<Authorizer>,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+    kv: Arc<Kv>,
+    blocking: Arc<BlockingReads>,
+    maintenance: Arc<Maintenance>,
+    metrics: Arc<Metrics>,
+    headers: Headers,
+}
+
+impl KvService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            reader: Arc::clone(&path.reader),
+            writer: Arc::clone(&path.writer),
+            kv: Arc::clone(&path.kv),
+            blocking: Arc::clone(&path.blocking),
+            maintenance: Arc::clone(&state.maintenance),
+            metrics: Arc::clone(&state.metrics),
+            headers: Headers::new(state),
+        }
+    }
+
+    /// Waits until the response fits into the budget for large responses.
+    async fn permitted<M: Message>(&self, message: M) -> Result<Response<M>, Status> {
+        let permit = self.blocking.response_permit(message.encoded_len()).await?;
+        let mut response = Response::new(message);
+        if let Some(permit) = permit {
+            response.extensions_mut().insert(permit);
+        }
+        Ok(response)
+    }
+}
+
+#[tonic::async_trait]
+impl pb::kv_server::Kv for KvService {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
+        self.metrics.ranges.add(1);
+        let context = self.authorizer.context(&request).for_read(request.metadata())?;
+        let ranged = self.reader.range(&context, convert::range_request(request.into_inner())).await?;
+        let header = self.headers.at(ranged.response.revision);
+        let mut response = Response::new(convert::range_response(header, ranged.response.result));
+        if let Some(permit) = ranged.permit {
+            response.extensions_mut().insert(permit);
+        }
+        Ok(response)
+    }
+
+    type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
+
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        self.metrics.ranges.add(1);
+        let context = self.authorizer.context(&request).for_read(request.metadata())?;
+        let cursor = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await?;
+        let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
+        tokio::spawn(range_stream::send(Arc::clone(&self.reader), self.headers.clone(), cursor, sender));
+        Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
+    }
+
+    async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+        self.metrics.puts.add(1);
+        let context = self.authorizer.context(&request).for_write(request.metadata())?;
+        let fences = Fences::read(request.metadata())?;
+        let put = convert::put_request(request.into_inner());
+        let (revision, result) = if fences.is_empty() {
+            match self.writer.write(&context, &Command::Put(put)).await? {
+                (revision, OutcomeResult::Put(result)) => (revision, result),
+                _ => return Err(errors::mismatched_response().into()),
+            }
+        } else {
+            // Boxed, so that the rare fenced request does not enlarge the future of every request.
+            match Box::pin(self.kv.fenced(&context, Op::Put(put), &fences)).await? {
+                (revision, OpResult::Put(result)) => (revision, result),
+                _ => return Err(errors::mismatched_response().into()),
+            }
+        };
+        Ok(Response::new(convert::put_response(self.headers.at(revision), result)))
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+        self.metrics.deletes.add(1);
+        let context = self.authorizer.context(&request).for_write(request.metadata())?;
+        let fences = Fences::read(request.metadata())?;
+        let delete = convert::delete_request(request.into_inner());
+        let (revision, result) = if fences.is_empty() {
+            match self.writer.write(&context, &Command::DeleteRange(delete)).await? {
+                (revision, OutcomeResult::DeleteRange(result)) => (revision, result),
+                _ => return Err(errors::mismatched_response().into()),
+            }
+        } else {
+            // Boxed, so that the rare fenced request does not enlarge the future of every request.
+            match Box::pin(self.kv.fenced(&context, Op::DeleteRange(delete), &fences)).await? {
+                (revision, OpResult::DeleteRange(result)) => (revision, result),
+                _ => return Err(errors::mismatched_response().into()),
+            }
+        };
+        let response = convert::delete_response(self.headers.at(revision), result);
+        self.permitted(response).await.map_err(|_| Error::ResponseDropped(revision).into())
+    }
+
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
+        self.metrics.txns.add(1);
+        let context = self.authorizer.context(&request);
+        let (metadata, _, request) = request.into_parts();
+        let fences = Fences::read(&metadata)?;
+        let txn = convert::txn_request(request).map_err(Error::from)?;
+        let wrote = !txn.is_read_only();
+        // A fence is never checked against stale state.
+        let is_plain_read = !wrote && fences.is_empty();
+        let context = if is_plain_read { context.for_read(&metadata) } else { context.for_write(&metadata) }?;
+        let (revision, result) = if fences.is_empty() {
+            self.kv.txn(&context, txn).await?
+        } else {
+            self.kv.fenced_txn(&context, txn, &fences).await?
+        };
+        let response = convert::txn_response(self.headers.at(revision), result);
+        // If the response does not fit, the write was applied nevertheless, and the error must report that.
+        self.permitted(response)
+            .await
+            .map_err(|status| if wrote { Error::ResponseDropped(revision).into() } else { status })
+    }
+
+    async fn compact(
+        &self,
+        request: Request<pb::CompactionRequest>,
+    ) -> Result<Response<pb::CompactionResponse>, Status> {
+        let context = self.authorizer.context(&request);
+        let request = request.into_inner();
+        let (revision, _) = self.writer.write(&context, &convert::compact_request(&request)).await?;
+        if request.physical {
+            let maintenance = &self.maintenance;
+            maintenance.swept(Revision(request.revision)).await;
+            // The sweep only writes tombstones. The rows occupy disk space until the engine has compacted them.
+            maintenance.made_room(maintenance.make_room()).await;
+        }
+        Ok(Response::new(pb::CompactionResponse { header: self.headers.at(revision) }))
+    }
+}

@@ -1,0 +1,119 @@
+//! Serves other members' calls at the peer port, mostly with the same services that clients use.
+
+use std::sync::Arc;
+
+use api::etcdserverpb::cluster_server::Cluster as _;
+use api::etcdserverpb::maintenance_server::Maintenance as _;
+use api::sinew::v1::insight_server::Insight as _;
+use api::sinew::v1::partitions_server::Partitions as _;
+use api::sinew::v1::{CatchUpRequest, CatchUpResponse, ClockResponse};
+use base::{NodeId, Revision};
+use bytes::Bytes;
+use member::access::caller::FromMember;
+use member::clock;
+use member::metrics::Metrics;
+use member::peer::call::{ADMIT, Asked};
+use member::request::{Acks, CATCH_UP, Enrolment, REPORT, RequestPath, own_report};
+use member::shared::hot_prefixes::HotPrefixes;
+use member::shared::node_status::NodeStatus;
+use member::state::MemberState;
+use prost::Message;
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status};
+
+use super::advice::{LOAD, own_load};
+use super::{ClusterService, InsightService, MaintenanceService, PartitionsService};
+
+/// The calls with which the console fetches another member's counters, and its hot prefixes and clients.
+pub(crate) const CALLS: &str = "/sinew.v1.Members/Calls";
+pub(crate) const TOP: &str = "/sinew.v1.Insight/Top";
+
+/// Serves the calls of other members, which have authorized them already, and the requests of joining nodes.
+pub(crate) struct MemberCalls {
+    cluster: ClusterService,
+    partitions: PartitionsService,
+    maintenance: MaintenanceService,
+    insight: InsightService,
+    metrics: Arc<Metrics>,
+    acks: Arc<Acks>,
+    enrolment: Arc<Enrolment>,
+    me: NodeId,
+    node_status: Arc<NodeStatus>,
+    hot_prefixes: Arc<HotPrefixes>,
+}
+
+impl MemberCalls {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            cluster: ClusterService::new(state, path),
+            partitions: PartitionsService::new(state, path),
+            maintenance: MaintenanceService::new(state, path),
+            insight: InsightService::new(state, path),
+            metrics: Arc::clone(&state.metrics),
+            acks: Arc::clone(&path.acks),
+            enrolment: Arc::clone(&path.enrolment),
+            me: state.member_list.me().id,
+            node_status: Arc::clone(&state.node_status),
+            hot_prefixes: Arc::clone(&state.hot_prefixes),
+        }
+    }
+
+    /// Serves calls until the channel is closed.
+    pub(crate) async fn serve(self, mut calls: mpsc::Receiver<Asked>) {
+        let services = Arc::new(self);
+        while let Some(Asked { method, message, has_certificate, answer }) = calls.recv().await {
+            let services = Arc::clone(&services);
+            tokio::spawn(async move {
+                // A member that has disconnected needs no response.
+                drop(answer.send(services.dispatch(&method, message, has_certificate).await));
+            });
+        }
+    }
+
+    async fn dispatch(&self, method: &str, message: Bytes, has_certificate: bool) -> Result<Bytes, Status> {
+        let Self { cluster, partitions, maintenance, acks, enrolment, me, node_status, hot_prefixes, .. } = self;
+        match method {
+            "/etcdserverpb.Cluster/MemberAdd" => encode_response(cluster.member_add(decode_request(message)?).await),
+            "/etcdserverpb.Cluster/MemberRemove" => {
+                encode_response(cluster.member_remove(decode_request(message)?).await)
+            }
+            "/etcdserverpb.Cluster/MemberPromote" => {
+                encode_response(cluster.member_promote(decode_request(message)?).await)
+            }
+            "/etcdserverpb.Maintenance/Status" => encode_response(maintenance.status(decode_request(message)?).await),
+            "/etcdserverpb.Maintenance/HashKV" => encode_response(maintenance.hash_kv(decode_request(message)?).await),
+            "/sinew.v1.Partitions/List" => encode_response(partitions.list(decode_request(message)?).await),
+            "/sinew.v1.Partitions/Transactions" => {
+                encode_response(partitions.transactions(decode_request(message)?).await)
+            }
+            "/sinew.v1.Partitions/Resolve" => encode_response(partitions.resolve(decode_request(message)?).await),
+            "/sinew.v1.Members/Clock" => {
+                encode_response(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() })))
+            }
+            CATCH_UP => {
+                acks.catch_up(Revision(decode_request::<CatchUpRequest>(message)?.get_ref().revision)).await?;
+                encode_response(Ok(Response::new(CatchUpResponse {})))
+            }
+            REPORT => encode_response(Ok(Response::new(own_report(*me, node_status)))),
+            LOAD => encode_response(Ok(Response::new(own_load(hot_prefixes)))),
+            CALLS => encode_response(Ok(Response::new(self.metrics.calls.kv()))),
+            TOP => encode_response(self.insight.top(decode_request(message)?).await),
+            ADMIT => {
+                let admitted = enrolment.admit(decode_request(message)?.get_ref(), has_certificate).await?;
+                encode_response(Ok(Response::new(admitted)))
+            }
+            _ => Err(Status::unimplemented(format!("the peer port does not serve {method}"))),
+        }
+    }
+}
+
+fn decode_request<M: Message + Default>(message: Bytes) -> Result<Request<M>, Status> {
+    let message = M::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(FromMember);
+    Ok(request)
+}
+
+fn encode_response<R: Message>(response: Result<Response<R>, Status>) -> Result<Bytes, Status> {
+    response.map(|response| response.into_inner().encode_to_vec().into())
+}

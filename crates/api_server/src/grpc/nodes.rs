@@ -1,0 +1,285 @@
+//! The `sinew.v1.Nodes` service: lists, drains and removes nodes, issues join tokens, changes placement settings, and
+//! adds partitions.
+//!
+//! Invariant: a dry run makes the same decision on the same input as the change itself, and proposes nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::sinew::v1 as pb;
+use base::{GroupId, NodeId};
+use member::access::join_token;
+use member::clock::unix_ms;
+use member::errors::{self, Error};
+use member::request::{Authorizer, Context, NodeClient, Partitioned, Proposal, Reports, RequestPath, TopologyEditor};
+use member::shared::member_list::{Member, MemberList};
+use member::state::MemberState;
+use member::store::{Layout, Stores};
+use placement::admin::{Cluster, Refusal};
+use placement::{JoinToken, Role, Topology};
+use tonic::{Request, Response, Status};
+use tracing::{info, warn};
+
+use super::advice::Advisor;
+use super::growth::GrowthRequest;
+use super::node_list::{self, NodeList};
+
+/// How long a join token is valid, unless the request says otherwise.
+const TOKEN_TTL_MS: u64 = 24 * 3600 * 1000;
+
+/// Serves `sinew.v1.Nodes`.
+#[derive(Clone)]
+pub(crate) struct NodesService {
+    authorizer: Arc<Authorizer>,
+    editor: Arc<TopologyEditor>,
+    node: Arc<NodeClient>,
+    partitioned: Arc<Partitioned>,
+    member_list: Arc<MemberList>,
+    stores: Arc<Stores>,
+    list: Arc<NodeList>,
+    advisor: Arc<Advisor>,
+}
+
+/// A change that an operator requests.
+struct Change {
+    context: Context,
+    /// What it does, in the imperative, for errors and for the log.
+    action: String,
+    is_dry_run: bool,
+}
+
+impl NodesService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            editor: Arc::clone(&path.topology_editor),
+            node: Arc::clone(&path.node),
+            partitioned: Arc::clone(&path.partitioned),
+            member_list: Arc::clone(&state.member_list),
+            stores: Arc::clone(&state.stores),
+            list: Arc::new(NodeList::new(state)),
+            advisor: Arc::new(Advisor::new(state, path)),
+        }
+    }
+
+    /// Decides a change and, unless it is a dry run, makes it.
+    async fn apply<T>(
+        &self,
+        change: &Change,
+        reports: Reports,
+        decide: impl Fn(&Cluster) -> Result<(Topology, T), Refusal>,
+    ) -> Result<(Cluster, Proposal<T>), Error> {
+        let decide = |cluster: &Cluster| match decide(cluster) {
+            Ok((topology, detail)) => Ok(Proposal::of(topology, detail)),
+            Err(refusal) => Err(errors::placement_refused(&change.action, &refusal)),
+        };
+        if change.is_dry_run {
+            let cluster = self.editor.cluster(reports);
+            return decide(&cluster).map(|proposal| (cluster, proposal));
+        }
+        let changed = self.editor.change(&change.context, reports, decide).await?;
+        info!(action = %change.action, "an operator has changed the topology");
+        Ok(changed)
+    }
+
+    /// Applies a change that may move replicas, and forecasts the moves. `node` is the one that it is about.
+    async fn apply_with_forecast(
+        &self,
+        change: &Change,
+        node: Option<NodeId>,
+        decide: impl Fn(&Cluster) -> Result<Topology, Refusal>,
+    ) -> Result<pb::NodeChangeResponse, Error> {
+        let reports = self.editor.reports().await;
+        let (cluster, Proposal { topology, .. }) = self.apply(change, reports, |now| Ok((decide(now)?, ()))).await?;
+        let mut moves = cluster.forecast(&topology).moves;
+        moves.retain(|planned| topology.role(planned.partition) == Role::Live);
+        let warning = node.and_then(|node| cluster.emptied_zone(&topology, node)).map(|zone| {
+            format!(
+                "no other node serves in zone {zone}, so its replicas go to the remaining zones, and losing one of \
+                 those may then cost a partition its majority"
+            )
+        });
+        Ok(pb::NodeChangeResponse {
+            warning: warning.unwrap_or_default(),
+            version: topology.version,
+            settings: Some(node_list::settings(&topology)),
+            forecast: moves.iter().map(node_list::replica_move).collect(),
+            ..Default::default()
+        })
+    }
+
+    /// Applies a change to the node with this name or ID.
+    async fn change_node(
+        &self,
+        context: Context,
+        (verb, selector): (&str, &str),
+        is_dry_run: bool,
+        decide: impl Fn(&Cluster, NodeId) -> Result<Topology, Refusal>,
+    ) -> Result<Response<pb::NodeChangeResponse>, Status> {
+        self.editor.catch_up().await?;
+        let member = select(self.member_list.members(), selector)?;
+        let change = Change { context, action: format!("{verb} {selector}"), is_dry_run };
+        let response = self.apply_with_forecast(&change, Some(member.id), |cluster| decide(cluster, member.id)).await?;
+        Ok(Response::new(pb::NodeChangeResponse { node_id: member.id.0, node_name: member.name, ..response }))
+    }
+}
+
+#[tonic::async_trait]
+impl pb::nodes_server::Nodes for NodesService {
+    async fn list(&self, _: Request<pb::ListNodesRequest>) -> Result<Response<pb::ListNodesResponse>, Status> {
+        let cluster = self.editor.cluster(self.editor.reports().await);
+        Ok(Response::new(self.list.describe(&cluster)))
+    }
+
+    async fn availability(
+        &self,
+        _: Request<pb::AvailabilityRequest>,
+    ) -> Result<Response<pb::ListNodesResponse>, Status> {
+        Ok(self.list(Request::new(pb::ListNodesRequest {})).await?.map(node_list::availability))
+    }
+
+    async fn token(&self, request: Request<pb::JoinTokenRequest>) -> Result<Response<pb::JoinTokenResponse>, Status> {
+        let ttl_ms = Some(request.get_ref().ttl_ms).filter(|ttl_ms| *ttl_ms > 0).unwrap_or(TOKEN_TTL_MS);
+        let token = join_token::generate().map_err(|_| Error::internal("the system provides no random numbers"))?;
+        self.editor.catch_up().await?;
+        let now_ms = unix_ms();
+        let stored = JoinToken { hash: join_token::hash(&token), expires_unix_ms: now_ms.saturating_add(ttl_ms) };
+        let context = self.authorizer.context(&request);
+        let change = Change { context, action: String::from("create a join token"), is_dry_run: false };
+        self.apply(&change, Reports::new(), |cluster| Ok((cluster.add_token(stored, now_ms)?, ()))).await?;
+        let me = self.member_list.member(self.member_list.me().id);
+        let peer_urls = me.map(|me| me.peer_urls).unwrap_or_default();
+        Ok(Response::new(pb::JoinTokenResponse { token, expires_unix_ms: stored.expires_unix_ms, peer_urls }))
+    }
+
+    async fn drain(&self, request: Request<pb::DrainNodeRequest>) -> Result<Response<pb::NodeChangeResponse>, Status> {
+        let context = self.authorizer.context(&request);
+        let pb::DrainNodeRequest { node, cancel, dry_run } = request.into_inner();
+        match cancel {
+            false => self.change_node(context, ("drain", &node), dry_run, Cluster::drain).await,
+            true => self.change_node(context, ("stop draining", &node), dry_run, Cluster::cancel_drain).await,
+        }
+    }
+
+    async fn remove(
+        &self,
+        request: Request<pb::RemoveNodeRequest>,
+    ) -> Result<Response<pb::NodeChangeResponse>, Status> {
+        let context = self.authorizer.context(&request);
+        let pb::RemoveNodeRequest { node, dry_run, r#unsafe: is_unsafe } = request.into_inner();
+        self.change_node(context, ("remove", &node), dry_run, |cluster, id| cluster.remove(id, is_unsafe)).await
+    }
+
+    async fn configure(
+        &self,
+        request: Request<pb::ConfigureNodesRequest>,
+    ) -> Result<Response<pb::NodeChangeResponse>, Status> {
+        let context = self.authorizer.context(&request);
+        let pb::ConfigureNodesRequest { replication_factor, paused, grace_period_ms, dry_run } = request.into_inner();
+        if replication_factor.is_none() && paused.is_none() && grace_period_ms.is_none() {
+            return Err(Error::invalid("sinew: the request changes no setting").into());
+        }
+        let factor = node_list::parse_factor(replication_factor.as_deref())?;
+        let grace_period = grace_period_ms.map(Duration::from_millis);
+        self.editor.catch_up().await?;
+        let decide = |cluster: &Cluster| {
+            let mut next = cluster.set(factor, grace_period)?;
+            next.is_paused = paused.unwrap_or(next.is_paused);
+            Ok(next)
+        };
+        let change = Change { context, action: String::from("change the settings"), is_dry_run: dry_run };
+        Ok(Response::new(self.apply_with_forecast(&change, None, decide).await?))
+    }
+
+    async fn recover_partition(
+        &self,
+        request: Request<pb::RecoverPartitionRequest>,
+    ) -> Result<Response<pb::RecoverPartitionResponse>, Status> {
+        let context = self.authorizer.context(&request);
+        let pb::RecoverPartitionRequest { partition, dry_run } = request.into_inner();
+        if partition == 0 || matches!(self.stores.layout(), Layout::Single) {
+            let advice = "sinew: only a partition of a cluster with several can be recovered; if group 0 has lost its \
+                          majority, use `sinew recover`";
+            return Err(Error::invalid(advice).into());
+        }
+        self.editor.catch_up().await?;
+        let reports = self.editor.reports().await;
+        // The new floor must be above every revision that a watcher may resume from, or it would miss the loss.
+        let revision =
+            if dry_run { self.stores.revision().map_err(Error::from)? } else { self.node.skip_revisions().await? };
+        let change = Change { context, action: format!("recover partition {partition}"), is_dry_run: dry_run };
+        let decide = |cluster: &Cluster| cluster.recover_partition(GroupId(partition.into()), revision);
+        let (_, Proposal { topology, detail: loss, .. }) = self.apply(&change, reports, decide).await?;
+        if !dry_run {
+            warn!(partition, ?loss, "an operator has recovered a partition; acknowledged writes may be lost");
+        }
+        Ok(Response::new(pb::RecoverPartitionResponse {
+            version: topology.version,
+            node_id: loss.node.0,
+            node_name: self.member_list.member(loss.node).map(|member| member.name).unwrap_or_default(),
+            has_survivor: loss.survivor.is_some(),
+            last_index: loss.last_index.0,
+            bytes: loss.bytes,
+            lost: loss.lost.iter().map(|node| node.0).collect(),
+            discarded: loss.discarded.iter().map(|node| node.0).collect(),
+            revision: revision.0,
+        }))
+    }
+
+    async fn grow(&self, request: Request<pb::GrowRequest>) -> Result<Response<pb::GrowResponse>, Status> {
+        let growth = GrowthRequest::parse(request.get_ref())?;
+        let (context, is_dry_run) = (self.authorizer.context(&request), request.get_ref().dry_run);
+        let change = Change { context, action: growth.action(), is_dry_run };
+        self.editor.catch_up().await?;
+        let is_cancellation = matches!(growth, GrowthRequest::Cancel);
+        if self.stores.is_importing() && !is_cancellation {
+            let advice = "the cluster is a standby: finish its import with `sinew migrate --finish` first";
+            return Err(Error::precondition(format!("sinew: cannot {}: {advice}", change.action)).into());
+        }
+        if !is_cancellation && !is_dry_run && matches!(self.stores.layout(), Layout::Partitioned(_)) {
+            // No split begins while a rule is undecided.
+            self.partitioned.decide_proposed_rule().await?;
+        }
+        let decide = |cluster: &Cluster| growth.decide(cluster, self.stores.routing().map());
+        let (_, proposal) = self.apply(&change, self.editor.reports().await, decide).await?;
+        Ok(Response::new(proposal.detail))
+    }
+
+    async fn advise(&self, _: Request<pb::AdviseRequest>) -> Result<Response<pb::AdviseResponse>, Status> {
+        let advice = self.advisor.advise().await;
+        let (finding, command) = advice.map(|it| (it.finding.to_string(), it.remedy.to_string())).unwrap_or_default();
+        Ok(Response::new(pb::AdviseResponse { finding, command }))
+    }
+}
+
+/// The member with this name or hexadecimal ID.
+fn select(members: Vec<Member>, selector: &str) -> Result<Member, Error> {
+    let id = u64::from_str_radix(selector, 16).ok().map(NodeId);
+    let is_selected = |member: &Member| Some(member.id) == id || (!selector.is_empty() && member.name == selector);
+    let mut selected = members.into_iter().filter(is_selected);
+    match (selected.next(), selected.next()) {
+        (Some(member), None) => Ok(member),
+        (None, _) => {
+            Err(Error::not_found(format!("sinew: no node has the name or ID {selector:?}: see `sinew node list`")))
+        }
+        (Some(one), Some(other)) => Err(Error::invalid(format!(
+            "sinew: {selector:?} names both node {:x} and node {:x}: use an ID",
+            one.id.0, other.id.0
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_selected_by_a_unique_name_or_id() {
+        let member = |id, name: &str| Member { id: NodeId(id), name: name.into(), peer_urls: vec![], promotes: false };
+        let members =
+            vec![member(0xa, "one"), member(0xb, "twin"), member(0xc, "twin"), member(0xd, ""), member(1, "a")];
+        let check = |selector| select(members.clone(), selector).map(|member| member.id.0).ok();
+        assert_eq!(["one", "b", "0D"].map(check), [Some(0xa), Some(0xb), Some(0xd)]);
+        assert_eq!(["twin", "a", "", "two"].map(check), [None; 4]);
+    }
+}

@@ -1,0 +1,199 @@
+//! The `sinew.v1.Partitions` service: the placement of keys, partition rules and cross-partition transactions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::sinew::v1 as pb;
+use base::{GroupId, NodeId};
+use member::access::caller::FromMember;
+use member::errors::Error;
+use member::request::{FORWARDED, Partitioned, Peers, RequestPath, run_to_completion};
+use member::shared::locator::SharedLocator;
+use member::shared::member_list::MemberList;
+use member::shared::node_status::NodeStatus;
+use member::shared::topology::SharedTopology;
+use member::state::MemberState;
+use member::store::{StoreError, Stores};
+use placement::{BadRule, Reach};
+use tonic::{Request, Response, Status};
+
+use super::transactions::Transactions;
+
+/// Serves `sinew.v1.Partitions`.
+#[derive(Clone)]
+pub(crate) struct PartitionsService {
+    transactions: Arc<Transactions>,
+    partitioned: Arc<Partitioned>,
+    peers: Arc<Peers>,
+    stores: Arc<Stores>,
+    locator: Arc<SharedLocator>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
+}
+
+impl PartitionsService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            transactions: Arc::new(Transactions::new(state, path)),
+            partitioned: Arc::clone(&path.partitioned),
+            peers: Arc::clone(&path.peers),
+            stores: Arc::clone(&state.stores),
+            locator: Arc::clone(&state.locator),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
+        }
+    }
+
+    /// What this member's replica of a partition shows, if it has one.
+    fn describe(&self, group: GroupId, leader: NodeId) -> Result<pb::Partition, Error> {
+        let number = u32::try_from(group.0).unwrap_or(u32::MAX);
+        let view = match self.stores.view(group) {
+            Err(StoreError::NotHere(_) | StoreError::Moved) => {
+                return Ok(pb::Partition { number, unreachable: true, ..Default::default() });
+            }
+            view => view?,
+        };
+        let state = mvcc::state(&*view)?;
+        Ok(pb::Partition {
+            number,
+            leader: leader.0,
+            keys: state.keys,
+            revision: state.revision.0,
+            missing: self.node_status.missing_in(group).iter().map(|node| node.0).collect(),
+            leader_answered: leader == self.member_list.me().id,
+            unreachable: false,
+        })
+    }
+
+    /// Fetches the missing replicas of partitions from their leaders, and absent partitions from their holders.
+    async fn query_others(&self, partitions: &mut [pb::Partition]) {
+        let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
+        let mut members: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
+        if let Some(table) = self.locator.placement() {
+            let absent = partitions.iter().filter(|partition| partition.unreachable);
+            members.extend(absent.flat_map(|partition| table.holders(GroupId(partition.number.into()))));
+        }
+        let responses: Vec<pb::ListPartitionsResponse> =
+            self.peers.call_each(members, "/sinew.v1.Partitions/List", &pb::ListPartitionsRequest {}).await;
+        complete(partitions, responses);
+    }
+}
+
+#[tonic::async_trait]
+impl pb::partitions_server::Partitions for PartitionsService {
+    async fn list(
+        &self,
+        request: Request<pb::ListPartitionsRequest>,
+    ) -> Result<Response<pb::ListPartitionsResponse>, Status> {
+        let leaders = self.node_status.leaders();
+        let first = self.node_status.look(|status| status.leader);
+        let leader = |group| {
+            let known = leaders.iter().find(|(found, _)| *found == group);
+            known.map_or(first, |(_, leader)| *leader).unwrap_or_default()
+        };
+        let described = self.stores.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
+        let mut partitions = described.collect::<Result<Vec<_>, _>>()?;
+        if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(FORWARDED) {
+            self.query_others(&mut partitions).await;
+        }
+        Ok(Response::new(pb::ListPartitionsResponse {
+            member_id: self.member_list.me().id.0,
+            rules: self.stores.routing().map().rules().map(ToString::to_string).collect(),
+            partitions,
+            clock: leader(GroupId::META).0,
+        }))
+    }
+
+    async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateResponse>, Status> {
+        let routing = self.stores.routing();
+        let map = routing.map();
+        let locate = |key: &bytes::Bytes| pb::Location {
+            partition: u32::from(map.partition_of(key).0),
+            rule: map.rule_of(key).to_string(),
+            directory: map.directory_of(key).map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
+        };
+        let locations = request.into_inner().keys.iter().map(locate).collect();
+        Ok(Response::new(pb::LocateResponse { locations }))
+    }
+
+    async fn add_rule(&self, request: Request<pb::AddRuleRequest>) -> Result<Response<pb::AddRuleResponse>, Status> {
+        let text = request.into_inner().rule;
+        let rule = text.parse().map_err(|error: BadRule| Status::invalid_argument(format!("sinew: {error}")))?;
+        // The rule would abort the split in progress.
+        if self.topology.get().growth.is_some() {
+            let advice = "wait until the growth has finished, or drop it with `sinew partition grow --cancel`";
+            return Err(
+                Error::precondition(format!("sinew: cannot add a rule while the cluster grows: {advice}")).into()
+            );
+        }
+        let partitioned = Arc::clone(&self.partitioned);
+        // An undecided rule would block writes until another request decides it.
+        run_to_completion(async move { partitioned.add_rule(&rule).await }).await?;
+        Ok(Response::new(pb::AddRuleResponse {}))
+    }
+
+    async fn transactions(
+        &self,
+        request: Request<pb::ListTransactionsRequest>,
+    ) -> Result<Response<pb::ListTransactionsResponse>, Status> {
+        let is_from_member = request.extensions().get::<FromMember>().is_some();
+        let (transactions, request) = (&self.transactions, request.into_inner());
+        let response =
+            if is_from_member { transactions.list_local(&request).await } else { transactions.list(request).await };
+        Ok(Response::new(response?))
+    }
+
+    async fn resolve(&self, request: Request<pb::ResolveRequest>) -> Result<Response<pb::ResolveResponse>, Status> {
+        let is_from_member = request.extensions().get::<FromMember>().is_some();
+        self.transactions.end(request.into_inner(), is_from_member).await?;
+        Ok(Response::new(pb::ResolveResponse {}))
+    }
+}
+
+/// Adds what other members report. A partition that is not held here is described by its leader, or else by the most
+/// advanced replica, and stays unreachable if no holder has responded.
+fn complete(partitions: &mut [pb::Partition], responses: Vec<pb::ListPartitionsResponse>) {
+    let absent: Vec<bool> = partitions.iter().map(|partition| partition.unreachable).collect();
+    let rank = |partition: &pb::Partition| (!partition.unreachable, partition.leader_answered, partition.revision);
+    for response in responses {
+        for reported in response.partitions {
+            // During a growth, members may know different partitions.
+            let Ok(nth) = partitions.binary_search_by_key(&reported.number, |own| own.number) else { continue };
+            let (own, is_absent) = (&mut partitions[nth], &absent[nth]);
+            if *is_absent && rank(&reported) > rank(own) {
+                *own = reported;
+            } else if !is_absent && reported.leader_answered {
+                (own.missing, own.leader_answered) = (reported.missing, true);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absent_partitions_are_described_by_their_best_holder() {
+        let absent = || pb::Partition { unreachable: true, ..Default::default() };
+        let follower = |revision| pb::Partition { leader: 7, keys: 1, revision, ..Default::default() };
+        let leader = |revision| pb::Partition { missing: vec![9], leader_answered: true, ..follower(revision) };
+        let numbered = |partitions: [pb::Partition; 4]| -> Vec<pb::Partition> {
+            (1..).zip(partitions).map(|(number, partition)| pb::Partition { number, ..partition }).collect()
+        };
+        let mut reports =
+            [[absent(), follower(6), follower(4), absent()], [leader(5), leader(5), follower(3), absent()]]
+                .map(numbered);
+        reports[0].remove(0);
+        reports[0].push(pb::Partition { number: 5, ..leader(9) });
+        for order in [[0, 1], [1, 0]] {
+            let response =
+                |at: usize| pb::ListPartitionsResponse { partitions: reports[at].clone(), ..Default::default() };
+            let mut partitions = numbered([follower(2), absent(), absent(), absent()]);
+            complete(&mut partitions, order.map(response).into());
+            assert_eq!(partitions, numbered([leader(2), leader(5), follower(4), absent()]));
+        }
+    }
+}

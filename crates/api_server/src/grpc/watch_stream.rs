@@ -1,0 +1,294 @@
+//! One client's watch stream: handles its requests, and sends responses at the client's pace.
+//!
+//! Invariant: the stream makes progress only when the connection polls it, which it does when the client can receive
+//! more. At most one response, possibly in fragments, is built but not yet sent.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use api::etcdserverpb as pb;
+use api::etcdserverpb::watch_request::RequestUnion;
+use base::{Revision, limits};
+use bytes::Bytes;
+use member::config::Config;
+use member::convert;
+use member::errors::{self, Error};
+use member::metrics::Metrics;
+use member::request::{self, Authorizer, BlockingReads, Feeds, RequestPath};
+use member::shared::clients::ConnectionId;
+use member::state::MemberState;
+use member::watch::{LocalHub, Stopping};
+use mvcc::{Need, Right, Span, State};
+use node::remote::feed::Page;
+use tokio_stream::Stream;
+use tonic::{Status, Streaming};
+use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
+
+use super::Headers;
+use super::input_readiness::InputReadiness;
+use super::watch_fragments::fragments;
+
+/// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
+const ROUNDS_MAX: usize = 64;
+/// The backoff before a page of history is requested again while its partition is being split.
+const POSTPONED_BACKOFF: Duration = Duration::from_millis(20);
+
+/// A page of history that is being read for a watch.
+type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Error>)> + Send>>;
+
+/// A watch whose creation is pending, with the revision that it starts after, if that had to be fetched. Before this
+/// member refuses a watch, it catches up and checks the permission again.
+type PendingVerdict = Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<Option<Revision>, Error>)> + Send>>;
+
+/// What the watch streams of one client thread share.
+pub(crate) struct WatchService {
+    hub: Arc<LocalHub>,
+    authorizer: Arc<Authorizer>,
+    blocking: Arc<BlockingReads>,
+    feeds: Arc<Feeds>,
+    metrics: Arc<Metrics>,
+    headers: Headers,
+    max_request_bytes: usize,
+}
+
+impl WatchService {
+    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath, hub: &Arc<LocalHub>) -> Self {
+        Self {
+            hub: Arc::clone(hub),
+            authorizer: Arc::clone(&path.authorizer),
+            blocking: Arc::clone(&path.blocking),
+            feeds: Arc::clone(&path.feeds),
+            metrics: Arc::clone(&state.metrics),
+            headers: Headers::new(state),
+            max_request_bytes: config.max_request_bytes,
+        }
+    }
+}
+
+/// A client's stream.
+pub(crate) struct WatchStream {
+    service: Arc<WatchService>,
+    context: request::Context,
+    hub: Arc<LocalHub>,
+    stream: StreamId,
+    requests: Streaming<pb::WatchRequest>,
+    input: InputReadiness,
+    /// The client has closed its sending side, but still receives.
+    is_input_closed: bool,
+    read: Option<PendingPage>,
+    verdict: Option<PendingVerdict>,
+    /// The generation of users and roles that the watches were last authorized against.
+    authorized_at: u64,
+    pieces: VecDeque<pb::WatchResponse>,
+    has_ended: bool,
+}
+
+impl WatchStream {
+    pub(crate) fn open(
+        service: Arc<WatchService>,
+        context: request::Context,
+        connection: ConnectionId,
+        requests: Streaming<pb::WatchRequest>,
+    ) -> Result<Self, Error> {
+        let hub = Arc::clone(&service.hub);
+        let authorized_at = service.authorizer.generation();
+        let stream = hub.open(connection).ok_or_else(errors::too_many_watch_streams)?;
+        Ok(Self {
+            service,
+            context,
+            hub,
+            stream,
+            requests,
+            input: InputReadiness::new(),
+            is_input_closed: false,
+            read: None,
+            verdict: None,
+            authorized_at,
+            pieces: VecDeque::new(),
+            has_ended: false,
+        })
+    }
+
+    /// Handles one request, if one has arrived and the earlier ones have their responses. Returns whether it did.
+    fn poll_request(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
+        if self.is_input_closed
+            || self.verdict.is_some()
+            || !self.input.may_have_input(task.waker())
+            || !self.hub.has_room(self.stream)
+        {
+            return Ok(false);
+        }
+        match Pin::new(&mut self.requests).poll_next(&mut Context::from_waker(self.input.waker())) {
+            Poll::Ready(Some(request)) => self.handle(request.map_err(Error::Foreign)?).map(|()| true),
+            Poll::Ready(None) => {
+                self.is_input_closed = true;
+                Ok(true)
+            }
+            Poll::Pending => {
+                self.input.drained();
+                Ok(false)
+            }
+        }
+    }
+
+    fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Error> {
+        let state = || self.hub.state();
+        let handled = match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => {
+                let wanted = convert::watch_create(&create);
+                let needs_present = self.hub.needs_present(&wanted)?;
+                if !needs_present && self.service.authorizer.try_allow(&self.context, &needs_of(&create)).is_ok() {
+                    return self.create(&create, None);
+                }
+                let (service, context) = (Arc::clone(&self.service), self.context.clone());
+                self.verdict = Some(Box::pin(async move {
+                    let present = if needs_present { service.hub.present(&wanted).await } else { Ok(None) };
+                    // Authorize last, since permissions may have changed during the wait.
+                    let verdict = service.authorizer.allow(&context, || needs_of(&create)).await;
+                    (create, verdict.and(present))
+                }));
+                return Ok(());
+            }
+            Some(RequestUnion::CancelRequest(cancel)) => {
+                state().map(|state| self.hub.cancel(self.stream, cancel.watch_id, &state))
+            }
+            Some(RequestUnion::ProgressRequest(_)) => state().map(|state| self.hub.progress(self.stream, &state)),
+            // A kind of request from a later version: etcd ignores it too.
+            None => Ok(()),
+        };
+        handled.map_err(Error::from)
+    }
+
+    fn create(&self, create: &pb::WatchCreateRequest, present: Option<Revision>) -> Result<(), Error> {
+        let created = self.hub.create(self.stream, &convert::watch_create(create), present);
+        created.map_err(Error::from)
+    }
+
+    /// Creates or refuses the pending watch, if its verdict has arrived. Returns whether it has.
+    fn poll_verdict(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
+        let Some(verdict) = &mut self.verdict else { return Ok(false) };
+        let Poll::Ready((create, verdict)) = verdict.as_mut().poll(task) else { return Ok(false) };
+        self.verdict = None;
+        match verdict {
+            Ok(present) => self.create(&create, present)?,
+            Err(refused) => {
+                let header = self.service.headers.at(self.state()?.revision);
+                self.pieces.push_back(convert::watch_refused(header, &refused));
+            }
+        }
+        Ok(true)
+    }
+
+    /// Cancels the watches that users and roles do not allow any more. This runs before anything is sent, so the client
+    /// receives no change that was made after its permission was revoked.
+    fn check_access_again(&mut self) -> Result<(), Error> {
+        let generation = self.service.authorizer.generation();
+        if std::mem::replace(&mut self.authorized_at, generation) != generation {
+            let is_allowed = |span: &Span| self.service.authorizer.may_keep_watching(&self.context, span);
+            self.hub.forbid(self.stream, &is_allowed, &self.state()?);
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> Result<State, Error> {
+        self.hub.state().map_err(Error::from)
+    }
+
+    /// Passes a requested page of history to the hub, if it has arrived. Returns whether it did.
+    fn poll_read(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
+        let Some(read) = &mut self.read else { return Ok(false) };
+        let Poll::Ready((watcher, page)) = read.as_mut().poll(task) else { return Ok(false) };
+        self.read = None;
+        self.hub.page(self.stream, watcher, page?);
+        Ok(true)
+    }
+
+    fn start_read(&mut self, read: PageRead) {
+        let (service, hub) = (Arc::clone(&self.service), Arc::clone(&self.hub));
+        self.service.metrics.watch_history_reads.add(1);
+        self.read = Some(Box::pin(async move {
+            let page = loop {
+                if hub.has_feed() {
+                    break service.feeds.page(&read).await;
+                }
+                let (reader, request) = (Arc::clone(&hub), read.clone());
+                match service.blocking.read_history(move || Ok(reader.read(&request)?)).await.and_then(|page| page) {
+                    // The feed was enabled, and a replica deleted, in the meantime.
+                    Err(_) if hub.has_feed() => {}
+                    page => break page,
+                }
+            };
+            if matches!(&page, Ok(Ok(page)) if *page == read.postponed()) {
+                tokio::time::sleep(POSTPONED_BACKOFF).await;
+            }
+            (read.watcher, page)
+        }));
+    }
+
+    /// Polls for the next response, or for the error that terminates the stream.
+    fn poll(&mut self, task: &mut Context<'_>) -> Poll<Result<pb::WatchResponse, Error>> {
+        for _ in 0..ROUNDS_MAX {
+            if let Some(piece) = self.pieces.pop_front() {
+                return Poll::Ready(Ok(piece));
+            }
+            let handled = self.poll_request(task)? | self.poll_verdict(task)?;
+            let read = self.poll_read(task)?;
+            // Checked after the page of history, which may contain changes that the client may not receive any more.
+            self.check_access_again()?;
+            let next = self.hub.next(self.stream, task.waker()).map_err(|Stopping| errors::stopped())?;
+            match next {
+                Next::Response(response) => {
+                    let may_split = matches!(response.kind, ResponseKind::Events { fragment: true, .. });
+                    let header = self.service.headers.at(response.revision);
+                    let response = convert::watch_response(header, response);
+                    if may_split {
+                        let bytes_max = self.service.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
+                        self.pieces = fragments(response, bytes_max);
+                    } else {
+                        return Poll::Ready(Ok(response));
+                    }
+                }
+                Next::Read(read) => self.start_read(read),
+                Next::Yield => break,
+                // The input just handled may have a response, or the next request may have arrived.
+                Next::Wait if handled || read => {}
+                // Users changed before this stream could be woken by it.
+                Next::Wait if self.authorized_at != self.service.authorizer.generation() => {}
+                Next::Wait => return Poll::Pending,
+            }
+        }
+        task.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl Stream for WatchStream {
+    type Item = Result<pb::WatchResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        self.poll(task).map(|response| {
+            self.has_ended = response.is_err();
+            Some(response.map_err(Status::from))
+        })
+    }
+}
+
+impl Drop for WatchStream {
+    fn drop(&mut self) {
+        self.hub.close(self.stream);
+    }
+}
+
+/// The permissions required for this watch.
+fn needs_of(create: &pb::WatchCreateRequest) -> Vec<Need> {
+    // As in the hub, an empty key means the smallest key.
+    let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
+    vec![Need::Keys(Right::Read, Span::new(&key, &create.range_end))]
+}

@@ -1,0 +1,144 @@
+//! Store access for the jobs service, on behalf of one caller.
+
+use std::sync::Arc;
+
+use base::{LeaseId, NodeId, Revision};
+use jobs::JobRecord;
+use member::access::Access;
+use member::errors::Error;
+use member::request::{Authorizer, Context, Kv, Leases, RequestPath, Writer};
+use member::shared::key_waits::{KeyWaits, On, Wait};
+use member::shared::node_status::NodeStatus;
+use member::state::MemberState;
+use member::store::{StoreError, Stores};
+use mvcc::{
+    Auth, Command, LeaseGrant, LeaseRevoke, Op, RangeRequest, RangeResponse, ReadError, Reject, Txn, TxnResult,
+};
+use node::LeaseTimes;
+
+use super::space::{Space, Usage};
+
+/// The parts of a member that jobs use.
+pub(super) struct Backend {
+    me: NodeId,
+    kv: Arc<Kv>,
+    writer: Arc<Writer>,
+    leases: Arc<Leases>,
+    authorizer: Arc<Authorizer>,
+    access: Arc<Access>,
+    stores: Arc<Stores>,
+    space: Space,
+    key_waits: Arc<KeyWaits>,
+    node_status: Arc<NodeStatus>,
+}
+
+impl Backend {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            me: state.member_list.me().id,
+            kv: Arc::clone(&path.kv),
+            writer: Arc::clone(&path.writer),
+            leases: Arc::clone(&path.leases),
+            authorizer: Arc::clone(&path.authorizer),
+            access: Arc::clone(&state.access),
+            stores: Arc::clone(&state.stores),
+            space: Space::new(state, path),
+            key_waits: Arc::clone(&state.key_waits),
+            node_status: Arc::clone(&state.node_status),
+        }
+    }
+}
+
+/// Runs requests with the permissions of one caller.
+pub(super) struct Client {
+    backend: Arc<Backend>,
+    context: Context,
+}
+
+impl Client {
+    pub(super) const fn new(backend: Arc<Backend>, context: Context) -> Self {
+        Self { backend, context }
+    }
+
+    pub(super) async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
+        self.backend.kv.txn(&self.context, txn).await
+    }
+
+    /// Reads the local replicas as they are, without a permission check; `None` if this member lacks one of them, or
+    /// if one is sealed.
+    pub(super) fn range_unchecked(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
+        let stores = &self.backend.stores;
+        match stores.latest(stores.routing().reach(&request.key, &request.range_end, request.revision)) {
+            Err(StoreError::NotHere(_) | StoreError::Moved) => Ok(None),
+            view => match mvcc::range(&*view?, request) {
+                Err(ReadError::Reject(Reject::Moved)) => Ok(None),
+                response => Ok(Some(response?)),
+            },
+        }
+    }
+
+    /// Makes serializable reads recent enough to show every change for which a [`Wait`] was woken.
+    pub(super) fn after_wait(&self, mut reads: Txn) -> Txn {
+        if self.backend.key_waits.has_feed() {
+            for op in &mut reads.success {
+                if let Op::Range(range) = op {
+                    range.serializable = false;
+                }
+            }
+        }
+        reads
+    }
+
+    /// Subscribes to changes of keys.
+    pub(super) fn wait_for(&self, on: On) -> Result<Wait, Error> {
+        self.backend.key_waits.register(on)
+    }
+
+    pub(super) fn next_lease_id(&self) -> LeaseId {
+        self.backend.leases.next_id()
+    }
+
+    /// Grants a lease without counting it in the metrics of client leases.
+    pub(super) async fn grant(&self, ttl_s: i64) -> Result<LeaseId, Error> {
+        let (id, ttl_s) = (self.next_lease_id(), self.backend.leases.granted_ttl_s(ttl_s));
+        self.backend.writer.write(&self.context, &Command::LeaseGrant(LeaseGrant { id, ttl_s })).await.map(|_| id)
+    }
+
+    pub(super) async fn renew(&self, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+        self.backend.leases.renew(&self.context, id).await
+    }
+
+    /// Revokes a lease from [`Self::grant`].
+    pub(super) async fn revoke(&self, id: LeaseId) -> Result<(), Error> {
+        self.backend.writer.write(&self.context, &Command::LeaseRevoke(LeaseRevoke { id })).await.map(drop)
+    }
+
+    /// The caller's user name, if it is authenticated.
+    pub(super) fn user(&self) -> Result<Option<String>, Error> {
+        Ok(self.backend.authorizer.identity(&self.context)?.map(|identity| identity.user))
+    }
+
+    /// Users and roles as this member has applied them.
+    pub(super) fn auth(&self) -> Arc<Auth> {
+        self.backend.access.state.get().1
+    }
+
+    /// The id of this member.
+    pub(super) fn member(&self) -> NodeId {
+        self.backend.me
+    }
+
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        self.backend.node_status.look(|status| status.leader)
+    }
+
+    /// Whether the cluster is a standby, whose jobs still run on its source.
+    pub(super) fn is_standby(&self) -> bool {
+        self.backend.stores.is_importing()
+    }
+
+    /// See [`Space::usage`].
+    pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
+        self.backend.space.usage(record).await
+    }
+}

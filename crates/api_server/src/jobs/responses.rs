@@ -1,0 +1,169 @@
+//! Responses to queries about jobs: their progress, and the results of their tasks.
+//!
+//! Invariant: all counts in a response are read at one revision, and so are all results of a call.
+
+use api::sinew::v1 as pb;
+use base::Revision;
+use jobs::keys::{Entry, Group};
+use jobs::record::{Committed, TaskHistory, decode, split_body};
+use jobs::{Counts, JobRecord, JobState, LaneKeys, Task, count, keys, reaper, txn};
+use member::errors::{self, Denial, Error};
+use member::shared::key_waits::On;
+use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult};
+use tokio::sync::mpsc;
+
+use super::client::Client;
+use super::{data_loss, find};
+
+/// The number of results per read. Each may be a megabyte in size.
+const PAGE: usize = 32;
+/// The maximum number of results buffered for a slow client.
+pub(super) const RESULTS_MAX: usize = 2 * PAGE;
+
+/// The progress of a job.
+pub(super) async fn progress(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
+    let record = find(client, name).await?;
+    let mut reads = count::request(&record.lane_keys());
+    reads.success.push(txn::get(keys::job(&record.name)));
+    let (revision, mut result) = client.txn(reads).await?;
+    let last = result.responses.pop().map(|response| response.result);
+    let record = match last {
+        Some(OpResult::Range(range)) => range.kvs.first().and_then(|kv| JobRecord::read(kv).ok()).unwrap_or(record),
+        _ => record,
+    };
+    Ok(report(&record, revision, count::read(&result)))
+}
+
+/// Waits until a job has ended, and returns its final progress.
+pub(super) async fn end(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
+    // Registered before the job is read, so that no change is missed.
+    let wait = client.wait_for(On::Key(keys::job(name)))?;
+    while find(client, name).await?.job.state != JobState::Ended {
+        wait.changed().await;
+    }
+    progress(client, name).await
+}
+
+/// The progress of all jobs.
+pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
+    let (revision, definitions) = range(client, reaper::list()).await?;
+    let (jobs, damaged) = reaper::listed(&definitions.kvs);
+    if let Some(damaged) = damaged.first() {
+        return Err(data_loss(damaged));
+    }
+    let mut all = Vec::with_capacity(jobs.len());
+    for record in jobs.values() {
+        let report = match record.job.report.filter(|_| record.job.state == JobState::Ended) {
+            Some(counts) => Ok(report(record, revision, counts)),
+            None => progress(client, &record.name).await,
+        };
+        match report {
+            Ok(report) => all.push(report),
+            // The job was removed meanwhile.
+            Err(Error::Denied(Denial::NotFound(_))) => {}
+            Err(status) => return Err(status),
+        }
+    }
+    Ok(all)
+}
+
+fn report(record: &JobRecord, revision: Revision, counts: Counts) -> pb::ProgressResponse {
+    pb::ProgressResponse {
+        revision: revision.0,
+        state: state(record),
+        initial: counts.ready + counts.blocked,
+        running: counts.running,
+        delayed: counts.delayed,
+        committed: counts.committed,
+        failed: counts.failed,
+        cancelled: counts.cancelled,
+        repeated_after_error: counts.repeated_after_error,
+        repeated_after_loss: counts.repeated_after_loss,
+        job: record.name.clone(),
+        reason: record.job.reason.clone().unwrap_or_default(),
+    }
+}
+
+/// The state of a job as it is stored.
+pub(super) fn state(record: &JobRecord) -> String {
+    let text = serde_json::to_value(record.job.state).ok().and_then(|state| Some(state.as_str()?.to_owned()));
+    text.expect("a job state serializes as a string")
+}
+
+async fn range(client: &Client, request: RangeRequest) -> Result<(Revision, RangeResult), Error> {
+    let (revision, result) = client.txn(txn::always(vec![Op::Range(request)])).await?;
+    match result.responses.into_iter().next().map(|response| response.result) {
+        Some(OpResult::Range(range)) => Ok((revision, range)),
+        _ => Err(errors::mismatched_response()),
+    }
+}
+
+/// Streams the results of a job's tasks, or their errors if `failed`, until the client disconnects.
+pub(super) async fn send_results(
+    client: &Client,
+    record: &JobRecord,
+    failed: bool,
+    results: &mpsc::Sender<Result<pb::ResultsResponse, tonic::Status>>,
+) -> Result<(), Error> {
+    let mut revision = Revision(0);
+    // Reading lane by lane yields the tasks in order.
+    for lane in record.lane_keys() {
+        let group = if failed { Group::Failed } else { Group::Committed };
+        let mut request = RangeRequest { revision, ..txn::first_of(lane.group(group), PAGE) };
+        loop {
+            let (read, page) = range(client, request.clone()).await?;
+            if revision == Revision(0) {
+                revision = read;
+            }
+            let last = page.kvs.last().map(|kv| kv.key.clone()).filter(|_| page.more);
+            for result in page_of_results(client, &lane, page.kvs, failed).await? {
+                if results.send(Ok(result)).await.is_err() {
+                    return Ok(());
+                }
+            }
+            let Some(last) = last else { break };
+            request = RangeRequest { key: [&last[..], &[0]].concat().into(), revision, ..request };
+        }
+    }
+    Ok(())
+}
+
+async fn page_of_results(
+    client: &Client,
+    lane: &LaneKeys,
+    kvs: Vec<KeyValue>,
+    failed: bool,
+) -> Result<Vec<pb::ResultsResponse>, Error> {
+    let index = |kv: &KeyValue| match lane.read(&kv.key) {
+        Some(Entry::State(_, index)) => Some(index),
+        _ => None,
+    };
+    let found: Vec<(u32, KeyValue)> = kvs.into_iter().filter_map(|kv| Some((index(&kv)?, kv))).collect();
+    if found.is_empty() {
+        return Ok(Vec::new());
+    }
+    // Tasks never change, so they can be read at the latest revision.
+    let tasks = found.iter().map(|(index, _)| txn::get(lane.task(*index))).collect();
+    let (_, tasks) = client.txn(txn::always(tasks)).await?;
+    let mut results = Vec::with_capacity(found.len());
+    for ((index, kv), response) in found.into_iter().zip(tasks.responses) {
+        let task = match response.result {
+            OpResult::Range(range) => range.kvs.first().map(|kv| Task::decode(kv, &TaskHistory::default())),
+            OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
+        };
+        let task = task.transpose().map_err(|damaged| data_loss(&damaged))?.unwrap_or_default();
+        let mut report = pb::ResultsResponse {
+            task: index,
+            payload: task.payload,
+            target: task.target.unwrap_or_default(),
+            ..Default::default()
+        };
+        if failed {
+            report.error = decode::<TaskHistory>(&kv).map_err(|damaged| data_loss(&damaged))?.error;
+        } else {
+            report.result = split_body::<Committed>(&kv).map_err(|damaged| data_loss(&damaged))?.1;
+        }
+        results.push(report);
+    }
+    Ok(results)
+}

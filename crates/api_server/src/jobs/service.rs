@@ -1,0 +1,256 @@
+//! The `sinew.v1.Jobs` service: submits, inspects and controls jobs, and connects workers to their pools.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use api::etcdserverpb as etcd;
+use api::sinew::v1 as pb;
+use api::sinew::v1::work_request::Is;
+use base::Revision;
+use jobs::pool_set::CAPACITY_MAX;
+use jobs::task::RESULT_BYTES_MAX;
+use jobs::{Changes, Control, End, JobRecord};
+use member::clock::{self, unix_ms};
+use member::convert;
+use member::errors::Error;
+use member::request::{Authorizer, Context, RequestPath};
+use member::state::MemberState;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::client::{Backend, Client};
+use super::member_clocks::MemberClocks;
+use super::submit::submit;
+use super::worker_pool::{Event, WorkerPoolHost};
+use super::{find, hello, responses};
+
+/// The maximum number of runs in a hello: those in progress, and as many whose report got no response.
+const HELD_MAX: usize = 2 * CAPACITY_MAX;
+/// The maximum number of messages queued for one worker: for each task, its assignment, its outcome and a stop.
+const RESPONSES_MAX: usize = 3 * CAPACITY_MAX;
+
+/// The worker pools of one client thread, by user and the create revisions of their jobs.
+type Pools = Mutex<BTreeMap<(Option<String>, Vec<(String, Revision)>), mpsc::UnboundedSender<Event>>>;
+
+/// Serves `sinew.v1.Jobs`.
+pub(crate) struct JobsService {
+    authorizer: Arc<Authorizer>,
+    backend: Arc<Backend>,
+    pools: Arc<Pools>,
+    clocks: tokio::sync::Mutex<MemberClocks>,
+    next: AtomicU64,
+}
+
+impl JobsService {
+    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            authorizer: Arc::clone(&path.authorizer),
+            backend: Arc::new(Backend::new(state, path)),
+            pools: Arc::default(),
+            clocks: tokio::sync::Mutex::new(MemberClocks::new(state, path)),
+            next: AtomicU64::new(0),
+        }
+    }
+
+    /// The progress of all jobs, read with the permissions of `context`.
+    pub(crate) async fn list_for(&self, context: Context) -> Result<Vec<pb::ProgressResponse>, Error> {
+        responses::list(&Client::new(Arc::clone(&self.backend), context)).await
+    }
+
+    /// A client with the permissions of the request's sender.
+    fn client<M>(&self, request: &Request<M>) -> Arc<Client> {
+        Arc::new(Client::new(Arc::clone(&self.backend), self.authorizer.context(request)))
+    }
+
+    /// The time that most members agree on, or the local time until enough of them have responded.
+    async fn now_ms(&self) -> u64 {
+        let agreed = self.clocks.lock().await.current().await;
+        agreed.map_or_else(unix_ms, |agreed| agreed.now_ms(clock::now()))
+    }
+
+    /// Returns the pool host for these jobs, and starts one if there is none.
+    fn pool(&self, client: &Arc<Client>, jobs: &[JobRecord]) -> Result<mpsc::UnboundedSender<Event>, Status> {
+        let user = client.user()?;
+        let mut pools = self.pools.lock();
+        pools.retain(|_, pool| !pool.is_closed());
+        let names: Vec<_> = jobs.iter().map(|record| (record.name.clone(), record.created)).collect();
+        let pool = pools.entry((user, names)).or_insert_with(|| {
+            let (events, inbox) = mpsc::unbounded_channel();
+            let host = WorkerPoolHost::new(Arc::clone(client), jobs, events.clone());
+            tokio::spawn(host.run(inbox));
+            events
+        });
+        Ok(pool.clone())
+    }
+}
+
+#[tonic::async_trait]
+impl pb::jobs_server::Jobs for JobsService {
+    type WorkStream = Pin<Box<dyn Stream<Item = Result<pb::WorkResponse, Status>> + Send>>;
+
+    async fn work(&self, request: Request<Streaming<pb::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
+        let client = self.client(&request);
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.and_then(|request| request.is);
+        let Some(Is::Hello(hello)) = first else {
+            return Err(Status::invalid_argument("a worker's first message must be a hello with the name of its job"));
+        };
+        if hello.held.len() > HELD_MAX {
+            return Err(Status::invalid_argument(format!("a worker can hold at most {HELD_MAX} tasks")));
+        }
+        let jobs = hello::jobs(&client, &hello.job).await?;
+        // After a linearizable read, so that this member knows of a finished import.
+        if client.is_standby() {
+            return Err(Error::from(mvcc::Reject::Importing).into());
+        }
+        let run_statuses = hello::run_statuses(&client, &jobs, &hello.held).await?;
+        let pool = self.pool(&client, &jobs)?;
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let (sender, stream) = mpsc::channel(RESPONSES_MAX);
+        let joined = Event::Joined(id, sender.clone(), client, run_statuses);
+        pool.send(joined)
+            .map_err(|_| Status::unavailable("the job's worker pool on this member has stopped: retry"))?;
+        tokio::spawn(async move {
+            let refused = listen(id, &pool, requests).await.err();
+            if let Some(status) = refused {
+                // Best effort: the worker is dropped in any case.
+                let _ = sender.try_send(Err(status));
+            }
+            let _ = pool.send(Event::Left(id));
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+
+    async fn submit(
+        &self,
+        request: Request<Streaming<pb::SubmitRequest>>,
+    ) -> Result<Response<pb::SubmitResponse>, Status> {
+        let client = self.client(&request);
+        let tasks = submit(&client, self.now_ms().await, request.into_inner()).await?;
+        Ok(Response::new(pb::SubmitResponse { tasks }))
+    }
+
+    async fn progress(&self, request: Request<pb::ProgressRequest>) -> Result<Response<pb::ProgressResponse>, Status> {
+        let client = self.client(&request);
+        let pb::ProgressRequest { job, wait } = request.into_inner();
+        let progress =
+            if wait { responses::end(&client, &job).await? } else { responses::progress(&client, &job).await? };
+        Ok(Response::new(progress))
+    }
+
+    async fn list(&self, request: Request<pb::ListRequest>) -> Result<Response<pb::ListResponse>, Status> {
+        Ok(Response::new(pb::ListResponse { jobs: self.list_for(self.authorizer.context(&request)).await? }))
+    }
+
+    async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {
+        let client = self.client(&request);
+        let request = request.into_inner();
+        let control = control(&request)?;
+        loop {
+            let record = find(&client, &request.job).await?;
+            let step = control.step(&record, self.now_ms().await).map_err(Status::failed_precondition)?;
+            // The guard fails if the job was changed concurrently; in that case, retry.
+            if client.txn(step).await?.1.succeeded {
+                let state =
+                    find(&client, &request.job).await.map_or_else(|_| String::new(), |now| responses::state(&now));
+                return Ok(Response::new(pb::ChangeResponse { state }));
+            }
+        }
+    }
+
+    async fn time(&self, _: Request<pb::TimeRequest>) -> Result<Response<pb::TimeResponse>, Status> {
+        Ok(Response::new(pb::TimeResponse { unix_ms: self.now_ms().await }))
+    }
+
+    type ResultsStream = Pin<Box<dyn Stream<Item = Result<pb::ResultsResponse, Status>> + Send>>;
+
+    async fn results(&self, request: Request<pb::ResultsRequest>) -> Result<Response<Self::ResultsStream>, Status> {
+        let client = self.client(&request);
+        let pb::ResultsRequest { job, failed } = request.into_inner();
+        let record = find(&client, &job).await?;
+        let (results, stream) = mpsc::channel(responses::RESULTS_MAX);
+        tokio::spawn(async move {
+            if let Err(status) = responses::send_results(&client, &record, failed, &results).await {
+                // Fails only if the client has disconnected.
+                let _ = results.send(Err(status.into())).await;
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+}
+
+fn control(request: &pb::ChangeRequest) -> Result<Control, Status> {
+    use pb::change_request::Action;
+    Ok(match request.action() {
+        Action::Pause => Control::Pause,
+        Action::Resume => Control::Resume,
+        Action::Cancel => {
+            let reason = if request.reason.is_empty() { "somebody wanted it" } else { &request.reason };
+            Control::Cancel { reason: reason.to_owned(), lets_finish: request.let_finish }
+        }
+        Action::Retry => Control::Retry { cancelled: request.cancelled },
+        Action::Remove => Control::Remove,
+        Action::Unspecified => return Err(Status::invalid_argument("the request must specify an action for the job")),
+    })
+}
+
+/// Forwards a worker's messages to its pool host, until the stream ends or a message is invalid.
+async fn listen(
+    id: u64,
+    pool: &mpsc::UnboundedSender<Event>,
+    mut requests: Streaming<pb::WorkRequest>,
+) -> Result<(), Status> {
+    // A broken stream means that the worker has disconnected.
+    while let Ok(Some(request)) = requests.message().await {
+        let event = match request.is {
+            Some(Is::Ready(pb::Ready { more })) => {
+                let more = more as usize;
+                if more > CAPACITY_MAX {
+                    return Err(Status::invalid_argument(format!("a worker can request at most {CAPACITY_MAX} tasks")));
+                }
+                Event::Ready(id, more)
+            }
+            Some(Is::Done(done)) => {
+                let run = done.run.ok_or_else(without_run)?;
+                let (index, token) = (run.task, Revision(run.token));
+                match changes(done.conditions, done.changes) {
+                    _ if done.result.len() > RESULT_BYTES_MAX => {
+                        let error = format!("the result exceeds {RESULT_BYTES_MAX} bytes: store it elsewhere");
+                        Event::InvalidResult(id, index, token, error)
+                    }
+                    Ok(changes) => Event::Finished(id, index, token, End::Done(done.result, changes)),
+                    Err(error) => Event::InvalidResult(id, index, token, error),
+                }
+            }
+            Some(Is::Failed(failed)) => {
+                let run = failed.run.ok_or_else(without_run)?;
+                Event::Finished(id, run.task, Revision(run.token), End::Failed(failed.error, failed.r#final))
+            }
+            Some(Is::Release(run)) => Event::Finished(id, run.task, Revision(run.token), End::Released),
+            Some(Is::Hello(_)) | None => {
+                return Err(Status::invalid_argument(
+                    "after its hello, a worker may send only ready, done, failed or release",
+                ));
+            }
+        };
+        pool.send(event).map_err(|_| Status::unavailable("the worker pool has stopped: retry"))?;
+    }
+    Ok(())
+}
+
+fn without_run() -> Status {
+    Status::invalid_argument("a report must specify its run")
+}
+
+fn changes(compare: Vec<etcd::Compare>, success: Vec<etcd::RequestOp>) -> Result<Changes, String> {
+    let txn = convert::txn_request(etcd::TxnRequest { compare, success, failure: Vec::new() });
+    let txn = txn.map_err(|bad| Error::from(bad).to_string())?;
+    let changes = Changes { conditions: txn.compares, ops: txn.success };
+    changes.check()?;
+    Ok(changes)
+}

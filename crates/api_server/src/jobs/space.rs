@@ -1,0 +1,74 @@
+//! The free space for the tasks of a job. The quota is per member, so it is that of the members that hold its lanes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api::etcdserverpb::{StatusRequest, StatusResponse};
+use base::{NodeId, Revision};
+use jobs::{JobRecord, txn};
+use member::errors::Error;
+use member::request::{Peers, RequestPath};
+use member::shared::locator::SharedLocator;
+use member::shared::quota::StorageQuota;
+use member::state::MemberState;
+use member::store::{Layout, Stores};
+
+/// The size of one member's state, and its limit.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) stored_bytes: u64,
+    /// 0 if there is no quota.
+    pub(super) quota_bytes: u64,
+}
+
+impl Usage {
+    /// A negative quota means none, as in etcd's status.
+    fn new(stored_bytes: u64, quota_bytes: i64) -> Self {
+        Self { stored_bytes, quota_bytes: u64::try_from(quota_bytes).unwrap_or(0) }
+    }
+
+    const fn free_bytes(self) -> u64 {
+        if self.quota_bytes == 0 { u64::MAX } else { self.quota_bytes.saturating_sub(self.stored_bytes) }
+    }
+}
+
+/// Finds out how full the members are.
+pub(super) struct Space {
+    me: NodeId,
+    peers: Arc<Peers>,
+    locator: Arc<SharedLocator>,
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+}
+
+impl Space {
+    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+        Self {
+            me: state.member_list.me().id,
+            peers: Arc::clone(&path.peers),
+            locator: Arc::clone(&state.locator),
+            stores: Arc::clone(&state.stores),
+            quota: Arc::clone(&state.quota),
+        }
+    }
+
+    /// The usage of the fullest member that holds a lane of the job and responds. If all members hold everything, this
+    /// member stands for all.
+    pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
+        let local = Usage::new(self.stores.stored_bytes(), self.quota.quota_for_etcd());
+        let (Layout::Partitioned(routing), Some(table)) = (self.stores.layout(), self.locator.placement()) else {
+            return Ok(local);
+        };
+        let mut holders = BTreeSet::new();
+        for lane in record.lane_keys() {
+            let reach = routing.reach(&lane.all(), &txn::end_of(&lane.all()), Revision(0));
+            holders.extend(routing.groups(reach).into_iter().flat_map(|partition| table.holders(partition)).copied());
+        }
+        let local = holders.remove(&self.me).then_some(local);
+        let statuses: Vec<StatusResponse> =
+            self.peers.call_each(holders, "/etcdserverpb.Maintenance/Status", &StatusRequest {}).await;
+        let others = statuses.iter().map(|status| Usage::new(status.db_size.unsigned_abs(), status.db_size_quota));
+        let fullest = others.chain(local).min_by_key(|usage| usage.free_bytes());
+        fullest.ok_or_else(|| Error::unavailable("sinew: no member that holds the job's tasks reports its free space"))
+    }
+}

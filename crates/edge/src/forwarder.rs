@@ -1,0 +1,315 @@
+//! Passes clients' calls to an upstream unchanged, as HTTP/2 streams, so that every method and its metadata work.
+//!
+//! Invariants: these connections carry neither the edge's token nor its certificate. A call that may have reached an
+//! upstream is never sent again, and unless it is a read, its loss is an unknown outcome (decision 0005).
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use api_server::client_port::streaming;
+use base::Instant;
+use base::limits::REQUEST_HEADER_BYTES_MAX;
+use bytes::Bytes;
+use connect::security::Target;
+use connect::transport::dial;
+use futures_util::future::BoxFuture;
+use http::header::{self, HeaderName};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
+use http_body::Frame;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use member::clock;
+use member::errors::{self, Error};
+use node::Uncertainty;
+use prost::Message;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::codec::BufferSettings;
+use tonic::{Status, Streaming};
+use tonic_prost::ProstCodec;
+use tracing::debug;
+
+use crate::metadata::{PROXIED, VIA};
+use crate::state::EdgeState;
+
+/// An unacknowledged ping closes a connection, so that calls without a deadline do not wait for a failed upstream.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of a response that are buffered for a slow client.
+const STREAM_WINDOW: u32 = 512 * 1024;
+/// No memory is allocated for it. Thousands of clients must stop reading before others are delayed.
+const CONNECTION_WINDOW: u32 = 1024 * 1024 * 1024;
+
+/// Headers that describe the client's connection or body, and not the call.
+const HOP_HEADERS: [&str; 10] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "keep-alive",
+    "origin",
+    "proxy-connection",
+    "sec-websocket-protocol",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// The methods that a client may repeat after any failure.
+const REPEATABLE: [&str; 24] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/etcdserverpb.Lease/LeaseLeases",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/HashKV",
+    "/etcdserverpb.Maintenance/Snapshot",
+    "/etcdserverpb.Auth/Authenticate",
+    "/etcdserverpb.Auth/AuthStatus",
+    "/etcdserverpb.Auth/UserGet",
+    "/etcdserverpb.Auth/UserList",
+    "/etcdserverpb.Auth/RoleGet",
+    "/etcdserverpb.Auth/RoleList",
+    "/v3electionpb.Election/Leader",
+    "/v3electionpb.Election/Observe",
+    "/sinew.v1.Jobs/Work",
+    "/sinew.v1.Jobs/Progress",
+    "/sinew.v1.Jobs/List",
+    "/sinew.v1.Jobs/Results",
+    "/sinew.v1.Jobs/Time",
+];
+
+/// What a call may change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Read,
+    Write,
+}
+
+impl Effect {
+    /// The effect of a method, if nothing is known about its request.
+    pub(crate) fn of(path: &str) -> Self {
+        if REPEATABLE.contains(&path) { Self::Read } else { Self::Write }
+    }
+
+    /// The status of a call whose connection failed after it was sent.
+    fn lost(self, error: &hyper::Error) -> Status {
+        debug!(%error, "a forwarded call has failed");
+        match self {
+            Self::Read => Error::unavailable("sinew: the edge has lost the connection to its upstream").into(),
+            Self::Write => Error::from(Uncertainty::ConnectionLost).into(),
+        }
+    }
+}
+
+/// The upstream connection of one client thread.
+pub(crate) struct Forwarder {
+    edge: Arc<EdgeState>,
+    /// Locked while connecting, so that concurrent calls share the attempt.
+    route: Mutex<Route>,
+}
+
+#[derive(Default)]
+struct Route {
+    connection: Option<Connection>,
+    /// The follower notices a failed upstream first, so its choice is adopted whenever it changes.
+    link_changes: u64,
+    /// The upstream to try next.
+    next: usize,
+    /// When all upstreams last failed, and why.
+    failure: Option<(Instant, String)>,
+}
+
+#[derive(Clone)]
+struct Connection {
+    sender: SendRequest<Body>,
+    /// The scheme and the authority.
+    origin: Arc<str>,
+}
+
+impl Forwarder {
+    pub(crate) fn new(edge: &Arc<EdgeState>) -> Self {
+        Self { edge: Arc::clone(edge), route: Mutex::default() }
+    }
+
+    /// Forwards a call, and returns as soon as the response has begun.
+    pub(crate) async fn call(
+        &self,
+        path: &str,
+        mut headers: HeaderMap,
+        body: Body,
+        effect: Effect,
+    ) -> Result<Response<Body>, Status> {
+        self.edge.forwarded_calls.add(1);
+        for name in HOP_HEADERS {
+            headers.remove(name);
+        }
+        let added: [(&HeaderName, _); 3] =
+            [(&header::TE, "trailers"), (&header::CONTENT_TYPE, "application/grpc"), (&PROXIED, "*/*")];
+        for (name, value) in added {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        headers.append(&VIA, self.edge.via.clone());
+        let mut request = post(body);
+        *request.headers_mut() = headers;
+        // The second attempt is for a connection that had closed before the request was passed to it.
+        for _ in 0..2 {
+            let mut connection = self.connection().await?;
+            *request.uri_mut() = connection.uri(path)?;
+            match connection.sender.try_send_request(request).await {
+                Ok(response) => {
+                    let stop = (effect == Effect::Read).then(|| Box::pin(self.edge.stopping()) as _);
+                    return Ok(response.map(|inner| Body::new(Relayed { inner: Some(inner), effect, stop })));
+                }
+                Err(mut error) => request = error.take_message().ok_or_else(|| effect.lost(error.error()))?,
+            }
+        }
+        Err(unreachable("the connection was closed"))
+    }
+
+    async fn connection(&self) -> Result<Connection, Status> {
+        let arrived = clock::now();
+        let connecting = async {
+            let mut route = self.route.lock().await;
+            let (upstream, link_changes) = {
+                let status = self.edge.status.borrow();
+                (status.upstream, status.link_changes)
+            };
+            if route.link_changes != link_changes {
+                *route = Route { link_changes, next: upstream, ..Route::default() };
+            }
+            match (&route.connection, &route.failure) {
+                (Some(connection), _) if !connection.sender.is_closed() => Ok(connection.clone()),
+                (_, Some((failed, reasons))) if *failed > arrived => Err(unreachable(reasons)),
+                _ => Box::pin(self.connect(&mut route)).await,
+            }
+        };
+        let limit = self.edge.config.failover_timeout();
+        timeout(limit, connecting).await.unwrap_or_else(|_| Err(unreachable(&format!("no response within {limit:?}"))))
+    }
+
+    /// Tries each upstream once.
+    async fn connect(&self, route: &mut Route) -> Result<Connection, Status> {
+        let (targets, limit) = (&self.edge.config.forwarding, self.edge.config.following.dial_timeout);
+        let mut reasons = Vec::new();
+        for _ in targets {
+            let target = &targets[route.next];
+            // Advanced first, because the caller's deadline may end this attempt.
+            route.next = (route.next + 1) % targets.len();
+            match timeout(limit, Connection::open(target)).await.unwrap_or_else(|_| Err("no response".to_owned())) {
+                Ok(connection) => return Ok(route.connection.insert(connection).clone()),
+                Err(reason) => reasons.push(format!("{}: {reason}", target.address)),
+            }
+        }
+        Err(unreachable(&route.failure.insert((clock::now(), reasons.join("; "))).1))
+    }
+}
+
+impl Connection {
+    async fn open(target: &Target) -> Result<Self, String> {
+        let socket = dial(&target.address, target.tls.as_deref(), b"h2").await.map_err(|error| error.to_string())?;
+        let failed = |error: hyper::Error| match target.tls {
+            Some(_) => format!("{error} (if it requires client certificates, start the edge with --forward-cert)"),
+            None => error.to_string(),
+        };
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_TIMEOUT)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_header_list_size(REQUEST_HEADER_BYTES_MAX / 16);
+        let (sender, driver) = builder.handshake(TokioIo::new(socket)).await.map_err(failed)?;
+        tokio::spawn(async { driver.await.inspect_err(|error| debug!(%error, "a forwarding connection has ended")) });
+        let mut connection = Self { sender, origin: target.url().into() };
+        // The kernel accepts connections for a suspended process, and TLS 1.3 refuses a client after the handshake. A
+        // write that met either would have an unknown outcome. Any response will do.
+        let mut probe = post(Body::new(Full::new(Bytes::from_static(&[0; 5]))));
+        *probe.uri_mut() = connection.uri("/grpc.health.v1.Health/Check").map_err(|status| status.to_string())?;
+        probe.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        connection.sender.send_request(probe).await.map_err(failed)?;
+        Ok(connection)
+    }
+
+    fn uri(&self, path: &str) -> Result<Uri, Status> {
+        format!("{}{path}", self.origin).parse().map_err(|_| errors::unknown_method(path).into())
+    }
+}
+
+/// Decodes the messages of a response. The request must not have accepted compression.
+pub(crate) fn messages<M: Message + Default + 'static>(response: Response<Body>) -> Result<Streaming<M>, Status> {
+    if let Some(status) = Status::from_header_map(response.headers()) {
+        return Err(status);
+    }
+    let (decoder, status) = (ProstCodec::<(), M>::raw_decoder(BufferSettings::new(512, 0)), response.status());
+    Ok(Streaming::new_response(decoder, response.into_body(), status, None, Some(usize::MAX)))
+}
+
+fn post(body: Body) -> Request<Body> {
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::POST;
+    request
+}
+
+/// The status of a call that was not sent.
+fn unreachable(reasons: &str) -> Status {
+    Error::unavailable(format!("sinew: the edge cannot reach an upstream ({reasons})")).into()
+}
+
+/// An upstream's response. If its connection fails, it ends with a status instead of a reset.
+struct Relayed {
+    /// `None` once the response has ended.
+    inner: Option<Incoming>,
+    effect: Effect,
+    /// Ends a read, which may be an endless stream, when the edge stops.
+    stop: Option<BoxFuture<'static, ()>>,
+}
+
+impl http_body::Body for Relayed {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(inner) = &mut self.inner else { return Poll::Ready(None) };
+        let status = match Pin::new(inner).poll_frame(task) {
+            Poll::Ready(Some(Ok(frame))) => return Poll::Ready(Some(Ok(frame))),
+            Poll::Ready(None) => return Poll::Ready(None),
+            Poll::Ready(Some(Err(error))) => self.effect.lost(&error),
+            Poll::Pending => {
+                let Some(stop) = &mut self.stop else { return Poll::Pending };
+                ready!(stop.as_mut().poll(task));
+                errors::stopped().into()
+            }
+        };
+        self.inner = None;
+        Poll::Ready(Some(streaming::last(&status)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_server::gateway::Gateway;
+
+    #[test]
+    fn repeatable_methods_exist_and_all_others_count_as_writes() {
+        let gateway = Gateway::new(0);
+        REPEATABLE.iter().for_each(|path| assert!(gateway.is_grpc_path(path), "{path}"));
+        for path in ["/etcdserverpb.KV/Txn", "/etcdserverpb.Lease/LeaseGrant", "/sinew.v1.Later/Method"] {
+            assert_eq!(Effect::of(path), Effect::Write, "{path}");
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Reads from the copy. Each function returns `None` if the request must be forwarded instead.
+//!
+//! Invariant: a view is opened while the status is locked, so it is at least as recent as the plan assumes, and has no
+//! change that followed the enabling of authentication unless the caller is admitted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::etcdserverpb as pb;
+use base::limits::{ANSWER_BYTES_MAX, TXN_OPS_MAX};
+use base::{Consistency, Instant, Revision};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use http::HeaderValue;
+use member::clock;
+use member::convert;
+use member::errors::{self, Error};
+use mvcc::{
+    Chunk, Engine as _, Limits, OutcomeResult, RangeRequest, RangeResult, RangeStream, ReadError, Reject, SortOrder,
+    SortTarget, Span, Txn, View,
+};
+use node::consistency::Recency;
+use prost::Message;
+use tokio::time::timeout;
+use tonic::{Response, Status};
+
+use crate::copy::LocalCopy;
+use crate::metadata::STALENESS;
+use crate::standing::{Caller, Plan};
+use crate::state::{self, EdgeState};
+
+/// A read that returns no more than this runs on the client thread, and a larger one on a blocking thread.
+const INLINE_READ_BYTES: usize = 64 * 1024;
+/// How long a read waits for a revision to arrive by itself before it requests a confirmation.
+const REPLICATION_TIMEOUT: Duration = Duration::from_millis(10);
+/// The maximum number of pairs in a chunk of a streamed range.
+const CHUNK_KEYS: usize = 16_384;
+
+/// The chunks of a streamed range.
+pub(crate) type Chunks = BoxStream<'static, Result<pb::RangeStreamResponse, Status>>;
+
+/// A view of the copy that is recent enough for a read.
+pub(crate) struct Opened {
+    view: Box<dyn View>,
+    /// Keeps the files of the view.
+    copy: Arc<LocalCopy>,
+    pub(crate) header: pb::ResponseHeader,
+    staleness_ms: Option<u64>,
+}
+
+impl Opened {
+    fn header_at(&self, revision: Revision) -> Option<pb::ResponseHeader> {
+        Some(pb::ResponseHeader { revision: revision.0, ..self.header })
+    }
+
+    fn respond<M>(&self, message: M) -> Response<M> {
+        let mut response = Response::new(message);
+        let staleness = self.staleness_ms.map_or(HeaderValue::from_static("unknown"), HeaderValue::from);
+        response.metadata_mut().as_mut().insert(&STALENESS, staleness);
+        response
+    }
+}
+
+/// Opens a view for a read within the prefix, after waiting for the cursor if its level requires that.
+pub(crate) async fn open(edge: &EdgeState, caller: Caller, recency: Recency) -> Result<Option<Opened>, Error> {
+    if recency.level == Some(Consistency::Snapshot) && recency.revision.0 <= 0 {
+        return Err(errors::snapshot_without_revision());
+    }
+    let begun = clock::now();
+    if let Ok(opened) = try_open(edge, &edge.status.borrow(), caller, recency, begun) {
+        return opened;
+    }
+    let waiting = timeout(edge.config.failover_timeout(), wait(edge, caller, recency, begun));
+    Box::pin(waiting).await.unwrap_or_else(|_| {
+        Err(Error::unavailable("sinew: the edge cannot confirm that its copy is recent enough for this read"))
+    })
+}
+
+/// The result of [`open`], or the plan if that is to wait.
+fn try_open(
+    edge: &EdgeState,
+    status: &state::Status,
+    caller: Caller,
+    recency: Recency,
+    begun: Instant,
+) -> Result<Result<Option<Opened>, Error>, Plan> {
+    match status.standing.plan(caller, recency, begun) {
+        Plan::Local { refresh } => {
+            refresh.inspect(|moment| edge.want_confirmation(*moment));
+            Ok(Ok(status.copy.as_ref().map(|copy| Opened {
+                view: copy.store.engine.view(),
+                copy: Arc::clone(copy),
+                header: edge.header(status),
+                staleness_ms: status.standing.staleness_ms(begun, clock::unix_ms),
+            })))
+        }
+        Plan::Forward => Ok(Ok(None)),
+        Plan::Future => Ok(Err(Reject::FutureRevision.into())),
+        plan @ (Plan::Behind | Plan::Confirm) => Err(plan),
+    }
+}
+
+async fn wait(edge: &EdgeState, caller: Caller, recency: Recency, begun: Instant) -> Result<Option<Opened>, Error> {
+    let mut status = edge.status.subscribe();
+    loop {
+        let plan = match try_open(edge, &status.borrow_and_update(), caller, recency, begun) {
+            Ok(opened) => return opened,
+            Err(plan) => plan,
+        };
+        let left = (begun + REPLICATION_TIMEOUT).since(clock::now());
+        if plan == Plan::Behind && !left.is_zero() {
+            // After a change or the timeout, the next plan decides.
+            let _ = timeout(left, status.changed()).await;
+        } else {
+            edge.want_confirmation(begun);
+            status.changed().await.map_err(|_| errors::stopped())?;
+        }
+    }
+}
+
+/// Reads a range.
+pub(crate) async fn range(
+    edge: &EdgeState,
+    caller: Caller,
+    level: Option<Consistency>,
+    request: RangeRequest,
+) -> Result<Option<Response<pb::RangeResponse>>, Error> {
+    let Some(opened) = open_range(edge, caller, level, &request).await? else { return Ok(None) };
+    let is_cheap = request.is_cheap();
+    let read = move |opened: &Opened, bytes_max| {
+        let found = mvcc::range_whole(&*opened.view, &request, bytes_max)?;
+        Ok(found.map(|found| convert::range_response(opened.header_at(found.revision), found.result)))
+    };
+    served(edge, caller, run(edge, opened, is_cheap, read).await)
+}
+
+/// Runs a read-only transaction.
+pub(crate) async fn txn(
+    edge: &EdgeState,
+    caller: Caller,
+    level: Option<Consistency>,
+    txn: Txn,
+) -> Result<Option<Response<pb::TxnResponse>>, Error> {
+    // The upstream may allow more operations than the default.
+    if txn.validate(&Limits { txn_ops_max: TXN_OPS_MAX }).is_err() || !edge.prefix.covers_all(&txn.needs()) {
+        return Ok(None);
+    }
+    let recency = Recency { level, serializable: txn.is_serializable(), revision: txn.latest_asked_for() };
+    let Some(opened) = open(edge, caller, recency).await? else { return Ok(None) };
+    let is_cheap = txn.reads_are_cheap();
+    let read = move |opened: &Opened, bytes_max| {
+        let outcome = mvcc::read_txn(&*opened.view, &txn, bytes_max)?;
+        match outcome.result {
+            OutcomeResult::Txn(result) => Ok(Some(convert::txn_response(opened.header_at(outcome.revision), result))),
+            OutcomeResult::AnswerTooLarge => Ok(None),
+            OutcomeResult::Rejected(reject) => Err(reject.into()),
+            _ => Err(errors::mismatched_response()),
+        }
+    };
+    served(edge, caller, run(edge, opened, is_cheap, read).await)
+}
+
+/// Reads a range in chunks, all at one revision.
+pub(crate) async fn range_stream(
+    edge: &Arc<EdgeState>,
+    caller: Caller,
+    level: Option<Consistency>,
+    mut request: RangeRequest,
+) -> Result<Option<Response<Chunks>>, Error> {
+    if request.sort_order == SortOrder::None {
+        request.sort_target = SortTarget::Key;
+    }
+    if !RangeStream::supports(&request) {
+        return Ok(None);
+    }
+    let Some(opened) = open_range(edge, caller, level, &request).await? else { return Ok(None) };
+    let stream = RangeStream::open(&*opened.view, request).map_err(Error::from);
+    let Some(stream) = served(edge, caller, stream)? else { return Ok(None) };
+    let (edge, copy, header) = (Arc::clone(edge), Arc::clone(&opened.copy), opened.header);
+    let chunks = stream::try_unfold(stream, move |mut stream| {
+        let (edge, copy) = (Arc::clone(&edge), Arc::clone(&copy));
+        async move {
+            let bytes_max = edge.config.max_request_bytes;
+            // A new view for each chunk, so that a slow client holds no old tables.
+            let read = move || {
+                let chunk = stream.chunk(&*copy.store.engine.view(), CHUNK_KEYS, bytes_max)?;
+                Ok::<_, ReadError>(chunk.map(|chunk| (chunk_response(header, chunk), stream)))
+            };
+            Ok(edge.permits.run(read).await?.map_err(Error::from)?)
+        }
+    });
+    Ok(Some(opened.respond(chunks.boxed())))
+}
+
+/// Only the last chunk has the header, `more` and `count`.
+fn chunk_response(header: pb::ResponseHeader, Chunk { kvs, end }: Chunk) -> pb::RangeStreamResponse {
+    let header = end.map(|end| pb::ResponseHeader { revision: end.revision.0, ..header });
+    let (more, count) = end.map_or((false, 0), |end| (end.more, end.count));
+    pb::RangeStreamResponse { range_response: Some(convert::range_response(header, RangeResult { kvs, more, count })) }
+}
+
+async fn open_range(
+    edge: &EdgeState,
+    caller: Caller,
+    level: Option<Consistency>,
+    request: &RangeRequest,
+) -> Result<Option<Opened>, Error> {
+    request.validate()?;
+    if !edge.prefix.covers(&Span::new(&request.key, &request.range_end)) {
+        return Ok(None);
+    }
+    open(edge, caller, Recency { level, serializable: request.serializable, revision: request.revision }).await
+}
+
+/// Runs `read`, which returns `None` if the response exceeds a number of bytes, on the thread that suits its size.
+async fn run<M: Message + 'static>(
+    edge: &EdgeState,
+    opened: Opened,
+    is_cheap: bool,
+    read: impl Fn(&Opened, usize) -> Result<Option<M>, Error> + Send + 'static,
+) -> Result<Response<M>, Error> {
+    if is_cheap && let Some(message) = read(&opened, INLINE_READ_BYTES)? {
+        return Ok(opened.respond(message));
+    }
+    let large = async move {
+        let read = move || read(&opened, ANSWER_BYTES_MAX).map(|found| found.map(|message| opened.respond(message)));
+        let mut response = edge.permits.run(read).await??.ok_or_else(errors::response_too_large)?;
+        if let Some(permit) = edge.permits.response_permit(response.get_ref().encoded_len()).await? {
+            response.extensions_mut().insert(permit);
+        }
+        Ok(response)
+    };
+    Box::pin(large).await
+}
+
+/// The upstream may have history that the copy lacks.
+fn served<T>(edge: &EdgeState, caller: Caller, result: Result<T, Error>) -> Result<Option<T>, Error> {
+    if matches!(result, Err(Error::Rejected(Reject::Compacted))) && edge.standing().forwards_history(caller) {
+        return Ok(None);
+    }
+    edge.local_reads.add(1);
+    result.map(Some)
+}

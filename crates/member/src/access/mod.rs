@@ -1,0 +1,137 @@
+//! Authentication and authorization of clients.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`caller`] | a call's credentials and origin: token, certificate, address |
+//! | [`config`] | the settings and their defaults |
+//! | [`token`] | tokens that every member signs and verifies; `jwt` for those that other programs can read |
+//! | [`token_keys`] | the JWT keys, reloaded when their files change |
+//! | [`password`] | bcrypt hashing, with limited concurrency |
+//! | [`rules`] | the role required for each call that names no keys |
+//! | [`state`] | users and roles as this member has applied them |
+//! | [`audit`] | the audit log |
+//!
+//! Invariant: nothing here decides about access to keys. The request path derives the required permissions from the
+//! decoded request, and the replicated state ([`mvcc::Auth`]) checks them.
+
+pub(crate) mod audit;
+pub mod caller;
+mod config;
+pub mod join_token;
+mod jwt;
+pub mod password;
+pub(crate) mod rules;
+pub(crate) mod state;
+mod token;
+mod token_keys;
+
+use std::sync::Arc;
+
+use mvcc::{Auth, Identity, Reject};
+
+use crate::errors::{self, Denial, Error};
+use caller::Caller;
+use password::Passwords;
+use state::AuthState;
+use token::SimpleTokens;
+use token_keys::TokenKeys;
+
+pub use audit::AuditLog;
+pub use caller::CertificateName;
+pub use config::{AccessConfig, TokenKind};
+
+/// The authentication and audit state that is consulted before a client's request is served.
+pub struct Access {
+    /// The replicated users and roles.
+    pub state: Arc<AuthState>,
+    pub(crate) passwords: Passwords,
+    /// The audit log, if one is configured.
+    pub audit: Option<AuditLog>,
+    /// Whether a client without a token is authenticated by its certificate's common name.
+    pub certificates_name_users: bool,
+    kind: TokenKind,
+    simple: SimpleTokens,
+}
+
+impl Access {
+    /// Sets up tokens, passwords and auditing as configured.
+    pub fn new(config: &AccessConfig) -> Self {
+        Self {
+            state: Arc::default(),
+            passwords: Passwords::new(config.bcrypt_cost),
+            audit: config.audit_log.clone(),
+            certificates_name_users: config.certificates_name_users,
+            kind: config.token.clone(),
+            simple: SimpleTokens::new(config.token_ttl),
+        }
+    }
+
+    /// Whether callers must be identified: authentication or auditing is on.
+    pub fn is_on(&self) -> bool {
+        self.state.is_enabled() || self.audit.is_some()
+    }
+
+    /// The JWT keys, if any; they must be reloaded when their files change.
+    pub(crate) fn token_keys(&self) -> Option<Arc<TokenKeys>> {
+        match &self.kind {
+            TokenKind::Jwt(keys) => Some(Arc::clone(keys)),
+            TokenKind::Simple | TokenKind::None => None,
+        }
+    }
+
+    /// Identifies the caller by its token, or else by its certificate.
+    pub(crate) fn identify(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Error> {
+        let Some(token) = &caller.token else {
+            let identity = |name: &Arc<str>| Identity { user: name.to_string(), revision: auth.revision() };
+            return Ok(caller.certificate.as_ref().map(identity));
+        };
+        let known = match &self.kind {
+            // Members forward requests with simple tokens, even when clients use JWTs.
+            TokenKind::Jwt(keys) if !SimpleTokens::is_one(token) => {
+                let signed = keys.current().verify(token);
+                // Some calls only require a user, and would not notice that this one was deleted.
+                if signed.as_ref().is_some_and(|who| who.revision < auth.revision() && auth.user(&who.user).is_none()) {
+                    return Err(Reject::OldAuthRevision.into());
+                }
+                signed.map(|signed| at_current_revision(auth, signed))
+            }
+            TokenKind::Jwt(_) | TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
+        };
+        let identity = known.ok_or(Denial::InvalidToken)?;
+        caller.authenticated.get_or_init(|| identity.clone());
+        Ok(Some(identity))
+    }
+
+    /// Identifies the caller of a stream that is already open, whether or not its token has expired since.
+    pub(crate) fn identify_again(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Error> {
+        // The token comes first: it may be newer than the state of this member when the stream was opened.
+        match (self.identify(auth, caller), caller.authenticated.get()) {
+            (Err(_), Some(identity)) => Ok(Some(at_current_revision(auth, identity.clone()))),
+            (identified, _) => identified,
+        }
+    }
+
+    /// Issues a token for a user whose password was verified at this auth revision.
+    pub(crate) fn sign(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
+        match &self.kind {
+            TokenKind::Simple => self.sign_for_members(auth, identity),
+            TokenKind::Jwt(keys) => keys.current().sign(identity),
+            TokenKind::None => Err(errors::authentication_failed()),
+        }
+    }
+
+    /// Issues a token that every member accepts, whichever kind of token clients receive.
+    pub(crate) fn sign_for_members(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
+        self.simple.sign(auth, identity).ok_or_else(|| Error::internal("no key is available for signing tokens"))
+    }
+}
+
+/// Carries an identity over changes of other users and of roles: permissions are checked against the current state
+/// anyway. If the user was deleted or its password changed, the identity keeps its old revision and is rejected for it.
+///
+/// A token from a later revision is lowered to this one, so that the meta group rejects a write that a lagging member
+/// allowed.
+fn at_current_revision(auth: &Auth, identity: Identity) -> Identity {
+    let is_unchanged = auth.user(&identity.user).is_some_and(|user| user.since <= identity.revision);
+    if is_unchanged { Identity { revision: auth.revision(), ..identity } } else { identity }
+}

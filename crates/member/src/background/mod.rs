@@ -1,0 +1,48 @@
+//! A member's background tasks. They run on the first client thread.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::request::RequestPath;
+use crate::shared::mailbox::Mailbox;
+use crate::state::MemberState;
+
+pub mod auto_compaction;
+pub mod certificates;
+mod copiers;
+mod disk_full_handover;
+mod learners;
+mod member_comparison;
+mod quota_advice;
+mod quota_alarm;
+mod readiness;
+mod revision_gaps;
+
+/// Spawns the background tasks of a member on the current runtime. They run until `stop` changes.
+pub fn spawn_all(
+    config: &Config,
+    state: &MemberState,
+    path: &RequestPath,
+    mailbox: &Arc<Mailbox>,
+    stop: &watch::Receiver<bool>,
+) {
+    tokio::spawn(readiness::Startup::new(state, mailbox).follow(stop.clone()));
+    tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
+    tokio::spawn(quota_alarm::QuotaAlarm::new(state, path).run(stop.clone()));
+    tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
+    tokio::spawn(disk_full_handover::LeaderTransfer::new(state, path, mailbox).run(stop.clone()));
+    tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));
+    if let Some(keys) = state.access.token_keys() {
+        tokio::spawn(keys.keep_current(stop.clone()));
+    }
+    tokio::spawn(copiers::run(Arc::clone(&path.split), Arc::clone(&state.stores), stop.clone()));
+    tokio::spawn(learners::Promoter::new(state, path).run(stop.clone()));
+    if let Some(policy) = config.auto_compaction {
+        tokio::spawn(auto_compaction::CompactionTask::new(state, path).run(policy, stop.clone()));
+    }
+    if let Some(interval) = config.corrupt_check_interval {
+        tokio::spawn(member_comparison::Comparer::new(state, path).run(interval, stop.clone()));
+    }
+}

@@ -1,0 +1,52 @@
+//! The server's source of time and non-cryptographic random numbers.
+
+use std::hash::{BuildHasher as _, Hasher as _};
+
+use base::Instant;
+use jiff::Timestamp;
+use rustix::time::{ClockId, clock_gettime};
+
+/// The time of `CLOCK_BOOTTIME` in microseconds. It is monotonic and keeps running while the machine is suspended, so a
+/// node notices a suspension.
+pub fn now() -> Instant {
+    let time = clock_gettime(ClockId::Boottime);
+    Instant(u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000)
+}
+
+/// Seeds jitter and request ids; not for secrets. The standard library's hasher is seeded by the operating system.
+pub fn random() -> u64 {
+    std::hash::RandomState::new().build_hasher().finish()
+}
+
+/// The wall-clock time in seconds since the Unix epoch, for display and for token expiry.
+pub(crate) fn unix_seconds() -> u64 {
+    u64::try_from(clock_gettime(ClockId::Realtime).tv_sec).unwrap_or(0)
+}
+
+/// The wall-clock time in milliseconds since the Unix epoch.
+pub fn unix_ms() -> u64 {
+    let time = clock_gettime(ClockId::Realtime);
+    u64::try_from(time.tv_sec).unwrap_or(0) * 1_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000
+}
+
+/// Formats a Unix time as RFC 3339 in UTC. Saturates at the end of the supported range, in the year 9999.
+pub(crate) fn utc(unix_s: u64) -> String {
+    let time = i64::try_from(unix_s).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
+    format!("{:.0}", time.unwrap_or(Timestamp::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn times_are_formatted_as_rfc_3339() {
+        for (unix_s, text) in [
+            (0, "1970-01-01T00:00:00Z"),
+            (951_782_399, "2000-02-28T23:59:59Z"),
+            (951_868_800, "2000-03-01T00:00:00Z"),
+            (1_709_164_800, "2024-02-29T00:00:00Z"),
+            (1_767_323_045, "2026-01-02T03:04:05Z"),
+        ] {
+            assert_eq!(super::utc(unix_s), text);
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! Maintenance of the engine in the background: flushes, compactions, removal of compacted history.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base::{Fault, GroupId, Index, Revision};
+use mvcc::Space;
+use node::Event;
+use parking_lot::{Condvar, Mutex};
+use storage::disk::is_full;
+use storage::{LsmEngine, Pressure};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
+
+use crate::host::sweep_lock::SweepLock;
+use crate::metrics::Metrics;
+use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
+use crate::shared::quota::Sizes;
+use crate::store::Stores;
+
+/// Without a wake-up, the maintenance thread checks for work this often.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Niceness of the compaction thread.
+const NICENESS: i32 = 5;
+/// An idle compaction thread checks for work this often; a check costs microseconds.
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The initial and the maximum backoff before retrying a full compaction that ran out of disk space.
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(64);
+/// The number of events that one step of the sweep examines, as in etcd. Other work runs between steps.
+const SWEEP_EVENTS: usize = 1000;
+
+#[derive(Debug, Default)]
+struct Requests {
+    is_woken: bool,
+    stop: bool,
+    floor: Revision,
+    /// Full compactions requested so far.
+    full: u64,
+    /// Flush all write buffers, not only those that are full.
+    flush: bool,
+}
+
+/// Other threads use this to request maintenance, and to wait for it.
+#[derive(Debug)]
+pub struct Maintenance {
+    requests: Mutex<Requests>,
+    changed: Condvar,
+    swept: watch::Sender<Revision>,
+    /// Requests for a full compaction that are done; one compaction may serve several.
+    compacted_fully: watch::Sender<u64>,
+    /// The latest measurements of the engine's size.
+    pub sizes: Arc<Sizes>,
+    pub(super) sweep_lock: SweepLock,
+}
+
+impl Maintenance {
+    /// Creates the handle, before the thread starts.
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self {
+            requests: Mutex::default(),
+            changed: Condvar::new(),
+            swept: watch::Sender::new(Revision(-1)),
+            compacted_fully: watch::Sender::new(0),
+            sizes: Arc::default(),
+            sweep_lock: SweepLock::default(),
+        })
+    }
+
+    /// Wakes the maintenance thread, since there is something to flush.
+    pub(crate) fn wake(&self) {
+        self.requests.lock().is_woken = true;
+        self.changed.notify_one();
+    }
+
+    /// Flushes everything written so far, so that the next start finds it before it replays the log.
+    pub(crate) fn flush(&self) {
+        let mut requests = self.requests.lock();
+        (requests.flush, requests.is_woken) = (true, true);
+        self.changed.notify_one();
+    }
+
+    /// Records that the compaction floor has reached `floor`.
+    pub(crate) fn compacted(&self, floor: Revision) {
+        let mut requests = self.requests.lock();
+        if floor > requests.floor {
+            requests.floor = floor;
+            requests.is_woken = true;
+            self.changed.notify_one();
+        }
+    }
+
+    /// Stops the maintenance and compaction threads.
+    pub fn stop(&self) {
+        self.requests.lock().stop = true;
+        self.changed.notify_one();
+    }
+
+    /// Waits until everything below the floor `revision` is physically removed.
+    pub async fn swept(&self, revision: Revision) {
+        // The sender lives as long as `self`.
+        drop(self.swept.subscribe().wait_for(|swept| *swept >= revision).await);
+    }
+
+    /// The floor below which all history has been removed.
+    pub(crate) fn swept_to(&self) -> Revision {
+        *self.swept.borrow()
+    }
+
+    /// Requests a full compaction, which frees the space of deleted and replaced rows. Returns a number for
+    /// [`Self::made_room`].
+    pub fn make_room(&self) -> u64 {
+        let mut requests = self.requests.lock();
+        requests.full += 1;
+        requests.full
+    }
+
+    /// Whether a full compaction has been requested and is not done.
+    pub(super) fn is_making_room(&self) -> bool {
+        self.requests.lock().full > *self.compacted_fully.borrow()
+    }
+
+    /// Waits until the compaction with this number is done.
+    pub async fn made_room(&self, requested: u64) {
+        drop(self.compacted_fully.subscribe().wait_for(|done| *done >= requested).await);
+    }
+
+    /// Waits for a wake-up or for [`POLL_INTERVAL`]; returns false if the thread must stop.
+    fn wait(&self) -> bool {
+        let mut requests = self.requests.lock();
+        if !requests.is_woken && !requests.stop {
+            self.changed.wait_for(&mut requests, POLL_INTERVAL);
+        }
+        requests.is_woken = false;
+        !requests.stop
+    }
+}
+
+/// Runs until [`Maintenance::stop`].
+pub(crate) fn run(
+    maintenance: &Maintenance,
+    stores: &Stores,
+    node: &UnboundedSender<Vec<Event>>,
+    (metrics, paths): &(Arc<Metrics>, DiskPaths),
+) -> Result<(), Fault> {
+    let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
+    let mut has_retired_rows = false;
+    // Measure before the first write, so that the quota holds for it, too.
+    let engine = stores.engine();
+    measure(maintenance, engine);
+    metrics.disks.measure(paths);
+    while maintenance.wait() {
+        let everything = std::mem::take(&mut maintenance.requests.lock().flush);
+        let begun = Instant::now();
+        if everything {
+            ignore_disk_full(engine.flush_all())?;
+        }
+        ignore_disk_full(engine.flush_sealed())?;
+        metrics.disks.waited(begun.elapsed(), SLOW_FLUSH, || engine.root().display().to_string());
+        // Under the lock, so that the checkpoint of a deleted replica cannot reach the node after its successor.
+        maintenance.sweep_lock.with_excluded(|excluded| {
+            let events = new_checkpoints(stores, excluded, &mut checkpointed)?;
+            if !events.is_empty() {
+                // The node thread is gone only while the process stops.
+                drop(node.send(events));
+            }
+            Ok::<(), Fault>(())
+        })?;
+        sweep(maintenance, stores, &mut has_retired_rows)?;
+        measure(maintenance, engine);
+        metrics.disks.measure(paths);
+    }
+    Ok(())
+}
+
+/// The events for the marks that have become durable since `checkpointed` was last updated.
+fn new_checkpoints(
+    stores: &Stores,
+    excluded: Option<GroupId>,
+    checkpointed: &mut BTreeMap<GroupId, Index>,
+) -> Result<Vec<Event>, Fault> {
+    let (before, mut events) = (std::mem::take(checkpointed), Vec::new());
+    for group in stores.each().into_keys().filter(|group| Some(*group) != excluded) {
+        if let Some(mark) = stores.engine().persisted_mark(Space::of(group)?)? {
+            let index = mark.position.index;
+            checkpointed.insert(group, index);
+            events.extend((before.get(&group) != Some(&index)).then_some(Event::Checkpointed { group, index }));
+        }
+    }
+    Ok(events)
+}
+
+/// Ignores a disk-full fault, which must not stop the member: the work is retried, and meanwhile the data stays in
+/// memory and in the log.
+fn ignore_disk_full<T: Default>(done: Result<T, Fault>) -> Result<T, Fault> {
+    match done {
+        Err(fault) if is_full(&fault) => Ok(T::default()),
+        done => done,
+    }
+}
+
+fn measure(maintenance: &Maintenance, engine: &LsmEngine) {
+    let stats = engine.stats();
+    maintenance.sizes.measured(stats.disk_bytes, stats.memtable_bytes);
+}
+
+/// Schedules retries of a full compaction that ran out of disk space. The requester does not wait for them.
+#[derive(Default)]
+struct CompactionRetry {
+    /// The time of the last attempt, and the backoff after it.
+    failed: Option<(Instant, Duration)>,
+}
+
+impl CompactionRetry {
+    fn is_due(&self) -> bool {
+        self.failed.is_some_and(|(at, backoff)| at.elapsed() >= backoff)
+    }
+
+    /// A new request restarts the backoff: it follows the removal of history, so earlier failures say little about it.
+    fn record_attempt(&mut self, is_requested: bool, succeeded: bool) {
+        let last = self.failed.filter(|_| !is_requested);
+        let backoff = last.map_or(RETRY_BACKOFF, |(_, backoff)| (backoff * 2).min(RETRY_BACKOFF_MAX));
+        self.failed = (!succeeded).then(|| (Instant::now(), backoff));
+    }
+}
+
+/// Compacts until [`Maintenance::stop`], on a thread of its own: a compaction takes seconds, and flushes must not wait
+/// for it.
+pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(), Fault> {
+    // Clients come first. If compaction falls behind, writers are slowed down, and leave the processor to it.
+    let lower = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
+    if let Err(error) = lower {
+        tracing::debug!(%error, "compaction runs at normal priority");
+    }
+    let mut retry = CompactionRetry::default();
+    while !maintenance.requests.lock().stop {
+        let requested = maintenance.requests.lock().full;
+        let is_requested = requested > *maintenance.compacted_fully.borrow();
+        let is_full_due = is_requested || retry.is_due();
+        if is_full_due {
+            retry.record_attempt(is_requested, ignore_disk_full(engine.compact_fully().map(|()| true))?);
+        }
+        let worked = ignore_disk_full(engine.compact())?;
+        if is_full_due {
+            maintenance.compacted_fully.send_replace(requested);
+            maintenance.wake();
+        }
+        if !worked {
+            std::thread::sleep(COMPACTION_POLL_INTERVAL);
+        }
+    }
+    Ok(())
+}
+
+/// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
+/// of those that are served. `has_retired_rows` records that such rows were deleted and still occupy disk space.
+fn sweep(maintenance: &Maintenance, stores: &Stores, has_retired_rows: &mut bool) -> Result<(), Fault> {
+    let skips_meta = stores.partitioning().map.has_several();
+    // A member without partitions has nothing to sweep, whatever the floor.
+    let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
+    for group in stores.each().into_keys().skip(skips_meta.into()) {
+        let floor = sweep_one(maintenance, stores, group, has_retired_rows)?;
+        if held.binary_search(&group).is_ok() {
+            lowest = lowest.min(floor);
+        }
+        if floor.is_none() && (stores.engine().write_stall() == Pressure::Full || maintenance.requests.lock().stop) {
+            return Ok(());
+        }
+    }
+    if let Some(lowest) = lowest {
+        maintenance.swept.send_replace(lowest);
+    }
+    // A full compaction rewrites all groups, so consecutive splits share one, unless the next one waits for space.
+    if stores.topology().attempt().is_none() && std::mem::take(has_retired_rows) {
+        tracing::info!("freeing the disk space of retired partitions");
+        maintenance.make_room();
+    }
+    Ok(())
+}
+
+/// Sweeps one partition. Returns the floor below which all history is removed, or `None` if the sweep must continue
+/// later.
+fn sweep_one(
+    maintenance: &Maintenance,
+    stores: &Stores,
+    group: GroupId,
+    has_retired_rows: &mut bool,
+) -> Result<Option<Revision>, Fault> {
+    let engine = stores.engine();
+    loop {
+        let Some(step) = maintenance.sweep_lock.begin_step(group) else { return Ok(None) };
+        // The replica may have been deleted since the last step.
+        let Ok(store) = stores.of(group) else { return Ok(None) };
+        let view = store.view();
+        let (state, piece) = (mvcc::state(&*view)?, mvcc::sweep(&*view, SWEEP_EVENTS)?);
+        drop(view);
+        if !piece.batch.rows.is_empty() {
+            store.write(piece.batch)?;
+            *has_retired_rows |= state.is_retired();
+        }
+        drop(step);
+        if piece.done {
+            return Ok(Some(state.compacted));
+        }
+        if maintenance.requests.lock().stop {
+            return Ok(None);
+        }
+        ignore_disk_full(engine.flush_sealed())?;
+        if engine.write_stall() == Pressure::Full {
+            // The sweep continues when disk space is available.
+            return Ok(None);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backoff_doubles_until_a_new_compaction_is_requested() {
+        let mut retry = CompactionRetry::default();
+        let mut fail = |is_requested| {
+            retry.record_attempt(is_requested, false);
+            retry.failed.map(|(_, backoff)| backoff.as_secs())
+        };
+        assert_eq!([true, false, false, true, false].map(&mut fail), [2, 4, 8, 2, 4].map(Some));
+        retry.record_attempt(false, true);
+        assert_eq!(retry.failed, None);
+    }
+}

@@ -1,0 +1,267 @@
+//! Starts the threads that run the node: node, log, disk, apply, install, io, compaction and maintenance.
+
+use std::rc::Rc;
+use std::sync::{Arc, mpsc as std_mpsc};
+use std::thread::JoinHandle;
+
+use base::GroupId;
+use base::{ClusterVersion, Fault, limits};
+use node::GroupStart;
+use node::revision_oracle::WINDOW;
+use node::{Event, LeaderPolicy, Node, NodeConfig, PartitionConfig};
+use placement::Topology;
+use storage::{DataDir, Wal};
+use storage::{DirWatch, KnownPeers, Starts};
+use tokio::sync::mpsc;
+
+use crate::clock::{self, random};
+use crate::config::Config;
+use crate::host::applied_events::AppliedEvents;
+use crate::host::applier::{self, Applier, ApplyDispatcher};
+use crate::host::apply_thread::ApplyThread;
+use crate::host::disk_thread::DiskThread;
+use crate::host::install_thread::InstallThread;
+use crate::host::io_thread::IoThread;
+use crate::host::log::{Log, LogWriter};
+use crate::host::log_thread;
+use crate::host::maintenance::{self, Maintenance};
+use crate::host::node_thread::{HeldChanges, NodeThread};
+use crate::host::replica_files::ReplicaFiles;
+use crate::host::topology_follower::TopologyFollower;
+use crate::host::usage::UsageMeter;
+use crate::metrics::Metrics;
+use crate::metrics::disks::DiskPaths;
+use crate::peer::call::Asked;
+use crate::peer::context::{Dependencies, OwnData, PeerRecords};
+use crate::peer::inbox::Inbox;
+use crate::peer::introduction;
+use crate::peer::link_meter::LinkMeter;
+use crate::peer::remote::handover::NodeSide;
+use crate::peer::transport::Transport;
+use crate::shared::failure::Failure;
+use crate::shared::mailbox::{AnswerBatch, Outbox};
+use crate::shared::member_list::MemberList;
+use crate::startup::sockets::{Bound, to_async};
+use crate::startup::{StartError, runtime};
+use crate::state::MemberState;
+use crate::store::Stores;
+
+/// The opened contents of the data directory.
+pub struct Opened {
+    /// The stores of the groups.
+    pub stores: Arc<Stores>,
+    /// The newest topology in the directory.
+    pub topology: Arc<Topology>,
+    /// The write-ahead log.
+    pub wal: Wal,
+    /// The groups that the log has records of.
+    pub logged: Vec<GroupId>,
+    /// The recovered groups, the meta group first.
+    pub groups: Vec<GroupStart>,
+    /// Keeps the directory locked while the node runs.
+    pub data: DataDir,
+}
+
+/// The events that the node needs before any other.
+fn initial_events(stores: &Stores) -> Result<Vec<Event>, Fault> {
+    let loaded = stores.each().into_iter().map(|(group, store)| applier::loaded_events(group, &*store.view()));
+    Ok(loaded.collect::<Result<Vec<_>, _>>()?.into_flattened())
+}
+
+/// What the host's threads share.
+#[expect(missing_docs, reason = "each field is a handle, which its type describes")]
+pub struct HostThreads<'a> {
+    pub failure: &'a Arc<Failure>,
+    pub metrics: &'a Arc<Metrics>,
+    pub maintenance: &'a Arc<Maintenance>,
+    pub state: &'a MemberState,
+}
+
+impl HostThreads<'_> {
+    /// Starts the node on the opened data, with all its threads, and returns their handles.
+    #[expect(clippy::too_many_arguments, reason = "called once; a struct would only repeat the names")]
+    pub fn start(
+        &self,
+        config: &Config,
+        member_list: &Arc<MemberList>,
+        opened: Opened,
+        node_sender: mpsc::UnboundedSender<Vec<Event>>,
+        events: mpsc::UnboundedReceiver<Vec<Event>>,
+        mailboxes: &[mpsc::UnboundedSender<AnswerBatch>],
+        peer_listeners: Vec<Bound>,
+        questions: mpsc::Sender<Asked>,
+        remote_calls: NodeSide,
+    ) -> Result<Vec<JoinHandle<()>>, StartError> {
+        let Opened { stores, topology, wal, logged, groups, data } = opened;
+        let own = OwnData {
+            protocol: groups[0].config.protocol.id(),
+            incarnation: data.identity().incarnation,
+            partitioning: stores.partitioning().agreement(),
+        };
+        let known = KnownPeers::open(data.disk())?;
+        let starts = Starts::begin(data.disk(), member_list.me().id, introduction::start_id())?;
+        let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
+        let known = initial_events(&stores)?;
+        member_list.reached(mvcc::level(&*stores.cluster())?);
+        let founded = stores.partitioning();
+        let oracle_start = founded.map.has_several().then_some(founded.start);
+        let (log_jobs, log_receiver) = std_mpsc::channel();
+        let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();
+        let (io_jobs, io_receiver) = std_mpsc::channel();
+        let first_lsn = wal.next_lsn();
+        let reader = wal.reader();
+        let mut threads = Vec::new();
+
+        let log = Log::new(wal, Arc::clone(self.metrics));
+        let writer = LogWriter::new(Arc::clone(&log), log_jobs);
+        let engine = Arc::clone(stores.engine());
+        let files = ReplicaFiles::new(Arc::clone(&data), engine, Arc::clone(&log), groups[0].config.clone())?;
+        files.wipe_unlisted(&logged)?;
+        let follower = TopologyFollower {
+            me: member_list.me().id,
+            topology: Arc::clone(&self.state.topology),
+            stores: Arc::clone(&stores),
+            locator: Arc::clone(&self.state.locator),
+            publisher: Arc::clone(&self.state.publisher),
+        };
+        follower.follow(&topology)?;
+        self.failure.knows(DirWatch::of(&data)?);
+        let watch =
+            DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
+        let (received, stop) = (Arc::default(), self.failure.watch());
+        let (quota, maintenance) = (Arc::clone(&self.state.quota), Arc::clone(self.maintenance));
+        let usage =
+            UsageMeter::new(Arc::clone(&stores), quota, maintenance, Arc::clone(&received), node_sender.clone());
+        threads.push(self.spawn("disk", move || watch.run(usage, &stop))?);
+        let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
+        threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);
+
+        let applied = Arc::new(AppliedEvents::new(node_sender.clone()));
+        let applier = Arc::new(Applier::open(applier::Dependencies {
+            stores: Arc::clone(&stores),
+            data: Arc::clone(&data),
+            metrics: Arc::clone(self.metrics),
+            maintenance: Arc::clone(self.maintenance),
+            key_waits: Arc::clone(&self.state.key_waits),
+            publisher: Arc::clone(&self.state.publisher),
+            quota: Arc::clone(&self.state.quota),
+            auth: Arc::clone(&self.state.access.state),
+            member_list: Arc::clone(member_list),
+            applied: Arc::clone(&applied),
+            follower,
+            files,
+            received: Arc::clone(&received),
+        })?);
+        let dispatcher = ApplyDispatcher::new(Arc::clone(&applier), apply_jobs.clone());
+        let (installs, install_receiver) = std_mpsc::channel();
+        let installer = InstallThread {
+            applier: Arc::clone(&applier),
+            maintenance: Arc::clone(self.maintenance),
+            node: node_sender.clone(),
+            stop: self.failure.watch(),
+        };
+        threads.push(self.spawn("install", move || installer.run(&install_receiver))?);
+        let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), installs, stop: self.failure.watch() };
+        threads.push(self.spawn("apply", move || apply.run(&mut apply_receiver))?);
+
+        let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs, received);
+        threads.push(self.spawn("io", move || {
+            // The lock on the data directory is held as long as any thread uses it.
+            let _data = data;
+            io.run(&io_receiver)
+        })?);
+
+        let (maintenance, compacted) = (Arc::clone(self.maintenance), Arc::clone(stores.engine()));
+        threads.push(self.spawn("compaction", move || maintenance::compact(&maintenance, &compacted))?);
+
+        let maintenance = Arc::clone(self.maintenance);
+        let disks = (Arc::clone(self.metrics), DiskPaths::of(&config.data_dir));
+        threads.push(self.spawn("maintenance", move || maintenance::run(&maintenance, &stores, &node_sender, &disks))?);
+
+        let leaders = if config.spread_partitions { LeaderPolicy::Spread } else { LeaderPolicy::Colocated };
+        let node_config = NodeConfig {
+            id: member_list.me().id,
+            seed: random(),
+            request_timeout: config.request_timeout(),
+            apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
+            log_retained_bytes: limits::LOG_RETAINED_BYTES,
+            version_max: ClusterVersion::LATEST,
+            partitions: oracle_start.map(|start| PartitionConfig { start, window: WINDOW, leaders }),
+            topology,
+            zone: config.zone.clone(),
+            weight: config.weight,
+        };
+        let mut node = Node::new(node_config, groups, first_lsn, clock::now())?;
+        known.into_iter().for_each(|event| node.handle(clock::now(), event));
+        self.state.node_status.publish_report(node.report());
+        let failure = Arc::clone(self.failure);
+        let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(self.metrics), self.failure.watch());
+        let node_status = Arc::clone(&self.state.node_status);
+        let locator = Arc::clone(&self.state.locator);
+        let certificates = Arc::clone(&self.state.certificates);
+        let shared_topology = Arc::clone(&self.state.topology);
+        let link_meter = LinkMeter::new(Arc::clone(self.metrics), config.heartbeat_interval);
+        let outbox = Outbox::new(mailboxes);
+        // DNS lookups and disk writes about peers block; one that hangs must not keep the others waiting.
+        let mut runtime = runtime("node", 8);
+        threads.push(self.spawn("node", move || {
+            let runtime = runtime.build_local(tokio::runtime::LocalOptions::default()).map_err(|error| Fault::Io {
+                operation: "start the node's runtime",
+                path: String::from("epoll"),
+                cause: error.to_string(),
+            })?;
+            let ended = runtime.block_on(async move {
+                let listeners = to_async(peer_listeners)?;
+                let inbox = Rc::<Inbox>::default();
+                let dependencies = Dependencies {
+                    member_list,
+                    failure,
+                    node_status: Arc::clone(&node_status),
+                    topology: shared_topology,
+                    metrics: Arc::clone(&metrics),
+                    certificates,
+                    questions,
+                    remote_calls,
+                };
+                let transport = Transport::start(dependencies, peer_records, own, listeners, Rc::clone(&inbox));
+                NodeThread {
+                    node,
+                    events,
+                    inbox,
+                    transport,
+                    log: writer,
+                    unwritten: Vec::new(),
+                    apply: dispatcher,
+                    applied,
+                    io: io_jobs,
+                    outbox,
+                    node_status,
+                    locator,
+                    metrics,
+                    link_meter,
+                    stop,
+                    removed: None,
+                    leader_changes: None,
+                    replicas_due: base::Instant::default(),
+                    report_due: base::Instant::default(),
+                    changes: HeldChanges::default(),
+                }
+                .run()
+                .await
+            });
+            // A pending DNS lookup must not delay the report of how the thread ended.
+            runtime.shutdown_background();
+            ended
+        })?);
+        Ok(threads)
+    }
+
+    /// Runs `work` on a named thread; a fault, or a panic, stops the node.
+    fn spawn(
+        &self,
+        name: &'static str,
+        work: impl FnOnce() -> Result<(), Fault> + Send + 'static,
+    ) -> Result<JoinHandle<()>, StartError> {
+        self.failure.spawn(name, work).map_err(|error| StartError::Thread(name, error))
+    }
+}

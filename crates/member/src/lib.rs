@@ -1,0 +1,40 @@
+//! A member without its client port: runs a `node::Node` on real threads, sockets and disks, and executes requests.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`host_threads`] | starts the threads of [`host`] and the peer transport |
+//! | [`background`] | background tasks: compaction, alarms, comparison of members |
+//! | [`request`] | the request path, from a decoded request to its result: limits, permissions, reads, writes |
+//! | [`state`] | handles to the state that all threads share, for wiring |
+//! | [`host`] | the threads that run the node, its log and its state machine |
+//! | [`peer`] | connections with the other members |
+//! | [`watch`] | delivers changes from the state machine to watch streams |
+//! | [`startup`] | listening sockets, runtimes and the errors of a start |
+//! | [`shared`] | state that several threads read, and helpers that several modules use |
+//! | [`metrics`] | counters and histograms, in the Prometheus text format |
+//! | [`convert`] | conversions between wire types and those of the state machine |
+//! | [`config`] | the validated configuration of a member |
+//! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
+//! | [`errors`] | request errors, and their gRPC statuses with etcd's codes and messages |
+//! | [`store`] | the stores of the groups, and whether there is one partition or several |
+//! | [`clock`] | clocks and random seeds |
+//!
+//! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). The threads are
+//! described in [`host`] and ARCHITECTURE.md.
+
+pub mod access;
+pub mod background;
+pub mod clock;
+pub mod config;
+pub mod convert;
+pub mod errors;
+pub mod host;
+pub mod host_threads;
+pub mod metrics;
+pub mod peer;
+pub mod request;
+pub mod shared;
+pub mod startup;
+pub mod state;
+pub mod store;
+pub mod watch;

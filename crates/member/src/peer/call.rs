@@ -1,0 +1,221 @@
+//! Remote calls ([`Question`]) between members at the peer port. Most are methods of the client API, such as a
+//! membership change that only the leader makes, or the hash of a member's data.
+//!
+//! Members already trust each other on that port, whatever credentials the client port requires. A connection that
+//! starts with a call carries only calls: each request is followed by its response.
+
+use std::time::Duration;
+
+use base::codec::{put_bytes, put_varint};
+use base::{ClusterId, DecodeError, Reader};
+use bytes::{Bytes, BytesMut};
+use prost::Message;
+use tls::Socket;
+use tokio::sync::{mpsc, oneshot};
+use tonic::{Code, Status};
+
+use crate::errors::Error;
+use crate::peer::context::Shared;
+use crate::peer::frame;
+use crate::peer::socket::{self, read_frame};
+use crate::shared::certificates::Certificates;
+
+/// The prefix of every request: "SINEWC" and the format version.
+const MAGIC: &[u8; 7] = b"SINEWC\x01";
+/// The call with which a node requests admission. It is the only one that needs no cluster ID.
+pub const ADMIT: &str = "/sinew.v1.Members/Admit";
+/// The maximum number of received requests that wait to be served: a few from each member.
+pub const QUESTIONS_MAX: usize = 4 * placement::admin::NODES_MAX;
+/// How long to wait for a response.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection may stay idle.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The request of a call between members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Question {
+    pub(crate) cluster: ClusterId,
+    /// The gRPC method, such as `/etcdserverpb.Cluster/MemberAdd`.
+    pub(crate) method: String,
+    pub(crate) message: Bytes,
+}
+
+/// A received request on its way to `grpc::member_calls`, with the channel for its response.
+pub struct Asked {
+    /// The path of the gRPC method.
+    pub method: String,
+    /// The encoded request.
+    pub message: Bytes,
+    /// Whether the sender presented a certificate, which the handshake has then verified.
+    pub has_certificate: bool,
+    /// Receives the encoded response.
+    pub answer: oneshot::Sender<Result<Bytes, Status>>,
+}
+
+impl Question {
+    /// Whether the first frame of a connection is the request of a call.
+    pub(crate) fn is(body: &[u8]) -> bool {
+        body.starts_with(MAGIC)
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(MAGIC);
+        put_varint(out, self.cluster.0);
+        put_bytes(out, self.method.as_bytes());
+        put_bytes(out, &self.message);
+    }
+
+    pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(body);
+        if reader.take(MAGIC.len(), "magic of a call request")? != MAGIC[..] {
+            return Err(reader.error("magic of a call request"));
+        }
+        let question = Self {
+            cluster: ClusterId(reader.varint("cluster id")?),
+            method: reader.text("text")?,
+            message: reader.bytes("message")?,
+        };
+        reader.finish("end of call request")?;
+        Ok(question)
+    }
+}
+
+pub(crate) fn encode_answer(answer: &Result<Bytes, Status>, out: &mut Vec<u8>) {
+    match answer {
+        Ok(message) => {
+            out.push(1);
+            put_bytes(out, message);
+        }
+        Err(status) => {
+            out.push(3);
+            put_varint(out, status.code() as u64);
+            put_bytes(out, status.message().as_bytes());
+        }
+    }
+}
+
+/// Decodes a response. Tag 2 with a reason is a refused connection, as in every handshake.
+pub(crate) fn decode_answer(body: Bytes) -> Result<Result<Bytes, Status>, DecodeError> {
+    let mut reader = Reader::new(body);
+    let answer = match reader.u8("response tag")? {
+        1 => Ok(reader.bytes("message")?),
+        2 => Err(Status::unavailable(reader.text("text")?)),
+        3 => {
+            let code = i32::try_from(reader.varint("code")?).map_err(|_| reader.error("code"))?;
+            Err(Status::new(Code::from_i32(code), reader.text("text")?))
+        }
+        _ => return Err(reader.error("response tag")),
+    };
+    reader.finish("end of call response")?;
+    Ok(answer)
+}
+
+/// A connection for calls to one member.
+pub struct Line {
+    socket: Socket,
+    input: BytesMut,
+    cluster: ClusterId,
+}
+
+impl Line {
+    /// Connects at the first URL that works. If this fails, no request was sent.
+    pub(crate) async fn open(
+        certificates: &Certificates,
+        cluster: ClusterId,
+        urls: &[String],
+        timeout: Duration,
+    ) -> Result<Self, String> {
+        let mut failed = String::from("the member has no peer URL");
+        for url in urls {
+            match tokio::time::timeout(timeout, socket::dial(certificates, url)).await {
+                Ok(Ok(socket)) => return Ok(Self { socket, input: BytesMut::new(), cluster }),
+                Ok(Err(error)) => failed = format!("{url}: {error}"),
+                Err(_) => failed = format!("{url}: no connection within {timeout:?}"),
+            }
+        }
+        Err(failed)
+    }
+
+    /// Sends a request and waits for the response. Without a response, the outcome is unknown.
+    pub(crate) async fn ask<M: Message, R: Message + Default>(
+        &mut self,
+        method: &str,
+        message: &M,
+    ) -> Result<R, Error> {
+        let question =
+            Question { cluster: self.cluster, method: method.to_owned(), message: message.encode_to_vec().into() };
+        let mut out = Vec::new();
+        frame::put(&mut out, |out| question.encode(out));
+        let asked = async {
+            socket::send(&mut self.socket, &out).await?;
+            read_frame(&mut self.socket, &mut self.input).await
+        };
+        let unknown = |why: String| Error::unknown(format!("etcdserver: request timed out: {why}"));
+        let body = tokio::time::timeout(CALL_TIMEOUT, asked).await;
+        let body = body.map_err(|_| unknown(format!("no response within {CALL_TIMEOUT:?}")))?.map_err(unknown)?;
+        let answer = decode_answer(body).map_err(|error| unknown(error.to_string()))?;
+        R::decode(answer.map_err(Error::from_other_member)?).map_err(|error| unknown(error.to_string()))
+    }
+}
+
+/// Serves the calls of one connection, beginning with `first`; returns why the connection ended.
+pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesMut, first: Bytes) -> String {
+    let (mut body, has_certificate) = (first, stream.shown().is_some());
+    loop {
+        let question = match Question::decode(body) {
+            Ok(question) => question,
+            Err(error) => return error.to_string(),
+        };
+        let answer = if question.cluster == shared.member_list.cluster() || question.method == ADMIT {
+            answer(&shared.questions, question, has_certificate).await
+        } else {
+            Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
+        };
+        let mut out = Vec::new();
+        frame::put(&mut out, |out| encode_answer(&answer, out));
+        if let Err(error) = socket::send(&mut stream, &out).await {
+            return error;
+        }
+        match tokio::time::timeout(IDLE_TIMEOUT, read_frame(&mut stream, &mut input)).await {
+            Ok(Ok(next)) => body = next,
+            Ok(Err(ended)) => return ended,
+            Err(_) => return String::from("the connection was idle for too long"),
+        }
+    }
+}
+
+async fn answer(questions: &mpsc::Sender<Asked>, question: Question, has_certificate: bool) -> Result<Bytes, Status> {
+    let (answer, answered) = oneshot::channel();
+    let asked = Asked { method: question.method, message: question.message, has_certificate, answer };
+    // The request was not applied, so the error may invite a retry.
+    questions.try_send(asked).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
+    answered.await.unwrap_or_else(|_| Err(Error::unknown("etcdserver: server stopped").into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_bytes_and_no_prefix_is_accepted() {
+        let question = Question { cluster: ClusterId(1), method: "/a/B".into(), message: Bytes::from_static(b"m") };
+        let mut out = Vec::new();
+        question.encode(&mut out);
+        assert_eq!(out, b"SINEWC\x01\x01\x04/a/B\x01m");
+        assert!(Question::is(&out));
+        assert_eq!(Question::decode(out.clone().into()), Ok(question));
+        for cut in 0..out.len() {
+            assert!(Question::decode(Bytes::copy_from_slice(&out[..cut])).is_err());
+        }
+        let answers: [(Result<Bytes, Status>, &[u8]); 2] =
+            [(Ok(Bytes::from_static(b"m")), b"\x01\x01m"), (Err(Status::not_found("no")), b"\x03\x05\x02no")];
+        for (answer, golden) in answers {
+            let mut out = Vec::new();
+            encode_answer(&answer, &mut out);
+            assert_eq!(out, golden);
+            let read = decode_answer(out.into()).expect("an answer");
+            assert_eq!(read.map_err(|status| status.code()), answer.map_err(|status| status.code()));
+        }
+        assert!(decode_answer(Bytes::from_static(b"\x02\x02no")).expect("a refusal").is_err());
+    }
+}

@@ -1,0 +1,152 @@
+//! The joining node's side of `--join`: it requests admission from any member, and then fetches its identity from that
+//! member with an ordinary join request. See docs/formats/join.md; `request::enrolment` is the member's side.
+//!
+//! Invariant: every request carries the incarnation that the node has stored, and the cluster admits an incarnation
+//! only once. So each step can be repeated after a timeout or a crash, and a single member's response is enough.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use api::sinew::v1::{AdmitRequest, AdmitResponse};
+use base::{ClusterId, ClusterVersion, NodeId};
+use prost::Message as _;
+use tonic::Code;
+use tracing::warn;
+
+use crate::config::Config;
+use crate::peer::call::{self, ADMIT, Question};
+use crate::peer::join::{self, JoinAnswer, JoinRequest, Joined};
+use crate::shared::certificates::Certificates;
+
+/// How long a cluster that is unreachable or has no leader is retried.
+const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a member may take to decide. Without a leader, it responds after its request timeout.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+
+/// Why an attempt failed.
+#[derive(Debug, PartialEq, Eq)]
+enum Failure {
+    /// Another attempt may succeed.
+    Transient(String),
+    /// The operator must act first.
+    Final(String),
+}
+
+/// Joins the cluster at the addresses of `--join`.
+///
+/// # Errors
+/// A message for the operator that says how to proceed.
+pub fn enrol(config: &Config, certificates: &Certificates, incarnation: u64) -> Result<Joined, String> {
+    let request = AdmitRequest {
+        incarnation,
+        name: config.name.clone(),
+        peer_urls: config.initial_advertise_peer_urls.clone(),
+        zone: config.zone.clone(),
+        weight: config.weight,
+        token: config.join_token.clone().unwrap_or_default(),
+        cluster_version: ClusterVersion::LATEST.0,
+    };
+    // All nodes may share one list of addresses. This node does not respond at its own address yet.
+    let urls: Vec<&String> = config.join.iter().filter(|url| !request.peer_urls.contains(url)).collect();
+    if urls.is_empty() {
+        return Err(String::from("--join names only this node itself: use the peer address of a running member"));
+    }
+    let deadline = Instant::now() + ENROLMENT_TIMEOUT;
+    let mut failures = BTreeMap::new();
+    while Instant::now() < deadline {
+        for url in &urls {
+            match attempt(certificates, url, &request) {
+                Ok(joined) => return Ok(joined),
+                Err(Failure::Final(reason)) => return Err(format!("cannot join the cluster at {url}: {reason}")),
+                Err(Failure::Transient(reason)) => {
+                    if failures.insert(url, reason.clone()).as_ref() != Some(&reason) {
+                        warn!(%url, %reason, "cannot join the cluster yet; retrying");
+                    }
+                }
+            }
+        }
+        std::thread::sleep(RETRY_BACKOFF);
+    }
+    let failures: Vec<String> = failures.iter().map(|(url, reason)| format!("{url}: {reason}")).collect();
+    Err(format!(
+        "cannot join the cluster within {ENROLMENT_TIMEOUT:?} ({}): check that --join names the peer port of a running \
+         member, not its client port, and start this node again",
+        failures.join("; ")
+    ))
+}
+
+fn attempt(certificates: &Certificates, url: &str, request: &AdmitRequest) -> Result<Joined, Failure> {
+    let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| question(request).encode(out));
+    let admitted = decision(body.map_err(Failure::Transient)?)?;
+    for notice in &admitted.notices {
+        warn!("{notice}");
+    }
+    let (incarnation, peer_urls) = (request.incarnation, request.peer_urls.clone());
+    let request = JoinRequest { incarnation, peer_urls, level: ClusterVersion::LATEST };
+    // Behind a load balancer this may reach another member, which has not applied the admission yet.
+    match join::attempt(certificates, url, &request).map_err(Failure::Transient)? {
+        JoinAnswer::Welcome(joined) if joined.node == NodeId(admitted.member_id) && joined.managed.is_some() => {
+            Ok(*joined)
+        }
+        JoinAnswer::Welcome(_) => Err(Failure::Transient(String::from("the member has not applied the admission"))),
+        JoinAnswer::Refused(reason) => Err(Failure::Transient(reason)),
+    }
+}
+
+fn question(request: &AdmitRequest) -> Question {
+    Question { cluster: ClusterId(0), method: ADMIT.to_owned(), message: request.encode_to_vec().into() }
+}
+
+/// Decodes the response to a request for admission.
+fn decision(body: bytes::Bytes) -> Result<AdmitResponse, Failure> {
+    let malformed = |error: &dyn std::fmt::Display| Failure::Transient(format!("{}: {error}", join::NOT_A_PEER));
+    match call::decode_answer(body).map_err(|error| malformed(&error))? {
+        Ok(message) => match AdmitResponse::decode(message).map_err(|error| malformed(&error))? {
+            AdmitResponse { member_id: 0, refusal, .. } => Err(Failure::Final(refusal)),
+            admitted => Ok(admitted),
+        },
+        // A release without this call rejects the missing cluster ID. No other response has this code.
+        Err(status) if status.code() == Code::FailedPrecondition => Err(Failure::Final(String::from(
+            "that member runs a release without --join: upgrade all members first, or use `sinew member add`",
+        ))),
+        Err(status) => Err(Failure::Transient(status.message().to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn golden_bytes() {
+        let request = AdmitRequest {
+            incarnation: 9,
+            name: "n".into(),
+            peer_urls: vec!["u".into()],
+            zone: "z".into(),
+            weight: 100,
+            token: "t".into(),
+            cluster_version: 3,
+        };
+        let mut out = Vec::new();
+        question(&request).encode(&mut out);
+        let golden = b"SINEWC\x01\0\x17/sinew.v1.Members/Admit\x19\
+                       \x09\x09\0\0\0\0\0\0\0\x12\x01n\x1a\x01u\x22\x01z\x28\x64\x32\x01t\x38\x03";
+        assert_eq!(out, golden);
+        let admitted = AdmitResponse { member_id: 7, refusal: String::new(), notices: vec!["hi".into()] };
+        assert_eq!(decision(Bytes::from_static(b"\x01\x06\x08\x07\x1a\x02hi")), Ok(admitted));
+    }
+
+    #[test]
+    fn only_refusals_and_older_releases_are_final() {
+        let failure = |body: &'static [u8]| decision(Bytes::from_static(body)).expect_err("not admitted");
+        assert_eq!(failure(b"\x01\x04\x12\x02no"), Failure::Final("no".into()));
+        assert_eq!(failure(b"\x03\x0e\x09no leader"), Failure::Transient("no leader".into()));
+        let older = failure(b"\x03\x09\x1fetcdserver: cluster ID mismatch");
+        assert!(matches!(&older, Failure::Final(reason) if reason.contains("upgrade all members")), "{older:?}");
+        assert!(matches!(failure(b"HTTP/1.1"), Failure::Transient(_)));
+    }
+}

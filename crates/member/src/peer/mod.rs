@@ -1,0 +1,24 @@
+//! The peer transport: framed, checksummed messages over TCP, with one connection per direction.
+//!
+//! Invariant: the node thread never waits for a peer. A message that does not fit in the peer's bounded queue is
+//! dropped, and the protocol retransmits it. Malformed input closes only the connection that it arrived on.
+
+pub mod call;
+pub(crate) mod context;
+pub mod enrolment;
+pub(crate) mod frame;
+#[cfg(test)]
+mod fuzz_tests;
+pub(crate) mod hello;
+pub(crate) mod inbox;
+pub(crate) mod introduction;
+pub mod join;
+pub(crate) mod link_meter;
+mod outgoing;
+pub mod remote;
+mod renewal;
+pub mod socket;
+mod support_window;
+pub mod survey;
+pub(crate) mod transport;
+mod vetting;

@@ -1,0 +1,112 @@
+//! Authenticates users by password, issues tokens, and changes users and roles.
+//!
+//! Invariant: a password never leaves the member that received it. Replicated values such as hashes and secrets are
+//! generated once, on that member, so that all members hold the same bytes.
+
+use std::sync::Arc;
+
+use base::{ClusterVersion, Revision};
+use bytes::Bytes;
+use mvcc::{Auth, AuthChange, Command, Identity, Secret};
+
+use super::{Authorizer, Context, NodeClient, OnLearner, Writer, reaches_version};
+use crate::access::Access;
+use crate::errors::{self, Error};
+use crate::shared::member_list::MemberList;
+use crate::state::MemberState;
+
+const SECRET_BYTES: usize = 32;
+
+/// Serves authentication, and the administration of users and roles.
+pub struct Authenticator {
+    node: Arc<NodeClient>,
+    authorizer: Arc<Authorizer>,
+    writer: Arc<Writer>,
+    access: Arc<Access>,
+    member_list: Arc<MemberList>,
+}
+
+impl Authenticator {
+    pub(super) fn new(
+        state: &MemberState,
+        node: &Arc<NodeClient>,
+        authorizer: &Arc<Authorizer>,
+        writer: &Arc<Writer>,
+    ) -> Self {
+        Self {
+            node: Arc::clone(node),
+            authorizer: Arc::clone(authorizer),
+            writer: Arc::clone(writer),
+            access: Arc::clone(&state.access),
+            member_list: Arc::clone(&state.member_list),
+        }
+    }
+
+    /// Checks the user's password and issues a token.
+    pub async fn authenticate(&self, context: &Context, user: String, password: String) -> Result<String, Error> {
+        // A learner serves this too, because its readers need a token.
+        self.node.read_point(OnLearner::Serve).await?;
+        let (_, auth) = self.access.state.get();
+        if !auth.is_enabled() {
+            return Err(errors::auth_not_enabled());
+        }
+        let passwords = &self.access.passwords;
+        // The token is bound to the state in which the password was valid.
+        let address = self.authorizer.client_address(context);
+        let (authorizer, context, name) = (Arc::clone(&self.authorizer), context.clone(), user.clone());
+        let audit = move |succeeded| authorizer.audit_authentication(&context, &name, succeeded);
+        let identity = passwords.check(&auth, user, password, address, audit).await?;
+        let auth = self.with_secret().await?;
+        self.access.sign(&auth, &identity)
+    }
+
+    /// Hashes a password for storage.
+    pub async fn hash_password(&self, password: String) -> Result<Secret, Error> {
+        self.access.passwords.hash(password).await
+    }
+
+    /// Whether authentication is enabled, and the auth revision, by a linearizable read that needs no identity.
+    pub async fn status(&self) -> Result<(bool, u64), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let (_, auth) = self.access.state.get();
+        Ok((auth.is_enabled(), auth.revision()))
+    }
+
+    /// A token that identifies the caller to another member; `None` if the caller has no identity.
+    pub async fn token_for_members(&self, context: &Context) -> Result<Option<String>, Error> {
+        let Some(identity) = self.authorizer.identity(context)? else { return Ok(None) };
+        let auth = self.with_secret().await?;
+        self.access.sign_for_members(&auth, &identity).map(Some)
+    }
+
+    /// Users and roles, after creating the secret for signing tokens if there is none.
+    async fn with_secret(&self) -> Result<Arc<Auth>, Error> {
+        let (_, auth) = self.access.state.get();
+        if auth.secret().is_some() {
+            return Ok(auth);
+        }
+        let mut secret = [0; SECRET_BYTES];
+        aws_lc_rs::rand::fill(&mut secret)
+            .map_err(|_| Error::internal("the system's random number generator failed"))?;
+        let change = AuthChange::Secret(Secret(Bytes::copy_from_slice(&secret)));
+        // If two members do this, the first one wins.
+        self.writer.write(&Context::MEMBER, &Command::Auth(change)).await?;
+        self.node.read_point(OnLearner::Reject).await?;
+        Ok(self.access.state.get().1)
+    }
+
+    /// Changes users or roles, on behalf of the caller.
+    pub async fn change(&self, context: &Context, change: AuthChange) -> Result<Revision, Error> {
+        if !reaches_version(&self.member_list, ClusterVersion::USERS).await {
+            return Err(errors::users_not_supported());
+        }
+        self.writer.write(context, &Command::Auth(change)).await.map(|(revision, _)| revision)
+    }
+
+    /// A linearizable read of users and roles, and the caller's identity.
+    pub async fn latest(&self, context: &Context) -> Result<(Arc<Auth>, Option<Identity>), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let identity = self.authorizer.identity(context)?;
+        Ok((self.access.state.get().1, identity))
+    }
+}

@@ -1,0 +1,241 @@
+//! Provides the contents of a snapshot file, from the local replicas or through [`node::remote::snapshot`], and serves
+//! the pages of other members' snapshots.
+//!
+//! Invariant: the contents include every partition. A member that cannot reach one fails instead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::limits::SNAPSHOT_CHUNK_BYTES;
+use base::{GroupId, Revision};
+use bytes::Bytes;
+use mvcc::{Joined, Reject, View};
+use node::remote::snapshot::{self, Download, Host, Pins, Rows};
+use node::remote::{Caller as _, read};
+use node::revision_oracle::WINDOW;
+use parking_lot::Mutex;
+use placement::Reach;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared, retry_moved};
+use crate::clock;
+use crate::errors::{self, Error};
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
+use crate::state::MemberState;
+use crate::store::{Layout, Parts, StoreError, Stores};
+
+/// The maximum number of attempts for a snapshot whose revision is compacted concurrently.
+const ATTEMPTS_MAX: usize = 8;
+/// How often pins are checked for their timeout.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The contents of a snapshot file.
+#[expect(missing_docs, reason = "the variants describe their fields")]
+pub enum Contents {
+    /// The arguments of [`node::backup::Backup::new`], and the permit to read them.
+    Local { cluster: Box<dyn View>, partitions: Option<Joined>, permit: OwnedSemaphorePermit },
+    /// Some partitions are remote.
+    Remote(RemoteBackup),
+}
+
+/// A snapshot that is merged from the pages of holders.
+pub struct RemoteBackup {
+    host: BackupHost,
+    download: Download,
+    permit: OwnedSemaphorePermit,
+}
+
+/// The views that this member has pinned as a holder.
+#[derive(Default)]
+pub(super) struct PinnedViews(Mutex<Expiring>);
+
+#[derive(Default)]
+struct Expiring {
+    pins: Pins,
+    /// Whether a task expires the pins. It runs only while there are any.
+    has_task: bool,
+}
+
+/// Opens snapshots for clients, and serves pages to other members.
+pub struct Backups {
+    node: Arc<NodeClient>,
+    remote: Arc<Remote>,
+    blocking: Arc<BlockingReads>,
+    pinned_views: Arc<PinnedViews>,
+    stores: Arc<Stores>,
+    node_status: Arc<NodeStatus>,
+    quota: Arc<StorageQuota>,
+}
+
+/// The host of one snapshot, or of one call.
+struct BackupHost {
+    member: Arc<Backups>,
+    on_learner: OnLearner,
+}
+
+impl Backups {
+    pub(super) fn new(state: &MemberState, shared: &Shared, node: &Arc<NodeClient>, remote: &Arc<Remote>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            remote: Arc::clone(remote),
+            blocking: Arc::clone(&shared.blocking),
+            pinned_views: Arc::clone(&shared.pinned_views),
+            stores: Arc::clone(&state.stores),
+            node_status: Arc::clone(&state.node_status),
+            quota: Arc::clone(&state.quota),
+        }
+    }
+
+    /// Opens a snapshot. With several partitions and a leader, it has everything that was acknowledged before the call.
+    /// Otherwise it has the local state.
+    pub async fn open(self: &Arc<Self>) -> Result<Contents, Error> {
+        retry_moved(&self.stores, || self.open_once()).await
+    }
+
+    async fn open_once(self: &Arc<Self>) -> Result<Contents, Error> {
+        // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
+        let saves_own = self.quota.is_corrupt() && self.stores.holds_all();
+        let is_remote = || self.has_leader() && self.has_remote_partitions();
+        if saves_own || !is_remote() {
+            match self.open_local().await {
+                // A replica has left this member in the meantime.
+                Err(_) if !self.stores.holds_all() && is_remote() => {}
+                contents => return contents,
+            }
+        }
+        // Not a permit for a large read: the pages of the local replicas need those.
+        let permit = self.blocking.merge_permit().await?;
+        let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Reject };
+        let download = Download::open(&host, clock::random(), &self.stores.partitioning(), WINDOW).await?;
+        Ok(Contents::Remote(RemoteBackup { host, download, permit }))
+    }
+
+    async fn open_local(&self) -> Result<Contents, Error> {
+        let permit = self.blocking.read_permit().await?;
+        let (cluster, partitions) = match self.stores.layout() {
+            // A store that is only sealed has all its keys, so a member without a leader can save them too.
+            Layout::Single => match self.stores.cluster() {
+                cluster if mvcc::state(&*cluster)?.is_retired() => return Err(Reject::Moved.into()),
+                cluster => (cluster, None),
+            },
+            Layout::Partitioned(_) => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions)))?,
+        };
+        Ok(Contents::Local { cluster, partitions, permit })
+    }
+
+    /// Serves a call of another member. A learner is a holder like any other.
+    pub(super) async fn serve(self: &Arc<Self>, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error> {
+        let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Serve };
+        Ok(snapshot::serve(&host, partitions, body).await?)
+    }
+
+    /// The local replicas of all partitions at one revision.
+    async fn parts(&self) -> Result<Parts, Error> {
+        if !self.stores.holds_all() {
+            return Err(Error::unavailable(
+                "sinew: cannot save a snapshot: this member has no leader, and holds only some of the partitions; use \
+                 a member that has a leader, or restart members until a majority is running",
+            ));
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            if !self.has_leader() {
+                return Ok(self.stores.salvaged()?);
+            }
+            let epoch = self.stores.epoch();
+            let revision = self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
+            // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
+            self.node.read_point(OnLearner::Reject).await?;
+            match self.stores.parts_at(revision) {
+                _ if self.stores.epoch() != epoch => return Err(Reject::Moved.into()),
+                Err(StoreError::Compacted) => {}
+                parts => return Ok(parts?),
+            }
+        }
+        Err(errors::overloaded())
+    }
+
+    fn has_leader(&self) -> bool {
+        self.node_status.look(|status| status.leader.is_some())
+    }
+
+    fn has_remote_partitions(&self) -> bool {
+        let partitions = self.stores.groups(Reach::All);
+        self.remote.is_enabled() && self.remote.locator(|locator| partitions.iter().any(|id| locator.is_remote(*id)))
+    }
+}
+
+impl RemoteBackup {
+    /// See [`Download::next`].
+    pub async fn next(self) -> Result<Option<(Rows, Self)>, Error> {
+        let Self { host, download, permit } = self;
+        match download.next(&host).await {
+            Err(read::Error::Rejected(Reject::Compacted)) => Err(Error::unavailable(
+                "sinew: the snapshot was interrupted on a member that holds some of its partitions, and its revision \
+                 has since been compacted; restart the download",
+            )),
+            Err(read::Error::Rejected(Reject::Moved)) => Err(errors::split_timed_out()),
+            next => Ok(next?.map(|(rows, download)| (rows, Self { host, download, permit }))),
+        }
+    }
+}
+
+impl PinnedViews {
+    fn with<T>(self: &Arc<Self>, with: impl FnOnce(&mut Pins) -> T) -> T {
+        let mut state = self.0.lock();
+        let result = with(&mut state.pins);
+        if !state.pins.is_empty() && !std::mem::replace(&mut state.has_task, true) {
+            tokio::spawn(Arc::clone(self).expire());
+        }
+        result
+    }
+
+    async fn expire(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            let mut state = self.0.lock();
+            state.pins.expire(clock::now());
+            if state.pins.is_empty() {
+                state.has_task = false;
+                return;
+            }
+        }
+    }
+}
+
+impl Host for BackupHost {
+    type Error = Error;
+    type Caller = Remote;
+
+    fn caller(&self) -> &Remote {
+        &self.member.remote
+    }
+
+    fn has_leader(&self) -> bool {
+        self.member.has_leader()
+    }
+
+    fn page_bytes(&self) -> usize {
+        SNAPSHOT_CHUNK_BYTES
+    }
+
+    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Error> {
+        Ok(self.member.stores.view(group)?)
+    }
+
+    fn pins<T>(&self, with: impl FnOnce(&mut Pins) -> T) -> T {
+        self.member.pinned_views.with(with)
+    }
+
+    async fn catch_up(&self) -> Result<(), Error> {
+        self.member.node.read_point(self.on_learner).await
+    }
+
+    async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
+        self.member.node.read_barrier(partitions, self.on_learner).await
+    }
+
+    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        self.member.blocking.run(read).await
+    }
+}

@@ -1,0 +1,73 @@
+//! The context of one request: its sender, and the options in its metadata. See `docs/consistency.md` and
+//! `docs/transactions.md`.
+//!
+//! ```text
+//! sinew-consistency: strong | bounded=AGE | session=REVISION | snapshot | eventual     reads
+//! sinew-ack: majority | all                                                            writes
+//! sinew-commit: parallel | two-phase | three-phase                                     writes
+//! ```
+//!
+//! Reads ignore the write options and writes ignore the read option, so a client may send them with every call.
+
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use base::{Ack, Consistency};
+use tonic::metadata::MetadataMap;
+use txn::CommitProtocol;
+
+use crate::access::caller::Caller;
+use crate::errors::Error;
+
+/// The sender and the options of a request.
+#[derive(Clone)]
+pub struct Context {
+    pub(super) sender: Sender,
+    /// Without a level, etcd's field `serializable` decides.
+    pub(super) consistency: Option<Consistency>,
+    pub(super) ack: Ack,
+    /// Overrides the member's `--commit-protocol`.
+    pub(super) commit_protocol: Option<CommitProtocol>,
+}
+
+/// On whose behalf a request runs.
+#[derive(Clone)]
+pub(super) enum Sender {
+    /// This member, as in background tasks, or another member that has authorized the request.
+    Member,
+    /// A client whose request arrived while authentication and auditing were both disabled.
+    Anonymous,
+    Client(Arc<Caller>),
+}
+
+impl Context {
+    /// The context of the member's own requests, which need no permission.
+    pub const MEMBER: Self = Self::of(Sender::Member);
+
+    pub(super) const fn of(sender: Sender) -> Self {
+        Self { sender, consistency: None, ack: Ack::Majority, commit_protocol: None }
+    }
+
+    /// Adds the read options in `metadata`.
+    pub fn for_read(self, metadata: &MetadataMap) -> Result<Self, Error> {
+        Ok(Self { consistency: parse_option(metadata, Consistency::METADATA)?, ..self })
+    }
+
+    /// Adds the write options in `metadata`.
+    pub fn for_write(self, metadata: &MetadataMap) -> Result<Self, Error> {
+        let ack = parse_option(metadata, Ack::METADATA)?.unwrap_or(self.ack);
+        Ok(Self { ack, commit_protocol: parse_option(metadata, "sinew-commit")?, ..self })
+    }
+}
+
+/// Parses the value of a key. Two different values are rejected: either could guarantee less than the client relies on.
+pub fn parse_option<T: FromStr<Err: Display>>(metadata: &MetadataMap, key: &'static str) -> Result<Option<T>, Error> {
+    let invalid = |reason: &dyn Display| Error::invalid(format!("sinew: {key}: {reason}"));
+    let mut values = metadata.get_all(key).into_iter();
+    let Some(first) = values.next() else { return Ok(None) };
+    if values.any(|other| other != first) {
+        return Err(invalid(&"it has two different values; send one"));
+    }
+    String::from_utf8_lossy(first.as_encoded_bytes()).parse().map(Some).map_err(|error| invalid(&error))
+}

@@ -1,0 +1,258 @@
+//! Connects [`node::remote::feed`], which the simulator runs too, to the node, the stores and the hubs.
+//!
+//! Invariant: a member serves the feed calls of others whether or not its own feed is enabled. Its calls to its own
+//! replicas take the same path, without a connection.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{GroupId, Instant, NodeId, Revision};
+use bytes::Bytes;
+use mvcc::{EventBudget, EventQuery, View};
+use node::remote::feed::{self, Feed, Fetched, Host, Next, POLL_TIMEOUT, Page, Poll, Replicas};
+use node::remote::{Call, CallFailure, Caller, HolderError, Locator, Reply};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::{debug, warn};
+use watch_hub::PageRead;
+
+use super::{BlockingReads, NodeClient, OnLearner, Remote};
+use crate::access::Access;
+use crate::clock;
+use crate::errors::Error;
+use crate::shared::feed::SharedFeed;
+use crate::shared::key_waits::KeyWaits;
+use crate::shared::node_status::NodeStatus;
+use crate::state::MemberState;
+use crate::store::Stores;
+use crate::watch::Publisher;
+
+/// The minimum time between two warnings about failed fetches.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Fetches changes and history from holders, and serves such calls.
+pub struct Feeds {
+    me: NodeId,
+    feed: Arc<SharedFeed>,
+    remote: Arc<Remote>,
+    node: Arc<NodeClient>,
+    blocking: Arc<BlockingReads>,
+    stores: Arc<Stores>,
+    node_status: Arc<NodeStatus>,
+    access: Arc<Access>,
+    publisher: Arc<Publisher>,
+    key_waits: Arc<KeyWaits>,
+}
+
+/// The host of the calls that the member makes.
+#[derive(Clone)]
+struct FeedHost {
+    member: Arc<Feeds>,
+}
+
+impl Feeds {
+    pub(super) fn new(
+        state: &MemberState,
+        node: &Arc<NodeClient>,
+        remote: &Arc<Remote>,
+        blocking: &Arc<BlockingReads>,
+    ) -> Self {
+        Self {
+            me: state.member_list.me().id,
+            feed: Arc::clone(&state.feed),
+            remote: Arc::clone(remote),
+            node: Arc::clone(node),
+            blocking: Arc::clone(blocking),
+            stores: Arc::clone(&state.stores),
+            node_status: Arc::clone(&state.node_status),
+            access: Arc::clone(&state.access),
+            publisher: Arc::clone(&state.publisher),
+            key_waits: Arc::clone(&state.key_waits),
+        }
+    }
+
+    /// Sends the fetches of the member's feed, from when it starts until `stop` changes. One client thread runs this.
+    pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
+        tokio::select! {
+            () = self.feed.started() => self.key_waits.join_feed(&self.feed),
+            _ = stop.changed() => return,
+        }
+        let mut moved = self.stores.held_changed();
+        let (mut fetches, mut next_warning, mut epoch) = (JoinSet::new(), Instant::default(), 0);
+        loop {
+            let now = clock::now();
+            let (planned, deadline, followed) = self.feed.with(|feed| {
+                let planned = self.remote.locator(|locator| feed.plan(locator, now));
+                (planned, feed.deadline(), self.stores.epoch())
+            });
+            if std::mem::replace(&mut epoch, followed) != followed {
+                // See `Feed::switch`.
+                self.key_waits.anything();
+            }
+            for fetch in planned {
+                let host = self.host();
+                fetches.spawn(async move { feed::fetch(&host, fetch).await });
+            }
+            self.feed.advanced.notify_waiters();
+            let backoff = deadline.map(|deadline| deadline.since(now));
+            tokio::select! {
+                () = self.feed.changed.notified() => {}
+                Ok(()) = moved.changed() => {}
+                () = tokio::time::sleep(backoff.unwrap_or_default()), if backoff.is_some() => {}
+                Some(fetched) = fetches.join_next() => {
+                    let fetched = fetched.expect("a fetch task fails only if the node stops");
+                    if let Some((holder, error)) = fetched.unexpected_error().filter(|_| now >= next_warning) {
+                        warn!(%holder, ?error, "cannot fetch changes for watches");
+                        next_warning = now + WARNING_INTERVAL;
+                    }
+                    self.publish(fetched);
+                }
+                _ = stop.changed() => return,
+            }
+        }
+    }
+
+    /// Reads a page of history that ends at `until` at the latest, which the revision oracle must have reached. Waits
+    /// for as long as one of the partitions is unavailable or sealed, and fails if one has been split.
+    pub(crate) async fn history(
+        self: &Arc<Self>,
+        partitions: &[GroupId],
+        query: &EventQuery,
+        until: Revision,
+        budget: EventBudget,
+    ) -> Result<Page, Error> {
+        Ok(feed::history(&self.host(), partitions, query, until, budget).await?)
+    }
+
+    /// Reads a page of history for a watch; see [`feed::page`].
+    pub async fn page(self: &Arc<Self>, read: &PageRead) -> Result<Page, Error> {
+        Ok(feed::page(&self.host(), read).await?)
+    }
+
+    /// Serves a feed call of a member, which may be this one.
+    pub(super) async fn serve(
+        self: &Arc<Self>,
+        from: NodeId,
+        partitions: &[GroupId],
+        body: Bytes,
+    ) -> Result<Bytes, HolderError> {
+        let deadline = tokio::time::Instant::now() + POLL_TIMEOUT;
+        let mut poll = Poll::start(&**self, from, partitions, body)?;
+        self.publisher.polls_changed.notify_waiters();
+        loop {
+            let (applied, changed) = (self.stores.advanced.notified(), self.publisher.polls_changed.notified());
+            let next = poll.next(&**self);
+            if next == Next::Respond || tokio::time::Instant::now() >= deadline {
+                return poll.finish(&**self);
+            }
+            for partition in poll.take_barriers(&**self) {
+                tokio::spawn(Arc::clone(self).pass_barrier(partition));
+            }
+            if next == Next::Read {
+                let member = Arc::clone(self);
+                poll = self.blocking.read_history(move || poll.read(&*member).map(|()| poll)).await??;
+                continue;
+            }
+            tokio::select! {
+                () = applied => {}
+                () = changed => {}
+                () = tokio::time::sleep_until(deadline) => {}
+            }
+        }
+    }
+
+    async fn pass_barrier(self: Arc<Self>, partition: GroupId) {
+        // After a failure the call times out, and its caller tries another holder.
+        if let Err(error) = self.node.read_barrier(vec![partition], OnLearner::Serve).await {
+            debug!(%partition, %error, "cannot settle a partition for watches");
+        }
+        self.holder(|holder| holder.barrier_ended(partition));
+        self.publisher.polls_changed.notify_waiters();
+    }
+
+    /// Passes the result of a fetch to the hubs and to the requests that wait for a key.
+    fn publish(&self, fetched: Fetched) {
+        let steps = self.feed.with(|feed| {
+            let steps: Vec<_> = feed.receive(fetched).into_iter().map(Arc::new).collect();
+            steps.iter().for_each(|step| self.publisher.publish_step(step));
+            steps
+        });
+        if steps.iter().any(|step| step.changes.is_none()) {
+            self.key_waits.anything();
+        } else if self.key_waits.any() {
+            for change in steps.iter().flat_map(|step| step.changes.iter().flatten()) {
+                self.key_waits.changed(std::slice::from_ref(&**change));
+            }
+        }
+    }
+
+    fn host(self: &Arc<Self>) -> FeedHost {
+        FeedHost { member: Arc::clone(self) }
+    }
+}
+
+impl Replicas for Feeds {
+    fn holder<T>(&self, with: impl FnOnce(&mut feed::Holder) -> T) -> T {
+        with(&mut self.publisher.holder.lock())
+    }
+
+    fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
+        self.stores.watched(partition).ok()
+    }
+
+    fn complete_to(&self, partition: GroupId) -> Revision {
+        self.stores.freshness(|freshness| freshness.complete_to(&[partition]))
+    }
+
+    fn leaderless(&self) -> BTreeSet<GroupId> {
+        self.node_status.leaders().into_iter().filter(|(_, leader)| leader.is_none()).map(|(group, _)| group).collect()
+    }
+
+    fn newest_rule(&self) -> u32 {
+        self.stores.newest_rule()
+    }
+
+    fn checks_permissions(&self) -> bool {
+        self.access.state.is_enabled()
+    }
+}
+
+impl Caller for FeedHost {
+    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
+        self.member.remote.locator(with)
+    }
+
+    fn now(&self) -> Instant {
+        self.member.remote.now()
+    }
+
+    fn retry_timeout(&self) -> Duration {
+        self.member.remote.retry_timeout()
+    }
+
+    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
+        if to != self.member.me {
+            return self.member.remote.send(to, call).await;
+        }
+        Ok(Reply { leaders: Vec::new(), result: self.member.serve(to, &call.partitions, call.body.clone()).await })
+    }
+
+    fn pause(&self, duration: Duration) -> impl Future<Output = ()> {
+        self.member.remote.pause(duration)
+    }
+}
+
+impl Host for FeedHost {
+    fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
+        self.member.feed.with(with)
+    }
+
+    fn checks_permissions(&self) -> bool {
+        self.member.checks_permissions()
+    }
+
+    async fn catch_up(&self) -> bool {
+        self.member.node.read_point(OnLearner::Serve).await.is_ok()
+    }
+}

@@ -1,0 +1,59 @@
+//! The steps of an import into a standby, and its status.
+//!
+//! Invariant: a step continues if its client disconnects, so that partitions are not left ahead of the cursor.
+
+use std::sync::Arc;
+
+use base::Revision;
+use mvcc::{Command, Import, ImportCursor, OutcomeResult, Reject, View};
+use placement::Reach;
+
+use super::{Context, NodeClient, OnLearner, Writer, run_to_completion};
+use crate::errors::{self, Error};
+use crate::state::MemberState;
+use crate::store::{Layout, Stores};
+
+/// Serves the requests of an importer.
+pub struct Importer {
+    node: Arc<NodeClient>,
+    writer: Arc<Writer>,
+    stores: Arc<Stores>,
+}
+
+impl Importer {
+    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, writer: &Arc<Writer>) -> Self {
+        Self { node: Arc::clone(node), writer: Arc::clone(writer), stores: Arc::clone(&state.stores) }
+    }
+
+    /// A view of group 0, which has the state of the import.
+    pub async fn view(&self, serializable: bool) -> Result<Box<dyn View>, Error> {
+        if !serializable {
+            self.node.read_point(OnLearner::Reject).await?;
+        }
+        Ok(self.stores.cluster())
+    }
+
+    /// Executes a step, and returns the cursor after it.
+    pub async fn execute(&self, context: Context, step: Import) -> Result<ImportCursor, Error> {
+        if !self.stores.is_importing() {
+            // A new member of a standby may not have received group 0 yet.
+            self.node.read_point(OnLearner::Reject).await?;
+        }
+        // The step must not reach the log of another cluster, whose members may be of a release that cannot decode it.
+        if !self.stores.is_importing() {
+            return Err(Reject::NotImporting.into());
+        }
+        let (writer, command) = (Arc::clone(&self.writer), Command::Import(Box::new(step)));
+        let written = run_to_completion(async move { writer.write(&context, &command).await }).await?;
+        let (_, OutcomeResult::Import(cursor)) = written else { return Err(errors::mismatched_response()) };
+        self.acknowledge(cursor.revision);
+        Ok(cursor)
+    }
+
+    /// Makes reads at every consistency level through this member include the cursor, as they do a write.
+    fn acknowledge(&self, cursor: Revision) {
+        if let Layout::Partitioned(routing) = self.stores.layout() {
+            self.stores.acknowledged(&routing.groups(Reach::All), cursor);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Transactions and fenced operations. A transaction is served as a write or as a read, depending on its operations.
+
+use std::sync::Arc;
+
+use base::Revision;
+use mvcc::{Command, Limits, Op, OpResult, OutcomeResult, Txn, TxnResult};
+
+use super::{Context, Fences, Reader, Writer};
+use crate::config::Config;
+use crate::errors::{self, Error};
+
+/// Passes each transaction to the reader or to the writer.
+pub struct Kv {
+    limits: Limits,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+}
+
+impl Kv {
+    pub(super) fn new(config: &Config, reader: &Arc<Reader>, writer: &Arc<Writer>) -> Self {
+        Self {
+            limits: Limits { txn_ops_max: config.max_txn_ops },
+            reader: Arc::clone(reader),
+            writer: Arc::clone(writer),
+        }
+    }
+
+    /// Runs a transaction: through the log if it may write, otherwise as a read.
+    pub async fn txn(&self, context: &Context, txn: Txn) -> Result<(Revision, TxnResult), Error> {
+        if txn.is_read_only() {
+            txn.validate(&self.limits)?;
+            self.reader.txn(context, txn).await
+        } else {
+            txn_result(self.writer.write(context, &Command::Txn(txn)).await?)
+        }
+    }
+
+    /// Runs a transaction only if all `fences` hold, and returns the result of that transaction alone.
+    pub async fn fenced_txn(
+        &self,
+        context: &Context,
+        txn: Txn,
+        fences: &Fences,
+    ) -> Result<(Revision, TxnResult), Error> {
+        // The enclosing transaction must not count against the client's limits.
+        txn.validate(&self.limits)?;
+        let guarded = fences.guard(Op::Txn(txn));
+        guarded.validate(&Limits { txn_ops_max: usize::MAX })?;
+        let (revision, result) = if guarded.is_read_only() {
+            self.reader.txn(context, guarded).await?
+        } else {
+            txn_result(self.writer.write_validated(context, &Command::Txn(guarded)).await?)?
+        };
+        if !result.succeeded {
+            return Err(fences.lost());
+        }
+        match only_result(result)? {
+            OpResult::Txn(result) => Ok((revision, result)),
+            _ => Err(errors::mismatched_response()),
+        }
+    }
+
+    /// Runs a put or a delete only if all `fences` hold.
+    pub async fn fenced(&self, context: &Context, op: Op, fences: &Fences) -> Result<(Revision, OpResult), Error> {
+        let (revision, result) = self.fenced_txn(context, Txn { success: vec![op], ..Txn::default() }, fences).await?;
+        Ok((revision, only_result(result)?))
+    }
+}
+
+fn txn_result(outcome: (Revision, OutcomeResult)) -> Result<(Revision, TxnResult), Error> {
+    match outcome {
+        (revision, OutcomeResult::Txn(result)) => Ok((revision, result)),
+        _ => Err(errors::mismatched_response()),
+    }
+}
+
+/// The result of a transaction's only operation.
+fn only_result(mut result: TxnResult) -> Result<OpResult, Error> {
+    result.responses.pop().map(|response| response.result).ok_or_else(errors::mismatched_response)
+}

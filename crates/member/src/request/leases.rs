@@ -1,0 +1,153 @@
+//! Grants, renews, revokes and inspects leases.
+
+use std::sync::Arc;
+
+use base::limits::ANSWER_BYTES_MAX;
+use base::{LeaseId, Revision};
+use bytes::Bytes;
+use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
+use node::procedure::AttachedKeys;
+use node::{LeaseAsk, LeaseTimes};
+
+use super::lease_ids::LeaseIds;
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Shared, Writer, retry_moved};
+use crate::config::Config;
+use crate::errors::{self, Error};
+use crate::metrics::Metrics;
+use crate::state::MemberState;
+use crate::store::{Layout, ReadView, Stores};
+
+/// The maximum number of generated ids to try for a grant that specifies none.
+const ID_ATTEMPTS_MAX: usize = 8;
+
+/// Serves lease requests.
+pub struct Leases {
+    ids: Arc<LeaseIds>,
+    ttl_min_s: i64,
+    node: Arc<NodeClient>,
+    partitioned: Arc<Partitioned>,
+    authorizer: Arc<Authorizer>,
+    writer: Arc<Writer>,
+    blocking: Arc<BlockingReads>,
+    stores: Arc<Stores>,
+    metrics: Arc<Metrics>,
+}
+
+impl Leases {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        shared: &Shared,
+        node: &Arc<NodeClient>,
+        partitioned: &Arc<Partitioned>,
+        authorizer: &Arc<Authorizer>,
+        writer: &Arc<Writer>,
+    ) -> Self {
+        Self {
+            ids: Arc::clone(&shared.lease_ids),
+            ttl_min_s: node::lease_ttl_min_s(config.election_timeout),
+            node: Arc::clone(node),
+            partitioned: Arc::clone(partitioned),
+            authorizer: Arc::clone(authorizer),
+            writer: Arc::clone(writer),
+            blocking: Arc::clone(&shared.blocking),
+            stores: Arc::clone(&state.stores),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    /// Generates a lease id.
+    pub fn next_id(&self) -> LeaseId {
+        self.ids.next()
+    }
+
+    /// The time to live that is granted for a requested one.
+    pub fn granted_ttl_s(&self, requested_s: i64) -> i64 {
+        requested_s.max(self.ttl_min_s)
+    }
+
+    /// Grants a lease. With id 0, the server chooses the id.
+    pub async fn grant(&self, context: &Context, id: LeaseId, ttl_s: i64) -> Result<(Revision, LeaseGrant), Error> {
+        let ttl_s = self.granted_ttl_s(ttl_s);
+        for _ in 0..ID_ATTEMPTS_MAX {
+            let grant = LeaseGrant { id: if id.0 == 0 { self.next_id() } else { id }, ttl_s };
+            match self.writer.write(context, &Command::LeaseGrant(grant)).await {
+                Ok((revision, OutcomeResult::LeaseGrant(granted))) => {
+                    self.metrics.leases_granted.add(1);
+                    return Ok((revision, LeaseGrant { id: granted.id, ttl_s: granted.ttl_s }));
+                }
+                Ok(_) => return Err(errors::mismatched_response()),
+                Err(Error::Rejected(Reject::LeaseExists)) if id.0 == 0 => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Error::internal("no free lease id was found"))
+    }
+
+    /// Revokes a lease, and deletes its keys.
+    pub async fn revoke(&self, context: &Context, id: LeaseId) -> Result<Revision, Error> {
+        let (revision, _) = self.writer.write(context, &Command::LeaseRevoke(LeaseRevoke { id })).await?;
+        self.metrics.leases_revoked.add(1);
+        Ok(revision)
+    }
+
+    /// Renews a lease at the leader; `None` if there is no such lease.
+    pub async fn renew(&self, context: &Context, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+        // A renewal keeps the lease's keys alive, so it counts as a write to them.
+        let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Write, id)]).await?;
+        let times = self.node.lease_times(id, LeaseAsk::KeepAlive).await?;
+        self.authorizer.confirm_leases(context, &verdict).await?;
+        Ok(times)
+    }
+
+    /// Reads the remaining time of a lease at the leader. As in etcd, this needs no permission.
+    pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+        self.node.lease_times(id, LeaseAsk::TimeToLive).await
+    }
+
+    /// The keys attached to a lease, if it exists, and the revision at which they were read.
+    pub async fn attached(&self, context: &Context, id: LeaseId) -> Result<(Revision, Option<Vec<Bytes>>), Error> {
+        let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Read, id)]).await?;
+        let read = || async move {
+            match self.stores.layout() {
+                Layout::Single => self.attached_in_group_zero(id).await,
+                Layout::Partitioned(_) => self.partitioned.attached_keys(id).await,
+            }
+        };
+        let (revision, keys) = retry_moved(&self.stores, read).await?;
+        self.authorizer.confirm_leases(context, &verdict).await?;
+        let keys = match keys {
+            AttachedKeys::Found(keys) => keys,
+            AttachedKeys::TooLarge => return Err(errors::response_too_large()),
+            AttachedKeys::NoLease => return Ok((revision, None)),
+        };
+        // The verdict was based on another view, in which the lease may have had other keys.
+        let need = |key: &Bytes| Need::Keys(Right::Read, Span::Key(key.clone()));
+        self.authorizer.check(context, &keys.iter().map(need).collect::<Vec<_>>())?;
+        Ok((revision, Some(keys)))
+    }
+
+    async fn attached_in_group_zero(&self, id: LeaseId) -> Result<(Revision, AttachedKeys), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        let read = move |view: &dyn View| -> Result<_, Error> {
+            let keys = match mvcc::lease(view, id)? {
+                Some(_) => {
+                    mvcc::attached(view, id, ANSWER_BYTES_MAX)?.map_or(AttachedKeys::TooLarge, AttachedKeys::Found)
+                }
+                None => AttachedKeys::NoLease,
+            };
+            Ok((mvcc::state(view)?.revision, keys))
+        };
+        self.blocking.read(ReadView::Meta, read).await?
+    }
+
+    /// Lists all leases. As in etcd, this reads the local state without contacting the leader.
+    pub async fn list(&self, context: &Context) -> Result<(Revision, Vec<Lease>), Error> {
+        let verdict = self.authorizer.allow(context, || vec![Need::User, Need::AllAttached(Right::Read)]).await?;
+        // There may be millions, so this is a large read.
+        let leases = self.blocking.read(ReadView::Meta, mvcc::leases).await??;
+        let revision = self.stores.revision()?;
+        self.authorizer.confirm_leases(context, &verdict).await?;
+        Ok((revision, leases))
+    }
+}

@@ -1,0 +1,243 @@
+//! The request path: from a decoded request to its result, independent of the wire protocol.
+//!
+//! Each type has one responsibility, and uses only types further down in this table. [`RequestPath`] wires them
+//! together for one client thread. Everything specific to one request is passed in its [`Context`].
+//!
+//! | type | responsibility |
+//! |---|---|
+//! | [`Holder`] | the remote calls of other members, served from the local replicas |
+//! | [`Kv`] | transactions, which may read or write, and fenced operations |
+//! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
+//! | [`Importer`] | the steps of an import into a standby |
+//! | [`Enrolment`] | the admission of nodes that start with `--join` |
+//! | [`TopologyEditor`] | an operator's changes of the topology, and the reports that they depend on |
+//! | [`Writer`] | a write, from validation to acknowledgement |
+//! | [`Reader`] | a read, from validation to its result |
+//! | [`Acks`] | confirmation of a write by all members |
+//! | [`Authorizer`] | permission checks and the audit log |
+//! | [`Partitioned`] | requests that take several steps in a partitioned cluster |
+//! | [`SplitHost`] | the steps of a split, for this member's copiers and for those of others |
+//! | [`Backups`] | the contents of a snapshot file, as the serving member and as a holder |
+//! | [`Inspection`] | hashes, samples and revision counts of the whole store, likewise |
+//! | [`Views`] | a view of the state that is as recent as a read requires |
+//! | [`Feeds`] | changes and history for watches of remote partitions, likewise |
+//! | [`RemoteReads`] | reads of remote partitions, as the serving member and as a holder |
+//! | [`BlockingReads`] | large reads and large responses, a few at a time |
+//! | [`Remote`] | calls to the holders of remote partitions |
+//! | [`NodeClient`], [`Peers`] | typed calls to the local node; calls to other members |
+
+mod accesses;
+mod ack;
+mod admission;
+mod authenticator;
+mod authorizer;
+mod backups;
+mod context;
+mod enrolment;
+mod feeds;
+mod fence;
+mod holder;
+mod import;
+mod insight;
+mod inspection;
+mod kv;
+mod lease_ids;
+mod leases;
+mod managed_members;
+mod members;
+mod moved;
+mod node_client;
+mod other_member;
+mod partitioned;
+mod read;
+mod read_limits;
+mod remote;
+mod remote_read;
+mod split;
+mod topology;
+mod views;
+mod write;
+mod write_authorizer;
+mod write_limits;
+
+pub use accesses::of_command as accesses_of;
+pub use accesses::{AccessKind, KeyAccess};
+pub use ack::{Acks, CATCH_UP};
+pub use authenticator::Authenticator;
+pub use authorizer::Authorizer;
+pub use backups::{Backups, Contents, RemoteBackup};
+pub use context::{Context, parse_option};
+pub use enrolment::Enrolment;
+pub use feeds::Feeds;
+pub use fence::Fences;
+pub(crate) use holder::Holder;
+pub use import::Importer;
+pub use insight::{Insight, Inspector, Size, Stored};
+pub use inspection::Inspection;
+pub use kv::Kv;
+pub use leases::Leases;
+pub use members::Members;
+pub(crate) use moved::retry_moved;
+pub use node_client::{NodeClient, OnLearner};
+pub use other_member::{FORWARDED, OtherMember, Peers};
+pub use partitioned::Partitioned;
+pub use read::{Cursor, Reader};
+pub use read_limits::{BlockingReads, ReadPermits, ResponsePermit};
+pub(crate) use remote::Remote;
+pub(crate) use remote_read::RemoteReads;
+pub(crate) use split::SplitHost;
+pub use topology::{Proposal, REPORT, Reports, TopologyEditor, fetch_report, own_report};
+pub(crate) use views::Views;
+pub use write::Writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::ClusterVersion;
+use node::remote::read::Confirmations;
+use parking_lot::Mutex;
+
+use crate::clock::random;
+use crate::config::Config;
+use crate::errors::{self, Error};
+use crate::peer::remote::Connections;
+use crate::shared::call_timing;
+use crate::shared::mailbox::Mailbox;
+use crate::shared::member_list::MemberList;
+use crate::state::MemberState;
+use ack::AckLinks;
+use admission::Admission;
+use backups::PinnedViews;
+use insight::LastStored;
+use lease_ids::LeaseIds;
+
+/// How long a newly started cluster may take to agree on its version. It is below the default command timeout, so that
+/// the user sees the reason for a refusal.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(4);
+const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The parts of the request path that exist once per member, and that all client threads share.
+pub struct Shared {
+    admission: Arc<Admission>,
+    blocking: Arc<BlockingReads>,
+    confirmations: Arc<Mutex<Confirmations>>,
+    lease_ids: Arc<LeaseIds>,
+    last_stored: Arc<LastStored>,
+    ack_links: Arc<AckLinks>,
+    connections: Arc<Connections>,
+    pinned_views: Arc<PinnedViews>,
+}
+
+impl Shared {
+    /// Creates the parts of the request path that all client threads share.
+    pub fn new(state: &MemberState, connections: &Arc<Connections>) -> Self {
+        Self {
+            admission: Arc::default(),
+            blocking: Arc::new(BlockingReads::new(state)),
+            confirmations: Arc::default(),
+            lease_ids: Arc::new(LeaseIds::new(random())),
+            last_stored: Arc::default(),
+            ack_links: Arc::default(),
+            connections: Arc::clone(connections),
+            pinned_views: Arc::default(),
+        }
+    }
+}
+
+/// The request path of one client thread. Each service takes the parts that it uses when it is constructed.
+#[expect(missing_docs, reason = "each field is a handle, which its type describes")]
+pub struct RequestPath {
+    pub node: Arc<NodeClient>,
+    pub authorizer: Arc<Authorizer>,
+    pub authenticator: Arc<Authenticator>,
+    pub blocking: Arc<BlockingReads>,
+    pub reader: Arc<Reader>,
+    pub writer: Arc<Writer>,
+    pub kv: Arc<Kv>,
+    pub leases: Arc<Leases>,
+    pub members: Arc<Members>,
+    pub importer: Arc<Importer>,
+    pub enrolment: Arc<Enrolment>,
+    pub topology_editor: Arc<TopologyEditor>,
+    pub acks: Arc<Acks>,
+    pub peers: Arc<Peers>,
+    pub inspector: Arc<Inspector>,
+    pub partitioned: Arc<Partitioned>,
+    pub backups: Arc<Backups>,
+    pub inspection: Arc<Inspection>,
+    pub feeds: Arc<Feeds>,
+    pub(crate) split: Arc<SplitHost>,
+    pub holder: Arc<Holder>,
+}
+
+impl RequestPath {
+    /// Creates the request path of the client thread that owns `mailbox`.
+    pub fn new(config: &Config, state: &MemberState, shared: &Shared, mailbox: &Arc<Mailbox>) -> Self {
+        let heat = state.hot_prefixes.for_thread();
+        let blocking = Arc::clone(&shared.blocking);
+        let node = Arc::new(NodeClient::new(state, shared, mailbox));
+        let remote = Arc::new(Remote::new(config, state, shared));
+        let peers = Arc::new(Peers::new(state));
+        let remote_reads = Arc::new(RemoteReads::new(state, shared, &node, &remote));
+        let feeds = Arc::new(Feeds::new(state, &node, &remote, &blocking));
+        let views = Arc::new(Views::new(state, &node, &remote_reads));
+        let inspection = Arc::new(Inspection::new(state, shared, &node, &remote, &views));
+        let backups = Arc::new(Backups::new(state, shared, &node, &remote));
+        let partitioned = Arc::new(Partitioned::new(config, state, shared, &node, &remote));
+        let authorizer = Arc::new(Authorizer::new(state, &node, &partitioned));
+        let acks = Arc::new(Acks::new(state, shared, &views, &peers));
+        let reader = Arc::new(Reader::new(config, state, shared, (&views, &remote_reads, &feeds), &authorizer, &heat));
+        let writer = Arc::new(Writer::new(config, state, &node, &authorizer, &acks, &partitioned, &heat));
+        let kv = Arc::new(Kv::new(config, &reader, &writer));
+        let leases = Arc::new(Leases::new(config, state, shared, &node, &partitioned, &authorizer, &writer));
+        let topology_editor = Arc::new(TopologyEditor::new(state, &node, &writer, &peers));
+        let enrolment = Arc::new(Enrolment::new(config, state, &topology_editor, &writer));
+        let members = Arc::new(Members::new(config, state, &node, &writer, &topology_editor));
+        let importer = Arc::new(Importer::new(state, &node, &writer));
+        let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
+        let inspector = Arc::new(Inspector::new(state, shared, &inspection));
+        let split = Arc::new(SplitHost::new(state, mailbox, &remote));
+        let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads, &feeds, &inspection, &backups, &split));
+        Self {
+            node,
+            authorizer,
+            authenticator,
+            blocking,
+            reader,
+            writer,
+            kv,
+            leases,
+            members,
+            importer,
+            enrolment,
+            topology_editor,
+            acks,
+            peers,
+            inspector,
+            partitioned,
+            backups,
+            inspection,
+            feeds,
+            split,
+            holder,
+        }
+    }
+}
+
+/// Runs work that must not be cancelled halfway, even if the client disconnects or its deadline passes.
+pub async fn run_to_completion<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    // The task fails only when the node stops, and then its progress is unknown.
+    tokio::spawn(call_timing::propagate(work)).await.unwrap_or_else(|_| Err(errors::stopped_while_deciding()))
+}
+
+/// Whether the cluster has this version, or reaches it within [`VERSION_TIMEOUT`].
+async fn reaches_version(member_list: &MemberList, version: ClusterVersion) -> bool {
+    let reached = async {
+        while member_list.level() < version {
+            tokio::time::sleep(VERSION_POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(VERSION_TIMEOUT, reached).await.is_ok()
+}

@@ -1,0 +1,286 @@
+//! Typed calls to the local node, one for each [`Request`], with admission control and the metrics of their failures.
+
+use std::sync::Arc;
+
+use base::{Consistency, GroupId, LeaseId, NodeId, Revision};
+use bytes::Bytes;
+use mvcc::{Outcome, OutcomeResult};
+use node::procedure::Decision;
+use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty};
+use txn::TxnId;
+
+use super::Shared;
+use super::admission::Admission;
+use crate::errors::{self, Denial, Error};
+use crate::metrics::Metrics;
+use crate::metrics::refusals::Reason;
+use crate::shared::call_timing::{self, Stage};
+use crate::shared::mailbox::{Answer, Mailbox};
+use crate::shared::node_status::NodeStatus;
+use crate::state::MemberState;
+use crate::store::Stores;
+
+/// How a learner handles a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnLearner {
+    /// A learner rejects the request.
+    Reject,
+    /// A learner serves the request like a voter.
+    Serve,
+}
+
+impl OnLearner {
+    /// As in etcd, a learner rejects everything, except reads that name their consistency level.
+    pub(super) const fn of(level: Option<Consistency>) -> Self {
+        if level.is_some() { Self::Serve } else { Self::Reject }
+    }
+}
+
+/// One client thread's handle to the node.
+pub struct NodeClient {
+    mailbox: Arc<Mailbox>,
+    admission: Arc<Admission>,
+    node_status: Arc<NodeStatus>,
+    stores: Arc<Stores>,
+    metrics: Arc<Metrics>,
+}
+
+impl NodeClient {
+    pub(super) fn new(state: &MemberState, shared: &Shared, mailbox: &Arc<Mailbox>) -> Self {
+        Self {
+            mailbox: Arc::clone(mailbox),
+            admission: Arc::clone(&shared.admission),
+            node_status: Arc::clone(&state.node_status),
+            stores: Arc::clone(&state.stores),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    /// The number of writes in flight on this member.
+    pub fn pending_proposals(&self) -> usize {
+        self.admission.proposals()
+    }
+
+    /// Proposes an entry in one group, and waits until this member has applied it.
+    pub(super) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
+        let refusals = &self.metrics.refusals;
+        let answer = self.call(Request::Propose { group, payload }, OnLearner::Reject).await.inspect_err(|error| {
+            let is_learner = matches!(error, Error::Denied(Denial::Learner));
+            refusals.count(if is_learner { Reason::Learner } else { Reason::Overloaded });
+        })?;
+        match answer.ok_or_else(errors::stopped_while_deciding)? {
+            Answer::Applied(outcome, _) => Ok(outcome),
+            Answer::Node(response) => {
+                self.metrics.proposals_failed.add(u64::from(response != Response::UsersChanged));
+                Err(refusals.of_node(&response))
+            }
+        }
+    }
+
+    /// [`Self::propose`] for a partitioned cluster, where later local reads must include the revision.
+    pub(super) async fn propose_partitioned(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
+        let outcome = self.propose(group, payload).await?;
+        if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
+            self.stores.acknowledged(&[group], outcome.revision);
+        }
+        Ok(outcome)
+    }
+
+    /// Runs a cross-partition transaction once.
+    pub(super) async fn transact(&self, transact: Transact) -> Result<Decision, Error> {
+        let groups: Vec<GroupId> = transact.parts.keys().copied().collect();
+        let answer = self.call(Request::Transact(Box::new(transact)), OnLearner::Reject).await?;
+        match answer.ok_or_else(errors::stopped_while_deciding)? {
+            Answer::Node(Response::Committed { revision, evaluations }) => {
+                self.stores.acknowledged(&groups, revision);
+                Ok(Decision { committed_at: Some(revision), evaluations })
+            }
+            Answer::Node(Response::Aborted { evaluations }) => Ok(Decision { committed_at: None, evaluations }),
+            Answer::Node(response) => {
+                self.metrics.proposals_failed.add(1);
+                Err(self.metrics.refusals.of_node(&response))
+            }
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Waits until the local store of group 0 contains everything that any member acknowledged before the call: all
+    /// data with one partition, otherwise the cluster-wide state.
+    pub async fn read_point(&self, on_learner: OnLearner) -> Result<(), Error> {
+        match self.call(Request::Read { group: GroupId::META }, on_learner).await?.ok_or_else(errors::stopped)? {
+            Answer::Node(Response::ReadReady) => Ok(()),
+            other => Err(self.read_failure(other)),
+        }
+    }
+
+    /// Returns a revision up to which the local replicas of these partitions are complete, and which includes
+    /// everything that was acknowledged before the call.
+    pub async fn read_barrier(&self, groups: Vec<GroupId>, on_learner: OnLearner) -> Result<Revision, Error> {
+        self.barrier(groups, None, on_learner).await
+    }
+
+    /// Like [`Self::read_barrier`], but if `keys` are given, only those are complete.
+    pub(super) async fn barrier(
+        &self,
+        groups: Vec<GroupId>,
+        keys: Option<Vec<txn::Span>>,
+        on_learner: OnLearner,
+    ) -> Result<Revision, Error> {
+        let request = match keys {
+            Some(keys) => Request::ReadKeys { groups: groups.clone(), keys },
+            None => Request::ReadPartitions { groups: groups.clone() },
+        };
+        match self.call(request, on_learner).await?.ok_or_else(errors::stopped)? {
+            Answer::Node(Response::KeysReadyAt(revision, open)) => {
+                self.stores.completed_keys(&groups, revision, &open);
+                Ok(revision)
+            }
+            Answer::Node(Response::ReadReadyAt(revision)) => {
+                self.stores.completed(&groups, revision);
+                Ok(revision)
+            }
+            other => Err(self.read_failure(other)),
+        }
+    }
+
+    /// Makes the revision oracle skip ahead, and returns a revision above any that a partition may have used.
+    pub async fn skip_revisions(&self) -> Result<Revision, Error> {
+        if self.stores.is_importing() {
+            return Err(Error::precondition(
+                "sinew: a standby issues no revisions, so it cannot recover a partition: restore the standby again",
+            ));
+        }
+        match self.call_voter(Request::SkipRevisions).await? {
+            Answer::Node(Response::ReadReadyAt(revision)) => Ok(revision),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Renews a lease or reads its time to live, at the leader; `None` if there is no such lease.
+    pub(super) async fn lease_times(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Option<LeaseTimes>, Error> {
+        match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {
+            Answer::Node(Response::Lease(times)) => Ok(times),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Requests that the leader copy a lease to a partition, or waits until a lease has ended. Returns false if there
+    /// is no such lease.
+    pub(super) async fn lease_step(&self, lease: LeaseId, ask: LeaseAsk) -> Result<bool, Error> {
+        match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {
+            Answer::Node(Response::Done) => Ok(true),
+            Answer::Node(Response::Lease(_)) => Ok(false),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Lists the cross-partition transactions that this member knows.
+    pub async fn transactions(&self, query: TxnQuery) -> Result<Vec<TxnView>, Error> {
+        match self.call_voter(Request::Transactions(query)).await? {
+            Answer::Node(Response::Transactions(views)) => Ok(views),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Recovers a transaction whose coordinator may be gone; false if this member does not know `id`.
+    pub async fn end_transaction(&self, id: TxnId) -> Result<bool, Error> {
+        match self.call_voter(Request::EndTransaction(id)).await? {
+            Answer::Node(response) => Ok(response == Response::Done),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Transfers leadership to the given node, or to the most suitable one.
+    pub async fn move_leader(&self, to: Option<NodeId>) -> Result<(), Error> {
+        match self.call_voter(Request::TransferLeadership { group: GroupId::META, to }).await? {
+            Answer::Node(Response::Done) => Ok(()),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Starts a membership change. The error is the node's response, whose meaning depends on the change.
+    pub(crate) async fn reconfigure(&self, change: Reconfiguration) -> Result<(), Response> {
+        match self.call(Request::Reconfigure { group: GroupId::META, change }, OnLearner::Reject).await {
+            Ok(Some(Answer::Node(Response::Done))) => Ok(()),
+            Ok(Some(Answer::Node(response))) => Err(response),
+            // The node stopped, possibly after it had proposed the change.
+            Ok(None) => Err(Response::Unknown(Uncertainty::LeaderFailed)),
+            Ok(Some(Answer::Applied(..))) | Err(_) => Err(Response::TimedOut),
+        }
+    }
+
+    /// Admits and sends a request. Returns `None` if the node stopped before it responded.
+    async fn call(&self, request: Request, on_learner: OnLearner) -> Result<Option<Answer>, Error> {
+        if on_learner == OnLearner::Reject && self.node_status.is_learner() {
+            return Err(Denial::Learner.into());
+        }
+        let _admitted = self.admission.admit(&request).ok_or_else(errors::overloaded)?;
+        let answer = call_timing::waits(Stage::Deciding, self.mailbox.ask(request).answer()).await;
+        if let Some(Answer::Applied(_, took)) = &answer {
+            call_timing::applied(*took);
+        }
+        Ok(answer)
+    }
+
+    /// Sends a request that a learner rejects, and that is safe to repeat if the node stops.
+    async fn call_voter(&self, request: Request) -> Result<Answer, Error> {
+        self.call(request, OnLearner::Reject).await?.ok_or_else(errors::stopped)
+    }
+
+    fn read_failure(&self, answer: Answer) -> Error {
+        let timed_out = matches!(answer, Answer::Node(Response::TimedOut));
+        let counter = if timed_out { &self.metrics.slow_reads } else { &self.metrics.failed_reads };
+        counter.add(1);
+        answer.into_error()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::{Ballot, Index};
+    use kernel::{Membership, Role, Status};
+    use placement::Partitioning;
+    use storage::{EngineOptions, LsmEngine};
+
+    use super::*;
+
+    fn leader_status(me: NodeId) -> Status {
+        Status {
+            role: Role::Leader,
+            ballot: Ballot::ZERO,
+            leader: Some(me),
+            last: Index(0),
+            commit: Index(0),
+            applied: Index(0),
+            first: Index(1),
+            membership: Membership::default(),
+            peers: Vec::new(),
+            removed: None,
+            suspicious: 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_membership_change_is_unknown_if_the_node_stops_after_receiving_it() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
+        let client = NodeClient {
+            mailbox: Mailbox::new(0),
+            admission: Arc::default(),
+            node_status: Arc::new(NodeStatus::new(NodeId(1), leader_status(NodeId(1)))),
+            stores: Arc::new(Stores::new(Arc::new(engine), Partitioning::default()).expect("stores")),
+            metrics: Arc::default(),
+        };
+        let (sender, mut node) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(Arc::clone(&client.mailbox).hand_over(sender));
+        let stop_node = async {
+            node.recv().await.expect("the change");
+            drop(node);
+            // The mailbox notices at its next request that the node is gone.
+            client.read_point(OnLearner::Serve).await.expect_err("the node has stopped");
+        };
+        let (result, ()) = tokio::join!(client.reconfigure(Reconfiguration::AddLearner(NodeId(2))), stop_node);
+        let error = errors::refused(&result.expect_err("no response"));
+        assert!(matches!(error, Error::Unknown(_)), "{error:?}");
+    }
+}

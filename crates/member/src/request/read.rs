@@ -1,0 +1,381 @@
+//! The path of a read: validate, open a view, authorize, read, and confirm the authorization.
+//!
+//! A read that reaches a remote partition opens a [`Snapshot`] instead of a view, and takes the same steps. Its futures
+//! are boxed, so that they do not enlarge those of local reads. A read that a split interrupts starts again.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use base::limits::ANSWER_BYTES_MAX;
+use base::{Consistency, Revision};
+use bytes::Bytes;
+use mvcc::{
+    Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Reject,
+    Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
+};
+use node::consistency::Recency;
+use node::remote::read::{Host as _, Snapshot, Stream, Subject};
+
+use super::authorizer::Verdict;
+use super::remote_read::ReadHost;
+use super::{
+    AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Shared,
+    Views, accesses, retry_moved,
+};
+use crate::config::Config;
+use crate::errors::{self, Error};
+use crate::metrics::Metrics;
+use crate::shared::hot_prefixes::ThreadHeat;
+use crate::state::MemberState;
+use crate::store::{Bookmark, ReadView, StoreError, Stores};
+
+/// A read that returns no more than this runs on the client thread. A larger one runs on a blocking thread, so that it
+/// does not delay other clients.
+const INLINE_READ_BYTES: usize = 64 * 1024;
+
+/// The response to a range read, with the permit that it must hold if it is large.
+pub struct Ranged {
+    pub response: RangeResponse,
+    pub permit: Option<ResponsePermit>,
+}
+
+/// A range that is read in chunks, all at one revision.
+pub struct Cursor {
+    context: Context,
+    verdict: Verdict,
+    /// `None` once the last chunk has been returned.
+    source: Option<ChunkSource>,
+    progress: Box<Progress>,
+}
+
+enum ChunkSource {
+    Local {
+        stream: RangeStream,
+        /// The view for the first chunk. Later chunks reopen it, and read history.
+        first: Option<ReadView>,
+        bookmark: Bookmark,
+    },
+    Remote(ReadHost, Stream),
+}
+
+/// How far a range has been read, so that another source can continue it if a replica leaves or a partition is split.
+struct Progress {
+    /// The pairs that have not been returned, at the revision of the stream.
+    rest: RangeRequest,
+    returned: i64,
+    /// The pairs that earlier sources have returned, and that the current one does not count.
+    skipped: i64,
+    /// The revision for the header.
+    opened_at: Revision,
+}
+
+impl Progress {
+    fn advance(&mut self, chunk: &mut Chunk) {
+        if let Some(end) = &mut chunk.end {
+            (end.revision, end.count) = (self.opened_at, end.count.saturating_add(self.skipped));
+        } else if let Some(last) = chunk.kvs.last() {
+            let pairs = i64::try_from(chunk.kvs.len()).unwrap_or(i64::MAX);
+            self.rest.key = [&last.key[..], &[0]].concat().into();
+            self.returned += pairs;
+            // The chunk that reaches a limit is the last one.
+            if self.rest.limit > 0 {
+                self.rest.limit -= pairs;
+            }
+        }
+    }
+}
+
+/// Serves reads.
+pub struct Reader {
+    views: Arc<Views>,
+    remote: Arc<RemoteReads>,
+    feeds: Arc<Feeds>,
+    authorizer: Arc<Authorizer>,
+    blocking: Arc<BlockingReads>,
+    heat: Arc<ThreadHeat>,
+    stores: Arc<Stores>,
+    metrics: Arc<Metrics>,
+    max_request_bytes: usize,
+}
+
+impl Reader {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        shared: &Shared,
+        (views, remote, feeds): (&Arc<Views>, &Arc<RemoteReads>, &Arc<Feeds>),
+        authorizer: &Arc<Authorizer>,
+        heat: &Arc<ThreadHeat>,
+    ) -> Self {
+        Self {
+            views: Arc::clone(views),
+            remote: Arc::clone(remote),
+            feeds: Arc::clone(feeds),
+            authorizer: Arc::clone(authorizer),
+            blocking: Arc::clone(&shared.blocking),
+            heat: Arc::clone(heat),
+            stores: Arc::clone(&state.stores),
+            metrics: Arc::clone(&state.metrics),
+            max_request_bytes: config.max_request_bytes,
+        }
+    }
+
+    /// Reads a range. The read is linearizable unless the request or its context chooses otherwise.
+    pub async fn range(&self, context: &Context, request: RangeRequest) -> Result<Ranged, Error> {
+        request.validate()?;
+        self.count(&request);
+        retry_moved(&self.stores, || self.range_once(context, &request)).await
+    }
+
+    async fn range_once(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
+        let Some(view) = self.open_range(request, recency_of(context, request)).await? else {
+            return boxed(self.remote_range(context, request)).await;
+        };
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let ranged = self.read_range(view, request).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(ranged)
+    }
+
+    /// Runs a validated read-only transaction.
+    pub(super) async fn txn(&self, context: &Context, txn: Txn) -> Result<(Revision, TxnResult), Error> {
+        accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
+        retry_moved(&self.stores, || self.txn_once(context, &txn)).await
+    }
+
+    async fn txn_once(&self, context: &Context, txn: &Txn) -> Result<(Revision, TxnResult), Error> {
+        // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
+        let recency = Recency {
+            level: context.consistency,
+            serializable: txn.is_serializable(),
+            revision: txn.latest_asked_for(),
+        };
+        let Some(view) = self.views.open(Some(Subject::Txn(txn)), recency).await? else {
+            return boxed(self.remote_txn(context, txn, recency)).await;
+        };
+        let verdict = self.authorizer.allow(context, || txn.needs()).await?;
+        let outcome = self.read_txn(view, txn).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        match outcome.result {
+            OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
+            OutcomeResult::AnswerTooLarge => Err(errors::response_too_large()),
+            OutcomeResult::Rejected(reject) => Err(reject.into()),
+            _ => Err(errors::mismatched_response()),
+        }
+    }
+
+    /// Starts reading a range in chunks.
+    pub async fn open_cursor(&self, context: Context, mut request: RangeRequest) -> Result<Cursor, Error> {
+        request.validate()?;
+        if request.sort_order == SortOrder::None {
+            // Without a sort order, pairs are sorted by key, whatever the sort target is.
+            request.sort_target = SortTarget::Key;
+        }
+        if !RangeStream::supports(&request) {
+            return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
+        }
+        self.count(&request);
+        let open = || self.open_source(&context, &request, recency_of(&context, &request));
+        let (verdict, source, opened_at) = retry_moved(&self.stores, open).await?;
+        let revision = if request.revision.0 > 0 { request.revision } else { opened_at };
+        let progress = Progress { rest: RangeRequest { revision, ..request }, returned: 0, skipped: 0, opened_at };
+        Ok(Cursor { context, verdict, source: Some(source), progress: Box::new(progress) })
+    }
+
+    /// Reads the next chunk of at most `keys_max` pairs; `None` at the end of the range.
+    pub async fn next_chunk(&self, cursor: Cursor, keys_max: usize) -> Result<Option<(Cursor, Chunk)>, Error> {
+        let Cursor { context, verdict, source: Some(source), mut progress } = cursor else { return Ok(None) };
+        let read = match self.read_chunk(source, keys_max).await {
+            Err(Error::Rejected(Reject::Moved)) => {
+                progress.skipped = progress.returned;
+                boxed(retry_moved(&self.stores, || self.resume(&progress.rest, keys_max))).await
+            }
+            read => read,
+        };
+        let (source, Some(mut chunk)) = read? else { return Ok(None) };
+        progress.advance(&mut chunk);
+        self.authorizer.confirm(&context, &verdict)?;
+        let source = chunk.end.is_none().then_some(source);
+        Ok(Some((Cursor { context, verdict, source, progress }, chunk)))
+    }
+
+    /// Authorizes a range and opens its chunks. Returns the revision for the header too.
+    async fn open_source(
+        &self,
+        context: &Context,
+        request: &RangeRequest,
+        recency: Recency,
+    ) -> Result<(Verdict, ChunkSource, Revision), Error> {
+        let Some(view) = self.open_range(request, recency).await? else {
+            return boxed(self.remote_source(context, request, recency)).await;
+        };
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let open = |view: &dyn View| -> Result<_, Error> {
+            Ok((RangeStream::open(view, request.clone())?, mvcc::state(view)?.revision))
+        };
+        let (stream, revision) = view.read(&self.stores, open)?;
+        Ok((verdict, ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) }, revision))
+    }
+
+    async fn remote_source(
+        &self,
+        context: &Context,
+        request: &RangeRequest,
+        recency: Recency,
+    ) -> Result<(Verdict, ChunkSource, Revision), Error> {
+        let host = self.remote.host(OnLearner::of(recency.level));
+        let snapshot = Snapshot::open(&host, Subject::Range(request), recency).await?;
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let stream = snapshot.stream(&host, request).await?;
+        let revision = stream.revision();
+        Ok((verdict, ChunkSource::Remote(host, stream), revision))
+    }
+
+    /// Fails with [`Reject::Moved`] if the source no longer has the keys.
+    async fn read_chunk(&self, source: ChunkSource, keys_max: usize) -> Result<(ChunkSource, Option<Chunk>), Error> {
+        let bytes_max = self.max_request_bytes;
+        match source {
+            ChunkSource::Local { mut stream, first, bookmark } => {
+                let view = match first.map_or_else(|| bookmark.reopen(&self.stores), Ok) {
+                    Err(StoreError::NotHere(_)) => return Err(Reject::Moved.into()),
+                    view => view?,
+                };
+                let read = move |view: &dyn View| stream.chunk(view, keys_max, bytes_max).map(|chunk| (stream, chunk));
+                let (stream, chunk) = self.blocking.read(view, read).await??;
+                Ok((ChunkSource::Local { stream, first: None, bookmark }, chunk))
+            }
+            ChunkSource::Remote(host, mut stream) => {
+                let chunk = stream.chunk(&host, keys_max, bytes_max).await?;
+                Ok((ChunkSource::Remote(host, stream), chunk))
+            }
+        }
+    }
+
+    /// Reads the first chunk of the `rest` of a range, wherever its keys are now. The cursor keeps its verdict.
+    async fn resume(&self, rest: &RangeRequest, keys_max: usize) -> Result<(ChunkSource, Option<Chunk>), Error> {
+        let recency = Recency { revision: rest.revision, ..Recency::at(Consistency::Snapshot) };
+        let (_, source, _) = self.open_source(&Context::MEMBER, rest, recency).await?;
+        self.read_chunk(source, keys_max).await
+    }
+
+    /// Reads a page of the history of one key. The history includes every change that has woken a waiting request.
+    pub async fn key_history(
+        &self,
+        context: &Context,
+        key: &Bytes,
+        from: Revision,
+        budget: EventBudget,
+    ) -> Result<EventPage, Error> {
+        let query = EventQuery { span: Span::Key(key.clone()), from, prev_kv: false };
+        let verdict = self.authorizer.allow(context, || vec![Need::Keys(Right::Read, query.span.clone())]).await?;
+        let page = retry_moved(&self.stores, || self.history(&query, budget)).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(page)
+    }
+
+    /// Waits until a read of all keys could be served at `level`.
+    pub async fn wait_until_readable(&self, level: Consistency) -> Result<(), Error> {
+        retry_moved(&self.stores, || self.try_readable(level)).await
+    }
+
+    async fn try_readable(&self, level: Consistency) -> Result<(), Error> {
+        if self.views.if_all_held(self.views.wait_until_readable(level)).await?.is_some() {
+            return Ok(());
+        }
+        // Only a read shows that a holder of every partition responds.
+        let all = Bytes::from_static(b"\0");
+        let count = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..RangeRequest::default() };
+        let host = self.remote.host(OnLearner::Serve);
+        let snapshot = Snapshot::open(&host, Subject::Range(&count), Recency::at(level)).await?;
+        snapshot.range(&host, &count, ANSWER_BYTES_MAX).await?;
+        Ok(())
+    }
+
+    fn count(&self, request: &RangeRequest) {
+        KeyAccess { kind: AccessKind::Read, key: &request.key, range_end: &request.range_end }.count(&self.heat);
+    }
+
+    fn open_range<'a>(
+        &'a self,
+        request: &'a RangeRequest,
+        recency: Recency,
+    ) -> impl Future<Output = Result<Option<ReadView>, Error>> + use<'a> {
+        self.views.open(Some(Subject::Range(request)), recency)
+    }
+
+    async fn remote_range(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
+        let host = self.remote.host(OnLearner::of(context.consistency));
+        let snapshot = Snapshot::open(&host, Subject::Range(request), recency_of(context, request)).await?;
+        let verdict = self.authorizer.allow(context, || request.needs()).await?;
+        let ranged = self.with_permit(snapshot.range(&host, request, ANSWER_BYTES_MAX).await?).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(ranged)
+    }
+
+    async fn remote_txn(&self, context: &Context, txn: &Txn, recency: Recency) -> Result<(Revision, TxnResult), Error> {
+        let host = self.remote.host(OnLearner::of(context.consistency));
+        let snapshot = Snapshot::open(&host, Subject::Txn(txn), recency).await?;
+        let verdict = self.authorizer.allow(context, || txn.needs()).await?;
+        let result = snapshot.txn(&host, txn, ANSWER_BYTES_MAX).await?;
+        self.authorizer.confirm(context, &verdict)?;
+        Ok(result)
+    }
+
+    async fn history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
+        if self.remote.is_enabled(&self.stores.layout()) {
+            return self.remote_history(query, budget).await;
+        }
+        let view = self.stores.latest(self.stores.routing().reach_of(&query.span, query.from))?;
+        Ok(mvcc::events(&*view, query, budget)?)
+    }
+
+    /// A holder may have reported a change that a local replica lacks, so this reads up to the oracle's revision.
+    async fn remote_history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
+        let current = self.remote.host(OnLearner::Reject).read_barrier(Vec::new()).await?;
+        if query.from > current {
+            return Ok(EventPage { changes: Vec::new(), next: query.from, current });
+        }
+        let partitions = self.stores.groups(self.stores.routing().reach_of(&query.span, query.from));
+        self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
+    }
+
+    async fn read_range(&self, view: ReadView, request: &RangeRequest) -> Result<Ranged, Error> {
+        if request.is_cheap() {
+            let small = view.read(&self.stores, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
+            if let Some(response) = small {
+                return Ok(Ranged { response, permit: None });
+            }
+        }
+        let (metrics, request) = (Arc::clone(&self.metrics), request.clone());
+        let counts = if view.has_all_keys() { self.blocking.list_counts() } else { Arc::default() };
+        let read = move |view: &dyn View| metrics.time_read(|| counts.range_whole(view, &request, ANSWER_BYTES_MAX));
+        let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
+        self.with_permit(response).await
+    }
+
+    async fn with_permit(&self, response: RangeResponse) -> Result<Ranged, Error> {
+        let bytes: usize = response.result.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let permit = self.blocking.response_permit(bytes).await?;
+        Ok(Ranged { response, permit })
+    }
+
+    async fn read_txn(&self, view: ReadView, txn: &Txn) -> Result<mvcc::Outcome, Error> {
+        if txn.reads_are_cheap() {
+            let outcome = view.read(&self.stores, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
+            if outcome.result != OutcomeResult::AnswerTooLarge {
+                return Ok(outcome);
+            }
+        }
+        let (metrics, txn) = (Arc::clone(&self.metrics), txn.clone());
+        let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
+        Ok(self.blocking.read(view, read).await??)
+    }
+}
+
+const fn recency_of(context: &Context, request: &RangeRequest) -> Recency {
+    Recency { level: context.consistency, serializable: request.serializable, revision: request.revision }
+}
+
+fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {
+    Box::pin(future)
+}

@@ -1,0 +1,171 @@
+//! Reads and replaces the topology on behalf of an operator, on any member. [`placement::admin`] makes the decisions.
+//!
+//! Invariant: a decision takes effect only if the topology that it was made on is still the current one. A proposal
+//! that lost against another change is decided again; one with an unknown outcome is never repeated.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::sinew::v1::{ReportRequest, ReportResponse};
+use base::{ClusterVersion, NodeId};
+use mvcc::{Command, MemberStep, OutcomeResult, TopologyChange};
+use placement::admin::Cluster;
+use placement::{Report, Topology};
+use tokio::task::JoinSet;
+use tonic::Code;
+use tracing::debug;
+
+use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, reaches_version};
+use crate::errors::{self, Error};
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::NodeStatus;
+use crate::shared::topology::SharedTopology;
+use crate::state::MemberState;
+
+/// The call with which a member fetches the report of another.
+pub const REPORT: &str = "/sinew.v1.Members/Report";
+/// A member that does not report within this time counts as silent.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a change is retried while other changes come first. This also bounds the age of its reports.
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The reports of the members that responded.
+pub type Reports = BTreeMap<NodeId, Report>;
+
+/// The result of a decision.
+pub struct Proposal<T> {
+    /// The next topology.
+    pub topology: Topology,
+    /// The change of the member records that belongs to it.
+    pub(crate) step: Option<MemberStep>,
+    /// What the caller wants to know about the decision.
+    pub detail: T,
+}
+
+impl<T> Proposal<T> {
+    /// A proposal that changes no member record.
+    pub const fn of(topology: Topology, detail: T) -> Self {
+        Self { topology, step: None, detail }
+    }
+}
+
+/// Reads and replaces the topology.
+pub struct TopologyEditor {
+    node: Arc<NodeClient>,
+    writer: Arc<Writer>,
+    peers: Arc<Peers>,
+    member_list: Arc<MemberList>,
+    node_status: Arc<NodeStatus>,
+    topology: Arc<SharedTopology>,
+}
+
+impl TopologyEditor {
+    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, writer: &Arc<Writer>, peers: &Arc<Peers>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            writer: Arc::clone(writer),
+            peers: Arc::clone(peers),
+            member_list: Arc::clone(&state.member_list),
+            node_status: Arc::clone(&state.node_status),
+            topology: Arc::clone(&state.topology),
+        }
+    }
+
+    /// The newest topology that this member knows.
+    pub(crate) fn current(&self) -> Arc<Topology> {
+        self.topology.get()
+    }
+
+    /// Waits until this member knows every completed change. Fails if the cluster cannot store a topology yet.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        if reaches_version(&self.member_list, ClusterVersion::TOPOLOGY).await {
+            return Ok(());
+        }
+        Err(Error::precondition(format!(
+            "sinew: this needs cluster version {}, but the cluster has version {}: upgrade all members, and make sure \
+             that all of them are running",
+            ClusterVersion::TOPOLOGY,
+            self.member_list.level()
+        )))
+    }
+
+    /// Fetches the reports of all members concurrently. It needs no leader.
+    pub async fn reports(&self) -> Reports {
+        let me = self.member_list.me().id;
+        let has_older_members = self.member_list.level() < ClusterVersion::TOPOLOGY;
+        let mut calls = JoinSet::new();
+        for member in self.member_list.members().into_iter().filter(|member| member.id != me) {
+            let (peers, id) = (Arc::clone(&self.peers), member.id);
+            calls.spawn(async move {
+                let fetch = async { fetch_report(&mut peers.connect(id).await?, id, has_older_members).await };
+                let fetched = tokio::time::timeout(REPORT_TIMEOUT, fetch).await;
+                let report = fetched.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
+                let log = |reason: &String| debug!(id = %format_args!("{:x}", id.0), %reason, "member sent no report");
+                Some((id, report.inspect_err(log).ok()?))
+            });
+        }
+        let others = calls.join_all().await.into_iter().flatten();
+        others.chain([(me, Report::clone(&self.node_status.report()))]).collect()
+    }
+
+    /// The cluster as this member knows it now.
+    pub fn cluster(&self, reports: Reports) -> Cluster {
+        let promoting = self.member_list.members().into_iter().filter(|member| member.promotes);
+        Cluster {
+            topology: Topology::clone(&self.current()),
+            members: node::moves::replicas(&self.node_status.meta_membership()),
+            promoting: promoting.map(|member| member.id).collect(),
+            reports,
+        }
+    }
+
+    /// Replaces the topology as `decide` says. Returns the proposal, and the cluster on which it was decided. Call
+    /// [`Self::catch_up`] first, or a refusal may be out of date.
+    pub async fn change<T, E: From<Error>>(
+        &self,
+        context: &Context,
+        mut reports: Reports,
+        decide: impl Fn(&Cluster) -> Result<Proposal<T>, E>,
+    ) -> Result<(Cluster, Proposal<T>), E> {
+        let deadline = Instant::now() + CONFLICT_TIMEOUT;
+        // After a lost race, this member has applied the change that won.
+        while Instant::now() < deadline {
+            let cluster = self.cluster(reports);
+            let proposal = decide(&cluster)?;
+            let command = Command::Topology(Box::new(TopologyChange {
+                version: proposal.topology.version,
+                topology: proposal.topology.encode(),
+                founders: self.member_list.records(),
+                step: proposal.step.clone(),
+            }));
+            match self.writer.write(context, &command).await?.1 {
+                OutcomeResult::Topology(true) => return Ok((cluster, proposal)),
+                OutcomeResult::Topology(false) => reports = cluster.reports,
+                _ => return Err(errors::mismatched_response().into()),
+            }
+        }
+        Err(Error::conflict("sinew: the change was not applied, because other changes kept coming first: retry").into())
+    }
+}
+
+/// This member's response to [`REPORT`].
+pub fn own_report(me: NodeId, node_status: &NodeStatus) -> ReportResponse {
+    let mut report = Vec::new();
+    node_status.report().encode(&mut report);
+    ReportResponse { member_id: me.0, report: report.into() }
+}
+
+/// Fetches the report of the member `id`.
+pub async fn fetch_report(member: &mut OtherMember, id: NodeId, may_be_older: bool) -> Result<Report, String> {
+    match member.call::<_, ReportResponse>(REPORT, ReportRequest {}).await {
+        Ok(response) if response.member_id == id.0 => {
+            Report::decode(&mut base::Reader::new(response.report)).map_err(|error| error.to_string())
+        }
+        Ok(response) => Err(format!("member {:x} responded at its address", response.member_id)),
+        // An older release has no report, but its response shows that it runs.
+        Err(Error::Foreign(status)) if may_be_older && status.code() == Code::Unimplemented => Ok(Report::default()),
+        Err(error) => Err(error.to_string()),
+    }
+}

@@ -1,0 +1,163 @@
+//! The path of a write: validate, authorize, admit, route, propose, wait.
+//!
+//! Invariant: a write is proposed again only after an error that proves it was not applied. It is proposed in the
+//! layout for which it was authorized, because with one partition only the state machine checks the keys of leases.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base::{Ack, GroupId, Revision};
+use mvcc::{AuthChange, Command, Limits, Outcome, OutcomeResult, Reject};
+use node::routing::MoveWait;
+
+use super::write_authorizer::{Authorized, WriteAuthorizer};
+use super::write_limits::WriteLimits;
+use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses, moved};
+use crate::config::Config;
+use crate::errors::{self, Error};
+use crate::metrics::Metrics;
+use crate::metrics::refusals::Reason;
+use crate::shared::hot_prefixes::ThreadHeat;
+use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::{Reserve, StorageQuota};
+use crate::state::MemberState;
+use crate::store::{Layout, Stores};
+
+/// How long a write is retried because users or roles changed while it was in flight.
+const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves writes.
+pub struct Writer {
+    limits: Limits,
+    write_limits: WriteLimits,
+    write_authorizer: WriteAuthorizer,
+    node: Arc<NodeClient>,
+    authorizer: Arc<Authorizer>,
+    acks: Arc<Acks>,
+    partitioned: Arc<Partitioned>,
+    heat: Arc<ThreadHeat>,
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+    node_status: Arc<NodeStatus>,
+    metrics: Arc<Metrics>,
+}
+
+impl Writer {
+    pub(super) fn new(
+        config: &Config,
+        state: &MemberState,
+        node: &Arc<NodeClient>,
+        authorizer: &Arc<Authorizer>,
+        acks: &Arc<Acks>,
+        partitioned: &Arc<Partitioned>,
+        heat: &Arc<ThreadHeat>,
+    ) -> Self {
+        Self {
+            limits: Limits { txn_ops_max: config.max_txn_ops },
+            write_limits: WriteLimits::new(config, state, Reserve::StateMachine),
+            write_authorizer: WriteAuthorizer::new(state, authorizer, partitioned),
+            node: Arc::clone(node),
+            authorizer: Arc::clone(authorizer),
+            acks: Arc::clone(acks),
+            partitioned: Arc::clone(partitioned),
+            heat: Arc::clone(heat),
+            stores: Arc::clone(&state.stores),
+            quota: Arc::clone(&state.quota),
+            node_status: Arc::clone(&state.node_status),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    /// Replicates a command, and waits until it is applied.
+    pub async fn write(&self, context: &Context, command: &Command) -> Result<(Revision, OutcomeResult), Error> {
+        command.validate(&self.limits).map_err(|reject| self.metrics.refusals.rejected(reject))?;
+        self.write_validated(context, command).await
+    }
+
+    /// Authorizes, proposes and audits a validated command.
+    pub(super) async fn write_validated(
+        &self,
+        context: &Context,
+        command: &Command,
+    ) -> Result<(Revision, OutcomeResult), Error> {
+        let (mut deadline, mut wait) = (None, MoveWait::default());
+        let result = loop {
+            let layout = self.stores.layout();
+            let (result, has_waited) = match self.write_authorizer.authorize(context, command, &layout).await {
+                Ok(authorized) => {
+                    let result = self.propose(context, &authorized, authorized.command(command), &layout).await;
+                    (result, matches!(layout, Layout::Partitioned(_)))
+                }
+                Err(error @ Error::Rejected(Reject::Moved)) => (Err(error), false),
+                Err(error) => break Err(error),
+            };
+            if !has_waited && matches!(result, Err(Error::Rejected(Reject::Moved))) {
+                match Box::pin(moved::pause(&self.stores, layout.epoch(), &mut wait)).await {
+                    Ok(()) => continue,
+                    Err(error) => break Err(error),
+                }
+            }
+            // With a stale auth revision nothing was applied, and the client may still have the permission.
+            let is_stale = matches!(result, Err(Error::Rejected(Reject::OldAuthRevision)));
+            if !is_stale || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + REAUTHORIZE_TIMEOUT) {
+                break result;
+            }
+            if let Err(error) = self.node.read_point(OnLearner::Reject).await {
+                break Err(error);
+            }
+        };
+        self.authorizer.audit_write(context, command, result.as_ref().err());
+        result
+    }
+
+    /// Admits, routes and proposes an authorized command, and waits for the acknowledgements that the client chose.
+    async fn propose(
+        &self,
+        context: &Context,
+        authorized: &Authorized,
+        command: &Command,
+        layout: &Layout,
+    ) -> Result<(Revision, OutcomeResult), Error> {
+        if self.quota.is_corrupt() && !is_repair(command) {
+            return Err(self.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
+        }
+        accesses::of_command(command, &mut |access| access.count(&self.heat));
+        // A learner rejects the proposal below.
+        let waits_for_all = context.ack == Ack::All && !self.node_status.is_learner();
+        if waits_for_all {
+            Box::pin(self.acks.require_all_members()).await?;
+        }
+        let Outcome { revision, result } = match layout {
+            Layout::Single => {
+                // The state machine checks the permissions of this identity again.
+                let payload = command.encode_by(authorized.identity.as_ref());
+                self.write_limits.check(GroupId::META, command, payload.len())?;
+                match self.node.propose(GroupId::META, payload).await? {
+                    outcome if self.stores.epoch() == 0 => outcome,
+                    outcome => Box::pin(self.partitioned.cover_switch(context, command, outcome)).await?,
+                }
+            }
+            Layout::Partitioned(_) => self.partitioned.write(context, authorized, command).await?,
+        };
+        match result {
+            // It is not counted as a refusal, because the write is proposed again.
+            OutcomeResult::Rejected(Reject::Moved) => return Err(Reject::Moved.into()),
+            OutcomeResult::Rejected(reject) => return Err(self.metrics.refusals.rejected(reject)),
+            OutcomeResult::AnswerTooLarge => return Err(Error::ResponseDropped(revision)),
+            _ => {}
+        }
+        if waits_for_all {
+            Box::pin(self.acks.wait_for_all_members(revision)).await?;
+        }
+        Ok((revision, result))
+    }
+}
+
+/// Whether a command is needed to repair a corrupt cluster: to replace members and to clear alarms. For that root must
+/// authenticate, which may need a new token secret.
+const fn is_repair(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Alarm(_) | Command::Member(_) | Command::Topology(_) | Command::Auth(AuthChange::Secret(_))
+    )
+}

@@ -1,0 +1,50 @@
+//! This member's TLS certificates, for the client port and for the peer port.
+
+use std::sync::Arc;
+
+use tls::{LoadedCertificate, Refreshed, Settings, Tls};
+use tracing::{info, warn};
+
+/// The TLS state of the client and peer ports.
+#[derive(Debug, Default)]
+pub struct Certificates {
+    /// For clients.
+    pub client: Option<Arc<Tls>>,
+    /// For other members.
+    pub peer: Option<Arc<Tls>>,
+}
+
+impl Certificates {
+    /// Loads the files that the settings name.
+    pub fn load(client: Option<&Settings>, peer: Option<&Settings>) -> Result<Self, String> {
+        let load = |who: &str, settings: Option<&Settings>| {
+            let loaded = settings.cloned().map(Tls::load).transpose();
+            loaded.map(|loaded| loaded.map(Arc::new)).map_err(|reason| format!("TLS for {who}: {reason}"))
+        };
+        Ok(Self { client: load("clients", client)?, peer: load("other members", peer)? })
+    }
+
+    /// Reloads the files that have changed. This blocks.
+    pub(crate) fn refresh(&self) {
+        for (who, tls) in self.all() {
+            match tls.refresh() {
+                Refreshed::Unchanged => {}
+                Refreshed::Renewed => info!(used_for = who, "reloaded the certificates"),
+                Refreshed::Failed(reason) => warn!(
+                    used_for = who, %reason,
+                    "cannot load the changed certificates; the previous ones stay in use until the files are fixed"
+                ),
+            }
+        }
+    }
+
+    /// All certificates that are read from files, with what they are used for.
+    pub fn kept(&self) -> Vec<(&'static str, LoadedCertificate)> {
+        self.all().flat_map(|(who, tls)| tls.kept().into_iter().map(move |kept| (who, kept))).collect()
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&'static str, &Arc<Tls>)> {
+        let client = self.client.iter().map(|tls| ("clients", tls));
+        client.chain(self.peer.iter().map(|tls| ("members", tls)))
+    }
+}

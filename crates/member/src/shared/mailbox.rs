@@ -1,0 +1,233 @@
+//! Matches responses with the requests that wait for them.
+//!
+//! A mailbox belongs to one client thread. The handlers on that thread open tickets. Their requests go to the node
+//! together, once every handler that was ready has run; the node and apply threads return the responses in batches. So
+//! a thousand requests cost one wake-up of the node thread, and a thousand responses one of the client thread.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use base::{GroupId, Revision};
+use node::{Event, Request, Response, Ticket};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use crate::errors::{self, Error};
+
+/// The response that a handler receives.
+#[derive(Debug)]
+pub enum Answer {
+    /// From the node: routing, refusals, read points.
+    Node(Response),
+    /// From this node's own apply thread, with the time since the write was decided.
+    Applied(mvcc::Outcome, Duration),
+}
+
+impl Answer {
+    /// The error for a response other than the success that its request expects.
+    pub(crate) fn into_error(self) -> Error {
+        match self {
+            Self::Node(response) => errors::refused(&response),
+            Self::Applied(..) => errors::mismatched_response(),
+        }
+    }
+}
+
+/// The responses of one turn for one mailbox.
+pub type AnswerBatch = Vec<(Ticket, Answer)>;
+
+/// Bits of a ticket that number the request; the rest name the mailbox.
+const SEQUENCE_BITS: u32 = 48;
+
+/// One client thread's open requests.
+#[derive(Debug)]
+pub struct Mailbox {
+    number: u64,
+    sequence: AtomicU64,
+    waiting: Mutex<HashMap<Ticket, oneshot::Sender<Answer>>>,
+    /// Requests that are not yet handed to the node.
+    queued: Mutex<Vec<Event>>,
+    any_queued: Notify,
+}
+
+impl Mailbox {
+    /// The mailbox of the client thread with this number.
+    pub fn new(number: usize) -> Arc<Self> {
+        Arc::new(Self {
+            number: number as u64,
+            sequence: AtomicU64::new(0),
+            waiting: Mutex::default(),
+            queued: Mutex::default(),
+            any_queued: Notify::new(),
+        })
+    }
+
+    /// Allocates a ticket and the channel for its response. Dropping the [`OpenTicket`] deregisters the request.
+    pub fn open(self: &Arc<Self>) -> OpenTicket {
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) & ((1 << SEQUENCE_BITS) - 1);
+        let ticket = Ticket((self.number << SEQUENCE_BITS) | sequence);
+        let (sender, answer) = oneshot::channel();
+        self.waiting.lock().insert(ticket, sender);
+        OpenTicket { mailbox: Arc::clone(self), ticket, answer }
+    }
+
+    /// Queues a request for the node; [`Self::hand_over`] sends it.
+    pub(crate) fn ask(self: &Arc<Self>, request: Request) -> OpenTicket {
+        let open = self.open();
+        self.notify(Event::Request(open.ticket, request));
+        open
+    }
+
+    /// Queues an event for the node.
+    pub(crate) fn notify(&self, event: Event) {
+        let mut queued = self.queued.lock();
+        queued.push(event);
+        if queued.len() == 1 {
+            self.any_queued.notify_one();
+        }
+    }
+
+    /// Sends [`Request::ReadPartitions`] for the member itself: without admission control, and on a learner too.
+    pub(crate) async fn read_partitions(self: &Arc<Self>, groups: Vec<GroupId>) -> Result<Revision, Error> {
+        match self.ask(Request::ReadPartitions { groups }).answer().await.ok_or_else(errors::stopped)? {
+            Answer::Node(Response::ReadReadyAt(revision)) => Ok(revision),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Hands the queued requests to the node. Once the node is gone, all requests that wait end without a response.
+    pub async fn hand_over(self: Arc<Self>, node: mpsc::UnboundedSender<Vec<Event>>) {
+        loop {
+            self.any_queued.notified().await;
+            // Let all handlers that are ready queue their requests first.
+            tokio::task::yield_now().await;
+            let queued = std::mem::take(&mut *self.queued.lock());
+            if node.send(queued).is_err() {
+                self.waiting.lock().clear();
+            }
+        }
+    }
+
+    /// Delivers batches until the senders are gone.
+    pub async fn deliver(self: Arc<Self>, mut batches: mpsc::UnboundedReceiver<AnswerBatch>) {
+        while let Some(batch) = batches.recv().await {
+            let mut waiting = self.waiting.lock();
+            for (ticket, answer) in batch {
+                if let Some(sender) = waiting.remove(&ticket) {
+                    // The handler may have gone away with its client; then the response is discarded.
+                    drop(sender.send(answer));
+                }
+            }
+        }
+    }
+}
+
+/// A request that waits for its response.
+#[derive(Debug)]
+pub struct OpenTicket {
+    mailbox: Arc<Mailbox>,
+    /// Identifies the request to the node.
+    pub ticket: Ticket,
+    answer: oneshot::Receiver<Answer>,
+}
+
+impl OpenTicket {
+    /// Waits for the response; returns `None` if the node stops first.
+    pub(crate) async fn answer(mut self) -> Option<Answer> {
+        (&mut self.answer).await.ok()
+    }
+
+    /// Blocks for at most `timeout`, without a runtime.
+    pub fn wait(mut self, timeout: Duration) -> Option<Answer> {
+        let until = Instant::now() + timeout;
+        loop {
+            match self.answer.try_recv() {
+                Ok(answer) => return Some(answer),
+                Err(oneshot::error::TryRecvError::Empty) if Instant::now() < until => {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                Err(_) => return None,
+            }
+        }
+    }
+}
+
+impl Drop for OpenTicket {
+    fn drop(&mut self) {
+        self.mailbox.waiting.lock().remove(&self.ticket);
+    }
+}
+
+/// Sorts responses by mailbox during a turn and hands each mailbox its batch at the end.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    mailboxes: Vec<(mpsc::UnboundedSender<AnswerBatch>, AnswerBatch)>,
+}
+
+impl Outbox {
+    pub(crate) fn new(mailboxes: &[mpsc::UnboundedSender<AnswerBatch>]) -> Self {
+        Self { mailboxes: mailboxes.iter().map(|mailbox| (mailbox.clone(), Vec::new())).collect() }
+    }
+
+    pub(crate) fn push(&mut self, ticket: Ticket, answer: Answer) {
+        let mailbox = (ticket.0 >> SEQUENCE_BITS) as usize;
+        assert!(mailbox < self.mailboxes.len(), "ticket of an unknown mailbox {mailbox}");
+        self.mailboxes[mailbox].1.push((ticket, answer));
+    }
+
+    pub(crate) fn flush(&mut self) {
+        for (mailbox, batch) in &mut self.mailboxes {
+            if !batch.is_empty() {
+                // The mailbox is gone only while the process stops.
+                drop(mailbox.send(std::mem::take(batch)));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn responses_reach_their_tickets_and_dropped_tickets_are_removed() {
+        let mailbox = Mailbox::new(1);
+        let (sender, batches) = mpsc::unbounded_channel();
+        let mut outbox = Outbox::new(&[mpsc::unbounded_channel().0, sender]);
+        let kept = mailbox.open();
+        let dropped = mailbox.open();
+        outbox.push(dropped.ticket, Answer::Node(Response::Done));
+        outbox.push(kept.ticket, Answer::Node(Response::ReadReady));
+        drop(dropped);
+        assert_eq!(mailbox.waiting.lock().len(), 1);
+        outbox.flush();
+        drop(outbox);
+        let wait = tokio::spawn(kept.answer());
+        Arc::clone(&mailbox).deliver(batches).await;
+        assert!(matches!(wait.await.unwrap(), Some(Answer::Node(Response::ReadReady))));
+        assert_eq!(mailbox.waiting.lock().len(), 0);
+    }
+
+    #[tokio::test]
+    async fn concurrent_requests_are_sent_in_one_batch() {
+        let mailbox = Mailbox::new(0);
+        let (sender, mut node) = mpsc::unbounded_channel();
+        tokio::spawn(Arc::clone(&mailbox).hand_over(sender));
+        let request = || Request::Read { group: GroupId::META };
+        let handlers: Vec<_> = (0..5)
+            .map(|_| {
+                let mailbox = Arc::clone(&mailbox);
+                tokio::spawn(async move { mailbox.ask(request()).answer().await })
+            })
+            .collect();
+        assert_eq!(node.recv().await.expect("asked").len(), 5);
+        drop(node);
+        // The node is gone: neither new requests nor those that waited get a response.
+        assert!(mailbox.ask(request()).answer().await.is_none());
+        for handler in handlers {
+            assert!(handler.await.expect("no panic").is_none());
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! State that several threads read, each piece behind a lock of its own; and helpers that several modules use: [`port`]
+//! (TLS or plain text on a listener), [`peer_url`] and [`mailbox`] (matches responses with requests).
+
+pub mod call_timing;
+pub mod certificates;
+pub mod clients;
+pub mod disk_space;
+pub mod failure;
+pub mod feed;
+pub mod hot_prefixes;
+pub mod key_waits;
+pub mod leadership;
+pub mod listening;
+pub mod locator;
+pub mod mailbox;
+pub mod member_list;
+pub mod node_status;
+pub mod peer_url;
+pub mod port;
+pub mod quota;
+pub mod readiness;
+mod sliding;
+pub mod topology;

@@ -1,0 +1,109 @@
+//! The interface through which watches reach the cluster's partitions.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use base::{Fault, GroupId, Revision};
+use mvcc::{Span, State, View};
+use placement::Reach;
+use watch_hub::Source;
+
+use crate::errors::Error;
+use crate::shared::feed::{self, SharedFeed};
+use crate::shared::mailbox::Mailbox;
+use crate::store::{Layout, Stores};
+
+/// The future of [`Partitions::read_barrier`].
+pub type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Error>> + Send>>;
+
+/// One client thread's access to the partitions.
+pub trait Partitions: Send + Sync {
+    /// The groups that replicate the partitions, ascending.
+    fn groups(&self) -> Vec<GroupId>;
+
+    /// The partitions that hold these keys, or have held them since revision `start`.
+    fn source_of(&self, span: &Span, start: Revision) -> Source;
+
+    /// The member's feed, once it is enabled. From then on [`Self::stores`] may fail, and watches do not use it.
+    fn feed(&self) -> Option<&SharedFeed>;
+
+    /// Views of the current local stores of a source, which may be sealed.
+    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault>;
+
+    /// The newest revision and the highest compaction floor of a source. With a feed, this is the newest revision that
+    /// the member knows, and no floor.
+    fn state(&self, source: Source) -> Result<State, Fault>;
+
+    /// Waits until this member has published everything that will ever be at or below the current revision in these
+    /// partitions, and returns that revision. If `groups` is empty, only the revision oracle is contacted.
+    fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier;
+}
+
+/// The partitions of the cluster: this member's replicas, or its feed once that is enabled.
+pub struct ClusterPartitions {
+    stores: Arc<Stores>,
+    mailbox: Arc<Mailbox>,
+    feed: Arc<SharedFeed>,
+}
+
+impl ClusterPartitions {
+    /// Reads from `stores`, and waits through `mailbox` and `feed`.
+    pub const fn new(stores: Arc<Stores>, mailbox: Arc<Mailbox>, feed: Arc<SharedFeed>) -> Self {
+        Self { stores, mailbox, feed }
+    }
+}
+
+impl Partitions for ClusterPartitions {
+    fn groups(&self) -> Vec<GroupId> {
+        self.stores.groups(Reach::All)
+    }
+
+    fn source_of(&self, span: &Span, start: Revision) -> Source {
+        feed::source_of(&self.stores, span, start)
+    }
+
+    fn feed(&self) -> Option<&SharedFeed> {
+        Some(&*self.feed).filter(|feed| feed.is_enabled())
+    }
+
+    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
+        match source {
+            Source::Partition(group) => Ok(vec![self.stores.watched(group)?]),
+            Source::All => Ok(self.stores.views()?),
+        }
+    }
+
+    fn state(&self, source: Source) -> Result<State, Fault> {
+        if self.feed().is_none() {
+            match self.stores(source) {
+                // The feed was enabled, and a replica deleted, in the meantime.
+                Err(_) if self.feed().is_some() => {}
+                stores => return mvcc::newest_state(&stores?),
+            }
+        }
+        Ok(State { revision: self.stores.revision()?, ..State::FRESH })
+    }
+
+    fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
+        let (stores, mailbox, feed) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox), Arc::clone(&self.feed));
+        Box::pin(async move {
+            if let Layout::Single = stores.layout() {
+                // A watch need not wait for more than the local state.
+                return Ok(stores.revision()?);
+            }
+            let enabled = || Some(&*feed).filter(|feed| feed.is_enabled());
+            let local = if enabled().is_some() { Vec::new() } else { groups.clone() };
+            let revision = mailbox.read_partitions(local.clone()).await?;
+            stores.completed(&local, revision);
+            // If the feed was enabled during the barrier, as it is when a partition is sealed, the local replicas have
+            // not published all their steps.
+            match enabled() {
+                Some(feed) if !feed.settle(&groups, revision).await => {
+                    Err(Error::unavailable("sinew: the partitions are no longer watched"))
+                }
+                Some(_) | None => Ok(revision),
+            }
+        })
+    }
+}

@@ -1,0 +1,128 @@
+//! Converts a snapshot into one that etcd restores, with the same revisions, history, leases and users.
+//!
+//! Invariant: the output file appears complete or not at all, and never replaces another file. etcd starts from it at
+//! exactly the snapshot's revision.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use base::{Fault, Revision, limits};
+use etcd_files::{Metadata, Writer};
+use kernel::Mark;
+use mvcc::{Changes, Engine as _, Space, View};
+use storage::DataDir;
+use storage::disk::sync_name;
+
+use crate::input::{etcd_kind, io, read, unusable};
+use crate::offline_engine::OfflineEngine;
+use crate::progress::Progress;
+use crate::restore::{refuse_input_in, remove};
+use crate::saved_users;
+
+/// The suffix of the working directory, which is next to the output file.
+const STAGING_SUFFIX: &str = ".exporting";
+
+/// The result of an export.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exported {
+    /// The revision at which etcd starts.
+    pub revision: Revision,
+    /// The number of keys at that revision.
+    pub keys: u64,
+    /// What the operator must know before starting etcd.
+    pub warnings: Vec<String>,
+}
+
+/// Writes the contents of the snapshot `file` to the new file `output`, in etcd's format.
+///
+/// # Errors
+/// [`Fault::Refused`] if `output` exists or `file` is not one of Sinew's snapshots; [`Fault::Corrupt`]; [`Fault::Io`].
+/// Nothing is left behind in these cases.
+pub fn export_to_etcd(file: &Path, output: &Path, progress: &dyn Progress) -> Result<Exported, Fault> {
+    refuse_existing(output)?;
+    if etcd_kind(file)?.is_some() {
+        return Err(Fault::Refused(format!(
+            "{} is already in etcd's format: specify a snapshot that was saved from Sinew",
+            file.display()
+        )));
+    }
+    let mut staging = output.to_owned().into_os_string();
+    staging.push(STAGING_SUFFIX);
+    let staging = PathBuf::from(staging);
+    refuse_input_in(&staging, file)?;
+    if staging.is_dir() {
+        // It is left over from an export that was killed, unless that one still holds the lock.
+        let _lock = DataDir::lock(&staging)?;
+        remove(&staging)?;
+    }
+    std::fs::create_dir(&staging).map_err(|error| io("create directory", &staging, &error))?;
+    let exported = DataDir::lock(&staging).and_then(|_lock| {
+        let part = staging.join("part");
+        let exported = convert(file, &staging.join("engine"), &part, progress)?;
+        refuse_existing(output)?;
+        std::fs::rename(&part, output).map_err(|error| io("rename", &part, &error))?;
+        sync_name(output)?;
+        Ok(exported)
+    });
+    let removed = remove(&staging);
+    exported.and_then(|exported| removed.map(|()| exported))
+}
+
+fn refuse_existing(output: &Path) -> Result<(), Fault> {
+    if output.symlink_metadata().is_err() {
+        return Ok(());
+    }
+    Err(Fault::Refused(format!(
+        "{} already exists: specify a new file; an export never overwrites one",
+        output.display()
+    )))
+}
+
+/// A snapshot is sorted by key and etcd's database by revision, so the rows pass through an engine in `scratch`.
+fn convert(file: &Path, scratch: &Path, part: &Path, progress: &dyn Progress) -> Result<Exported, Fault> {
+    let engine = OfflineEngine::open(scratch)?;
+    let mut builder = engine.builder(Space::FIRST)?;
+    read(file, ("Reading", progress), |key, row| builder.ingest([(key, row)]))?;
+    engine.install(builder.finish(&Mark::default())?)?;
+    let (keys, metadata) = (mvcc::state(&*engine.view())?.keys, metadata(&*engine.view())?);
+    let changes = Changes::sort(&engine, &|sorted| progress.report("Sorting", sorted, keys));
+    let changes = changes.map_err(|fault| unusable(file, fault))?;
+
+    let failed = |error: std::io::Error| io("write", part, &error);
+    let output = File::create_new(part).map_err(|error| io("create", part, &error))?;
+    let (mut writer, mut written) = (Writer::new(&output), 0);
+    let visited = changes.visit(&mut |event| {
+        written += 1;
+        writer.push(&event).map_err(failed)?;
+        progress.report("Writing", written, changes.count())
+    });
+    visited.map_err(|fault| unusable(file, fault))?;
+    let bytes = writer.finish(&metadata).map_err(failed)?;
+
+    let quota = (bytes > limits::QUOTA_BYTES_DEFAULT).then(|| {
+        format!(
+            "the database has {bytes} bytes, which exceeds etcd's default quota: start etcd with a larger \
+             --quota-backend-bytes, or it refuses writes"
+        )
+    });
+    let negative = metadata.leases.iter().find(|lease| lease.id.0 < 0).map(|lease| {
+        format!(
+            "lease {} has a negative ID: some releases of etcd, such as 3.5.1, drop such leases when they start, and \
+             their keys then never expire",
+            lease.id.0
+        )
+    });
+    Ok(Exported { revision: metadata.revision, keys, warnings: quota.into_iter().chain(negative).collect() })
+}
+
+fn metadata(store: &dyn View) -> Result<Metadata, Fault> {
+    let state = mvcc::state(store)?;
+    let lease = |mvcc::Lease { id, ttl_s, remaining_s, .. }: mvcc::Lease| etcd_files::Lease { id, ttl_s, remaining_s };
+    Ok(Metadata {
+        revision: state.revision,
+        compaction_floor: state.compacted.max(Revision(0)),
+        leases: mvcc::leases(store)?.into_iter().map(lease).collect(),
+        auth: saved_users::of_store(store)?,
+        ..Metadata::default()
+    })
+}

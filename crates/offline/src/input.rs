@@ -1,0 +1,218 @@
+//! Opens, verifies and summarizes the input of the `snapshot` subcommands: a snapshot of Sinew or of etcd, or the data
+//! directory of a stopped etcd.
+//!
+//! Invariant: the input is only read, and its format is determined by its contents.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+use base::{Fault, Revision};
+use bytes::Bytes;
+use etcd_files::{Kind, Source};
+use node::backup::Origin;
+use storage::SnapshotFile;
+
+use crate::progress::{Progress, Unobserved};
+
+/// What a snapshot holds.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Summary {
+    /// CRC-32C over all rows.
+    pub hash: u32,
+    /// The revision.
+    pub revision: i64,
+    /// The number of stored key versions that can still be read, and of deletions. For etcd's files, the number of all
+    /// entries, as `etcdutl` reports it.
+    pub keys: u64,
+    /// Bytes of the file.
+    pub bytes: u64,
+    /// The cluster that was saved. Files of etcd and of releases up to 0.2 do not describe it.
+    pub origin: Option<Origin>,
+    /// Whether the snapshot has no history, which is true of every snapshot of several partitions.
+    pub is_compacted: bool,
+}
+
+/// How etcd's files are opened. Sinew's are always verified.
+#[derive(Debug, Clone, Default)]
+pub struct InputOptions {
+    /// Whether a database without a checksum, or with a wrong one, is accepted.
+    pub skips_hash_check: bool,
+    /// The log of a data directory, if it is stored elsewhere.
+    pub etcd_wal_dir: Option<PathBuf>,
+}
+
+/// A snapshot or a data directory whose checksums have been verified.
+pub struct Input {
+    pub(crate) path: PathBuf,
+    pub(crate) format: Format,
+}
+
+/// The program that wrote an [`Input`], with what was read so far.
+#[expect(clippy::large_enum_variant, reason = "a process has one")]
+pub(crate) enum Format {
+    Sinew(Summary),
+    Etcd(Box<Source>),
+}
+
+impl Input {
+    /// Opens and verifies `path`.
+    ///
+    /// # Errors
+    /// [`Fault::Refused`] if it is not a snapshot, or one of etcd's that cannot be used; [`Fault::Corrupt`] if it is
+    /// truncated or altered, or if no member can start from it; [`Fault::Io`].
+    pub fn open(path: &Path, options: &InputOptions, progress: &dyn Progress) -> Result<Self, Fault> {
+        let format = match etcd_kind(path)? {
+            None => Format::Sinew(read(path, ("Verifying", progress), |_, _| Ok(()))?),
+            Some(_) => {
+                progress.report("Verifying", 0, 0)?;
+                Format::Etcd(Box::new(open_etcd(path, options)?))
+            }
+        };
+        Ok(Self { path: path.to_owned(), format })
+    }
+
+    /// Summarizes the contents. For etcd's files, this reads and verifies all of them.
+    ///
+    /// # Errors
+    /// As for [`Input::open`].
+    pub fn summary(&self, progress: &dyn Progress) -> Result<Summary, Fault> {
+        let source = match &self.format {
+            Format::Sinew(summary) => return Ok(summary.clone()),
+            Format::Etcd(source) => source,
+        };
+        visit_etcd(source, ("Verifying", progress), |_| Ok(()))?;
+        let (status, metadata) = (source.status().map_err(refused)?, source.metadata());
+        Ok(Summary {
+            hash: status.hash,
+            revision: metadata.revision.0,
+            keys: status.total_keys,
+            bytes: status.total_bytes,
+            origin: None,
+            is_compacted: metadata.compaction_floor == metadata.revision,
+        })
+    }
+
+    /// The cluster that was saved. Unless the input describes it, it is assumed to have one partition.
+    #[must_use]
+    pub fn origin(&self) -> Origin {
+        match &self.format {
+            Format::Sinew(Summary { origin: Some(origin), .. }) => origin.clone(),
+            Format::Sinew(summary) => Origin::single(Revision(summary.revision)),
+            Format::Etcd(source) => Origin::single(source.metadata().revision),
+        }
+    }
+
+    /// Whether the cluster may have had several partitions that the input does not record.
+    #[must_use]
+    pub fn may_omit_partitions(&self) -> bool {
+        matches!(&self.format, Format::Sinew(Summary { origin: None, is_compacted: true, .. }))
+    }
+
+    /// Whether etcd wrote the input.
+    #[must_use]
+    pub fn is_from_etcd(&self) -> bool {
+        matches!(self.format, Format::Etcd(_))
+    }
+}
+
+/// Verifies a snapshot and summarizes its contents.
+///
+/// # Errors
+/// As for [`Input::open`].
+pub fn summary(file: &Path) -> Result<Summary, Fault> {
+    Input::open(file, &InputOptions::default(), &Unobserved)?.summary(&Unobserved)
+}
+
+/// The name of a step, and the observer of its progress.
+pub(crate) type Step<'a> = (&'static str, &'a dyn Progress);
+
+/// What kind of etcd's files `path` is, if any. A pipe is not examined, because that would consume its first bytes.
+pub(crate) fn etcd_kind(path: &Path) -> Result<Option<Kind>, Fault> {
+    if !path.is_file() && !path.is_dir() {
+        return Ok(None);
+    }
+    match etcd_files::recognize(path).map_err(refused)? {
+        None if path.is_dir() => Err(Fault::Refused(format!(
+            "{} is a directory, but not a data directory of etcd, which contains member/snap/db: specify a snapshot \
+             file; to make one from Sinew's data directories, see `sinew recover --help`",
+            path.display()
+        ))),
+        kind => Ok(kind),
+    }
+}
+
+/// Opens `path` if it is etcd's, to look something up. A copy of a database is accepted although it has no checksum.
+pub(crate) fn open_if_etcd(path: &Path) -> Result<Option<Source>, Fault> {
+    let options = |kind| InputOptions { skips_hash_check: matches!(kind, Kind::Database), etcd_wal_dir: None };
+    etcd_kind(path)?.map(|kind| open_etcd(path, &options(kind))).transpose()
+}
+
+fn open_etcd(path: &Path, options: &InputOptions) -> Result<Source, Fault> {
+    let InputOptions { skips_hash_check, etcd_wal_dir } = options.clone();
+    Source::open(path, &etcd_files::Options { skip_hash_check: skips_hash_check, wal_dir: etcd_wal_dir })
+        .map_err(refused)
+}
+
+/// Reads all events of one of etcd's files, in order.
+pub(crate) fn visit_etcd(
+    source: &Source,
+    (step, progress): Step<'_>,
+    mut each: impl FnMut(mvcc::Event) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let mut events = source.events();
+    while let Some(event) = events.next() {
+        each(event.map_err(refused)?)?;
+        progress.report(step, events.bytes_read(), source.file_bytes())?;
+    }
+    Ok(())
+}
+
+/// The message names the file and says what to do.
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn refused(error: etcd_files::Error) -> Fault {
+    Fault::Refused(error.to_string())
+}
+
+/// Reads a whole snapshot of Sinew, row by row, and verifies that a member can start from it.
+pub(crate) fn read(
+    file: &Path,
+    (step, progress): Step<'_>,
+    mut each: impl FnMut(Bytes, Bytes) -> Result<(), Fault>,
+) -> Result<Summary, Fault> {
+    let input = File::open(file).map_err(|error| io("open", file, &error))?;
+    let bytes = input.metadata().map_err(|error| io("stat", file, &error))?.len();
+    let mut snapshot = SnapshotFile::open(BufReader::new(input), &file.display().to_string())?;
+    let (mut hash, mut keys, mut state) = (0, 0, None);
+    let mut verifier = mvcc::Verifier::default();
+    let mut origin = None;
+    while let Some(rows) = snapshot.next_rows()? {
+        for (key, value) in rows {
+            state = mvcc::state_in(&key, &value)?.or(state);
+            origin = Origin::in_row(&key, &value)?.or(origin);
+            keys += u64::from(matches!(key.first(), Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS))));
+            hash = mvcc::append_hash(hash, &key, &value);
+            let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
+            each(key, value)?;
+        }
+        progress.report(step, snapshot.bytes_read(), bytes)?;
+    }
+    let state =
+        state.ok_or_else(|| Fault::Refused(format!("{} does not contain the state of a store", file.display())))?;
+    verifier.finish().map_err(|fault| unusable(file, fault))?;
+    // An older release restores the row as data, and saves it again with its own snapshots.
+    let origin = origin.filter(|origin| origin.revision == state.revision);
+    let is_compacted = state.compacted == state.revision;
+    Ok(Summary { hash, revision: state.revision.0, keys, bytes, origin, is_compacted })
+}
+
+/// Names the file in a fault of its rows.
+pub(crate) fn unusable(file: &Path, fault: Fault) -> Fault {
+    let Fault::Corrupt { place, detail } = fault else { return fault };
+    let detail = format!("no member can start from this snapshot, use another one ({place}: {detail})");
+    Fault::Corrupt { place: file.display().to_string(), detail }
+}
+
+pub(crate) fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
+    Fault::Io { operation, path: path.display().to_string(), cause: error.to_string() }
+}

@@ -1,0 +1,242 @@
+//! Creates the data directory of a member of a new cluster from a snapshot, or from etcd's data directory.
+//!
+//! Invariant: all members that are restored from one file with the same flags start from the same state, in the
+//! groups that they share. The directory appears complete or not at all.
+
+use std::path::{Path, PathBuf};
+
+use base::{Fault, NodeId, Revision, limits};
+use etcd_files::Source;
+use kernel::Protocol;
+use member::config::Config;
+use member::shared::member_list::MemberList;
+use member::startup::StartError;
+use member::startup::initial_membership;
+use mvcc::State;
+use node::backup::{BUMP_REVISION, Layout};
+use placement::Topology;
+use storage::FirstMembers;
+use storage::disk::sync_name;
+
+use crate::from_etcd::{self, Replay};
+use crate::input::{Format, Input, io, read};
+use crate::progress::Progress;
+use crate::seed_data::{Continuation, InitialMember, NewStores};
+
+/// How the new cluster differs from the saved one.
+#[derive(Debug, Clone)]
+pub struct RestoreOptions {
+    /// Its partitions and rules.
+    pub layout: Layout,
+    /// The amount added to the revision. The default is [`BUMP_REVISION`] for Sinew's files, and 0 for etcd's. A
+    /// standby ignores it.
+    pub bump: Option<i64>,
+    /// Whether the history is discarded. That of Sinew's files always is, except in a standby.
+    pub marks_compacted: bool,
+    /// Whether the cluster refuses writes and awaits the import of later changes.
+    pub is_standby: bool,
+}
+
+/// The result of a restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restored {
+    /// The ID of the member.
+    pub member: NodeId,
+    /// The revision at which the new cluster begins.
+    pub revision: Revision,
+    /// What was not carried over, and what the operator must know before starting the member.
+    pub warnings: Vec<String>,
+}
+
+/// The highest revision that `--bump-revision` may reach for one of etcd's files. An import accepts twice as much.
+const BUMPED_REVISION_MAX: i64 = 1 << 60;
+/// A member that is restored from etcd with more data than this is about to exceed the default quota.
+const QUOTA_WARNING_BYTES: u64 = limits::QUOTA_BYTES_DEFAULT / 10 * 9;
+/// The name of the restore's working directory inside an existing target, since a mounted volume cannot be replaced. If
+/// the target does not exist, the working directory is its sibling with this suffix.
+const STAGING_NAME: &str = ".restoring";
+/// The parts of a data directory. `IDENTITY` is moved last, since nothing is a data directory without it.
+const PARTS: [&str; 5] = ["wal", "engine", "snapshot", "MEMBERS", "IDENTITY"];
+
+/// Creates the data directory of one member of a new cluster. With a replication factor, only the member's own
+/// partitions are written.
+///
+/// # Errors
+/// The directory is not empty, the flags are invalid, the input cannot be used, or `progress` cancels the restore.
+/// Nothing is left behind in these cases.
+pub fn restore(
+    config: &Config,
+    input: &Input,
+    options: &RestoreOptions,
+    progress: &dyn Progress,
+) -> Result<Restored, StartError> {
+    let start = start(input, options)?;
+    let target = &config.data_dir;
+    let member_list = MemberList::founding(config).map_err(StartError::Config)?;
+    let staging = if target.exists() {
+        target.join(STAGING_NAME)
+    } else {
+        let mut staging = target.clone().into_os_string();
+        staging.push(STAGING_NAME);
+        PathBuf::from(staging)
+    };
+    refuse_input_in(&staging, &input.path)?;
+    if target.exists() {
+        clear(target)?;
+    }
+    remove(&staging)?;
+    let member = initial_member(config, &member_list, options.layout.clone());
+    let restore = Restore { path: &input.path, options, start, progress };
+    let written = member.write_data_dir(&staging, start, |stores| match &input.format {
+        Format::Sinew(summary) => restore.copy(stores, Revision(summary.revision)).map(|()| Vec::new()),
+        Format::Etcd(source) => restore.replay(stores, source),
+    });
+    let warnings = written.or_else(|fault| remove(&staging).and(Err(fault)))?;
+    if target.exists() {
+        move_up(&staging, target)?;
+    } else {
+        std::fs::rename(&staging, target).map_err(|error| io("rename", &staging, &error))?;
+        sync_name(target)?;
+    }
+    Ok(Restored { member: member_list.me().id, revision: start, warnings })
+}
+
+/// Refuses an input that would be deleted with the working directory `staging`.
+pub(crate) fn refuse_input_in(staging: &Path, input: &Path) -> Result<(), Fault> {
+    match (staging.canonicalize(), input.canonicalize()) {
+        (Ok(directory), Ok(path)) if path.starts_with(&directory) => Err(Fault::Refused(format!(
+            "{} is needed as a working directory and would be deleted, with the input: move the input elsewhere",
+            staging.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The revision at which the new cluster begins.
+fn start(input: &Input, options: &RestoreOptions) -> Result<Revision, StartError> {
+    let origin = input.origin();
+    if options.is_standby {
+        return Ok(origin.revision);
+    }
+    if !input.is_from_etcd() {
+        return Ok(origin.start(options.bump.unwrap_or(BUMP_REVISION)));
+    }
+    let Some(bump) = options.bump else { return Ok(origin.revision) };
+    let bumped = origin.revision.0.checked_add(bump).filter(|bumped| *bumped <= BUMPED_REVISION_MAX);
+    bumped.map(Revision).ok_or_else(|| {
+        StartError::Config(format!(
+            "--bump-revision {bump} is too large: revisions must not exceed {BUMPED_REVISION_MAX}"
+        ))
+    })
+}
+
+/// Fills the stores of the new member.
+struct Restore<'a> {
+    path: &'a Path,
+    options: &'a RestoreOptions,
+    start: Revision,
+    progress: &'a dyn Progress,
+}
+
+impl Restore<'_> {
+    /// Copies the rows of one of Sinew's snapshots, which was saved at `revision`.
+    fn copy(&self, stores: &NewStores, revision: Revision) -> Result<(), Fault> {
+        let is_standby = self.options.is_standby;
+        let continuation =
+            if is_standby { Continuation::Unchanged } else { Continuation::Compacted { from: revision } };
+        stores.copy(continuation, |each| read(self.path, ("Restoring", self.progress), each))?;
+        if is_standby {
+            stores.begin_import(self.floor(State::FRESH.compacted))?;
+        }
+        Ok(())
+    }
+
+    /// Imports one of etcd's files, and returns the warnings.
+    fn replay(&self, stores: &NewStores, source: &Source) -> Result<Vec<String>, Fault> {
+        let import = stores.begin_import(self.floor(from_etcd::floor(source)))?;
+        let mut replay = Replay { source, path: self.path, import };
+        let mut warnings = replay.everything(self.start, self.progress)?;
+        if !self.options.is_standby {
+            replay.finish()?;
+        }
+        let bytes = stores.bytes()?;
+        if bytes > QUOTA_WARNING_BYTES {
+            warnings.push(format!(
+                "the data takes {bytes} bytes, and the default quota is {}: start the members with a larger \
+                 --quota-backend-bytes, or they refuse writes",
+                limits::QUOTA_BYTES_DEFAULT
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// The compaction floor of the new cluster, if the input has the floor `saved`.
+    const fn floor(&self, saved: Revision) -> Revision {
+        if self.options.marks_compacted { self.start } else { saved }
+    }
+}
+
+/// Makes sure that an existing directory contains no data, and removes what an interrupted restore has left there. If
+/// that left its working directory and no identity, the parts beside it are its own.
+fn clear(target: &Path) -> Result<(), StartError> {
+    let is_left_over = target.join(STAGING_NAME).exists() && !target.join("IDENTITY").exists();
+    let entries = std::fs::read_dir(target).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    for entry in entries.map_err(|error| io("list", target, &error))? {
+        let name = entry.file_name();
+        // Hidden names belong to the file system or its tools; the working directory of a restore is one, too.
+        if name == "lost+found" || name.as_encoded_bytes().starts_with(b".") {
+            continue;
+        }
+        if !is_left_over || !PARTS.iter().any(|part| name == *part) {
+            return Err(StartError::Config(format!(
+                "{} exists and is not empty (it contains {}): specify an empty or nonexistent directory; a restore \
+                 never overwrites data",
+                target.display(),
+                name.display()
+            )));
+        }
+        remove(&entry.path())?;
+    }
+    Ok(())
+}
+
+fn move_up(staging: &Path, target: &Path) -> Result<(), Fault> {
+    for part in PARTS {
+        if part == "IDENTITY" {
+            sync_name(&target.join(part))?;
+        }
+        let from = staging.join(part);
+        std::fs::rename(&from, target.join(part)).map_err(|error| io("rename", &from, &error))?;
+    }
+    sync_name(&target.join("IDENTITY"))?;
+    remove(staging)
+}
+
+/// Removes a file or a directory, if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), Fault> {
+    let removed = match path.is_dir() {
+        true => std::fs::remove_dir_all(path),
+        false if path.exists() => std::fs::remove_file(path),
+        false => Ok(()),
+    };
+    removed.map_err(|error| io("remove", path, &error))
+}
+
+fn initial_member(config: &Config, member_list: &MemberList, layout: Layout) -> InitialMember {
+    let me = member_list.me();
+    let token = Some(config.initial_cluster_token.clone());
+    let founders = member_list.members().into_iter().map(|member| member.id);
+    InitialMember {
+        cluster: member_list.cluster(),
+        node: me.id,
+        name: me.name.clone(),
+        protocol: config.consensus.unwrap_or(Protocol::Raft),
+        topology: config
+            .replication_factor
+            .map(|factor| Topology::founding(founders, layout.map().founding_count(), factor)),
+        layout,
+        membership: initial_membership(member_list),
+        first: FirstMembers { token, members: member_list.records() },
+        wal_dir: config.wal_dir.clone(),
+    }
+}

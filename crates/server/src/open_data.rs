@@ -1,0 +1,171 @@
+//! Opens the data directory: the engine's state, and the log that continues from it.
+
+use std::sync::Arc;
+
+use base::{Fault, GroupId, NodeId, ReplicaId};
+use kernel::{Mark, Membership, Protocol};
+use member::clock::random;
+use member::config::Config;
+use member::host::replica_files::store_marks;
+use member::host_threads::Opened;
+use member::shared::certificates::Certificates;
+use member::startup::{StartError, initial_membership, membership_of};
+use member::store::{self, Stores};
+use mvcc::{Engine, Space};
+use node::GroupStart;
+use placement::{PartitionMap, Row, Topology};
+use storage::disk::SyncMode;
+use storage::wal::WalOptions;
+use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, wal_dir};
+use tracing::warn;
+
+use crate::identity::{self, MemberIdentity};
+
+/// Opens the data directory, or creates it at the first start.
+pub(crate) fn open(
+    config: &Config,
+    certificates: &Certificates,
+    member: &MemberIdentity,
+) -> Result<Opened, StartError> {
+    let member_list = &member.member_list;
+    let me = member_list.me();
+    let protocol = match (config.consensus, member.protocol) {
+        (Some(wanted), Some(theirs)) if wanted != theirs => {
+            let advice =
+                format!("--consensus {wanted} was given, but the cluster to join runs {theirs}: omit the flag");
+            return Err(StartError::Config(advice));
+        }
+        (Some(protocol), _) | (None, Some(protocol)) => protocol,
+        (None, None) => DataDir::protocol_of(&config.data_dir, GroupId::META)?.unwrap_or(Protocol::Raft),
+    };
+    let (held, first_topology) = first_replicas(config, member)?;
+    let expected = Identity {
+        cluster: member_list.cluster(),
+        node: me.id,
+        name: me.name.clone(),
+        incarnation: member.incarnation,
+        partitioning: member.partitioning.agreement(),
+        replicas: held.iter().map(|group| (*group, protocol, ReplicaId(me.id.0))).collect(),
+        topology: first_topology.as_ref().map(Topology::encode),
+    };
+    let mode = if config.unsafe_no_fsync { SyncMode::UnsafeNoFsync } else { SyncMode::Durable };
+    wal_dir::check(&config.data_dir)?;
+    ReserveFile::of(&config.data_dir).make_room_for_start()?;
+    let mut data = DataDir::open_or_create(&config.data_dir, &expected, mode)?;
+    let identity = data.identity();
+    if let Some(path) = &config.wal_dir {
+        wal_dir::keep_in(&data, path)?;
+    }
+    let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
+    let engine = LsmEngine::open(data.engine(), options)?;
+    // The state may come from a snapshot with a higher cluster version.
+    let version = mvcc::level(&*engine.view())?;
+    data.raise_format(version)?;
+    engine.raise_format(version);
+    member_list.load(mvcc::members(&*engine.view())?);
+    if !data.is_fresh() {
+        identity::compare(config, member_list, &identity)?;
+    }
+    let topologies = [store::stored_topology(&identity)?, store::topology_in(&*engine.view())?];
+    let topology = Arc::new(topologies.into_iter().flatten().max_by_key(|it| it.version).unwrap_or_default());
+    identity::compare_partitions(config, &member.partitioning, &topology)?;
+    identity::compare_factor(config, &topology);
+    if data.is_fresh() && member_list.is_founder() {
+        store_founding_marks(&engine, &topology, me.id)?;
+    }
+    let options = WalOptions { may_create: data.is_fresh(), ..Default::default() };
+    let (mut wal, log) = Wal::open(data.disk(), identity.wal(), options)?;
+    if let Some(torn) = log.torn() {
+        warn!(file = %torn.file, offset = torn.offset, "truncated an incomplete write at the end of the log");
+    }
+    let (mut groups, mut complete, mut filling) = (Vec::new(), Vec::new(), Vec::new());
+    for &(group, _, replica) in &identity.replicas {
+        let is_original = replica.0 == me.id.0;
+        let mark = match engine.persisted_mark(Space::of(group)?)? {
+            Some(mark) => mark,
+            None if is_original && member_list.is_founder() => {
+                Mark { membership: initial_membership(member_list).into(), ..Default::default() }
+            }
+            // The first entry of the log names the initial members.
+            None => Mark::default(),
+        };
+        let is_complete = is_original || is_complete(&engine, group, replica, &mark, &member.partitioning.map)?;
+        if is_complete || group == GroupId::META { &mut complete } else { &mut filling }.push(group);
+        let recovered = log.group(&mut wal, group, mark)?;
+        let config = kernel::Config {
+            group,
+            node: me.id,
+            replica,
+            protocol,
+            heartbeat_interval: config.heartbeat_interval,
+            election_timeout: config.election_timeout,
+            seed: random(),
+            leader_priority: config.leader_priority,
+            weigh: kernel::Weigh(mvcc::weigh),
+        };
+        groups.push(GroupStart { config, recovered });
+    }
+    let stores =
+        Arc::new(Stores::holding(Arc::new(engine), member.partitioning.clone(), Arc::clone(&topology), &complete)?);
+    filling.into_iter().try_for_each(|partition| stores.add_filling(partition))?;
+    identity::find_others(config, certificates, member, &groups[0].recovered)?;
+    if let Some(first) = &member.unwritten {
+        first.write(&*data.disk())?;
+    }
+    data.finish_creation()?;
+    Ok(Opened { stores, topology, wal, logged: log.groups().to_vec(), groups, data })
+}
+
+/// The groups and the topology of a new data directory. For an existing one, which lists its own, just group 0.
+fn first_replicas(config: &Config, member: &MemberIdentity) -> Result<(Vec<GroupId>, Option<Topology>), Fault> {
+    let (member_list, map) = (&member.member_list, &member.partitioning.map);
+    if member.topology.is_some() || DataDir::identity_of(&config.data_dir)?.is_some() {
+        return Ok((vec![GroupId::META], member.topology.clone()));
+    }
+    let founders = member_list.members().into_iter().map(|member| member.id);
+    let factor = config.replication_factor.filter(|_| member_list.is_founder());
+    let founding = factor.map(|factor| Topology::founding(founders, map.founding_count(), factor));
+    let table = founding.as_ref().and_then(Topology::table);
+    Ok((store::groups_of(member_list.me().id, map, table.as_ref()), founding))
+}
+
+/// Stores the first members of each partition that this node founds. They cannot be computed at a later start, since
+/// the stored topology changes.
+fn store_founding_marks(engine: &LsmEngine, founding: &Topology, me: NodeId) -> Result<(), Fault> {
+    let held = founding.rows.iter().filter(|(_, row)| row.replica_on(me).is_some());
+    let mark = |row: &Row| Mark { membership: membership_of(row.voters()).into(), ..Mark::default() };
+    store_marks(engine, held.map(|(partition, row)| (*partition, mark(row))))
+}
+
+/// Whether a replica that is not one of the cluster's first can be read at once. A state that includes its promotion
+/// may be stale, like that of any follower, but it is not partial. The founders of a split's target vote from the
+/// beginning, so their state must also include the end of the copy.
+fn is_complete(
+    engine: &LsmEngine,
+    group: GroupId,
+    replica: ReplicaId,
+    mark: &Mark,
+    founded: &PartitionMap,
+) -> Result<bool, Fault> {
+    let is_founding = founded.partitions().any(|partition| partition.group() == group);
+    let is_copied = is_founding || !mvcc::state(&*Space::of(group)?.view(engine.view()))?.is_unopened();
+    Ok(mark.membership.is_voter(replica) && is_copied)
+}
+
+/// What clients see before the node's first turn.
+pub(crate) fn initial_status(opened: &Opened) -> kernel::Status {
+    let recovered = &opened.groups[0].recovered;
+    kernel::Status {
+        role: kernel::Role::Follower,
+        ballot: recovered.promised,
+        leader: None,
+        last: recovered.last,
+        commit: recovered.mark.position.index,
+        applied: recovered.mark.position.index,
+        first: recovered.base.index.next(),
+        membership: Membership::clone(&recovered.mark.membership),
+        peers: Vec::new(),
+        removed: None,
+        suspicious: 0,
+    }
+}

@@ -1,0 +1,105 @@
+//! Graceful shutdown: transfers leadership, lets open requests finish, and stops the threads.
+
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use base::{GroupId, NodeId};
+use member::state::MemberState;
+use node::{Condition, Event, Request};
+use tracing::{info, warn};
+
+use crate::{Control, Server};
+
+/// How long a stopping leader waits for its successor.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+const BATCH_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+impl Server {
+    /// Transfers leadership, lets open requests finish, stops all threads. Blocks until everything is closed.
+    pub fn shutdown(mut self) {
+        self.stop(true);
+    }
+
+    /// Like [`Self::shutdown`], but transfers no leadership, so the other members see a failure.
+    pub fn kill(mut self) {
+        self.stop(false);
+    }
+
+    fn stop(&mut self, is_graceful: bool) {
+        if self.stopping.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        if is_graceful {
+            self.hand_over();
+        } else {
+            self.failure.stopped();
+        }
+        self.clients_stop.send_replace(true);
+        join(self.client_threads.drain(..));
+        self.failure.stopped();
+        self.maintenance.stop();
+        join(self.host_threads.drain(..));
+        info!("stopped");
+    }
+
+    /// Transfers leadership, so that clients need not wait for an election when this node stops.
+    fn hand_over(&self) {
+        let until = Instant::now() + HANDOVER_TIMEOUT;
+        // Otherwise spread partitions would return while open requests finish. A failed node receives nothing.
+        if self.control.node.send(vec![Event::ConditionChanged(Condition::Stopping)]).is_err() {
+            return;
+        }
+        self.transfer([(GroupId::META, None)], until);
+        let MemberState { member_list, node_status, locator, .. } = &*self.control.state;
+        let (me, leaders, placement) = (member_list.me().id, node_status.leaders(), locator.placement());
+        let meta_leader = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
+        let successor = |partition| match &placement {
+            Some(table) => {
+                let preferred = table.holders(partition).first().copied();
+                preferred.filter(|preferred| !node_status.missing_in(partition).contains(preferred))
+            }
+            // The leader of the meta group runs the revision oracle, so it can lead every partition at once. If leaders
+            // are spread, it passes them on later.
+            None => meta_leader,
+        };
+        let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
+        self.transfer(led.map(|(group, _)| (*group, successor(*group).filter(|next| *next != me))), until);
+        // The clients of other members would not learn the outcomes of these batches.
+        while node_status.transactions().is_some_and(|counts| counts.has_batches) && Instant::now() < until {
+            std::thread::sleep(BATCH_POLL_INTERVAL);
+        }
+    }
+
+    /// Transfers the leadership of each group to the given node, or else to its best follower, and waits no longer than
+    /// `until`.
+    fn transfer(&self, groups: impl IntoIterator<Item = (GroupId, Option<NodeId>)>, until: Instant) {
+        let Control { mailbox, node, .. } = &self.control;
+        let request = |(group, to)| (mailbox.open(), Request::TransferLeadership { group, to });
+        let (open, events): (Vec<_>, Vec<_>) = groups
+            .into_iter()
+            .map(request)
+            .map(|(open, request)| {
+                let event = Event::Request(open.ticket, request);
+                (open, event)
+            })
+            .unzip();
+        if node.send(events).is_ok() {
+            open.into_iter().for_each(|open| drop(open.wait(until.saturating_duration_since(Instant::now()))));
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.stop(true);
+    }
+}
+
+fn join(threads: impl Iterator<Item = JoinHandle<()>>) {
+    for thread in threads {
+        if thread.join().is_err() {
+            warn!("a thread panicked");
+        }
+    }
+}
