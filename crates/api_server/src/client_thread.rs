@@ -25,6 +25,7 @@ use crate::client_port::connection_limit::Permits;
 use crate::client_port::dispatch::Services;
 use crate::client_port::listener;
 use crate::client_port::probes;
+use crate::client_port::service::Service;
 use crate::console::{self, Console};
 use crate::grpc::member_calls::MemberCalls;
 use crate::http::Endpoints;
@@ -101,7 +102,7 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
                     Err(fault) => return warn!(%fault, "cannot serve health and metrics"),
                 }
                 let console = Console::new(&config, &state, &path, &thread.console);
-                let services = Arc::new(Services::new(&config, &state, &path, &hub, console));
+                let services: Arc<dyn Service> = Arc::new(Services::new(&config, &state, &path, &hub, console));
                 let mut serving = tokio::task::JoinSet::new();
                 for (listeners, role) in [(thread.listeners, Role::Clients), (thread.gateway_listeners, Role::HttpOnly)]
                 {

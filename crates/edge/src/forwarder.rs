@@ -301,8 +301,9 @@ impl http_body::Body for Relayed {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use api_server::gateway::Gateway;
+
+    use super::*;
 
     #[test]
     fn repeatable_methods_exist_and_all_others_count_as_writes() {

@@ -1,6 +1,5 @@
 //! Dispatches the calls of an edge's clients: reads and watches to the copy if it can serve them, all else upstream.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +9,8 @@ use api_server::client_port::body::{AnswerBody, RequestBody};
 use api_server::client_port::call_options::{API_VERSION, CallOptions};
 use api_server::client_port::counted::{self, Received};
 use api_server::client_port::dispatch::is_grpc;
-use api_server::client_port::open_calls::{self, OpenBody};
-use api_server::client_port::service::{Common, Service};
+use api_server::client_port::open_calls;
+use api_server::client_port::service::{Common, Responding, Service};
 use api_server::client_port::standard_services::StandardServices;
 use api_server::client_port::{gzip, streaming, unary};
 use api_server::http::HttpEndpoints as _;
@@ -114,17 +113,18 @@ impl Service for EdgeService {
         &self.common
     }
 
-    fn identify<B>(&self, request: &mut Request<B>, _: SocketAddr, certificate: Option<&CertificateName>) {
+    fn identify(
+        &self,
+        request: &mut Request<hyper::body::Incoming>,
+        _: SocketAddr,
+        certificate: Option<&CertificateName>,
+    ) {
         if let Some(certificate) = certificate {
             request.extensions_mut().insert(certificate.clone());
         }
     }
 
-    fn call(
-        self: Arc<Self>,
-        connection: &Arc<Connection>,
-        request: Request<RequestBody>,
-    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
+    fn call(self: Arc<Self>, connection: &Arc<Connection>, request: Request<RequestBody>) -> Responding {
         let (open, connection) = (self.common.open.begin(&request), connection.id);
         Box::pin(async move {
             let Some(open) = open else { return Ok(open_calls::refusal()) };

@@ -282,12 +282,12 @@ mod tests {
     use hyper::body::Incoming;
     use hyper::service::service_fn;
     use hyper_util::rt::TokioIo;
+    use member::config::ClientPing;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::sync::mpsc;
 
     use super::*;
     use crate::client_port::connection;
-    use member::config::ClientPing;
 
     /// `http://127.0.0.1:2379/` in the Huffman code, as the Go client sends it.
     const CODED: [u8; 16] =

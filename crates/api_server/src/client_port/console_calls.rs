@@ -21,7 +21,7 @@ const ON_EDGE: &str = "an edge has no console; open /console on a member of the 
 
 /// Serves a request for one of the console's paths.
 pub(super) async fn respond(
-    services: Arc<impl Service>,
+    services: Arc<dyn Service>,
     connection: Arc<Connection>,
     mut request: Request<Incoming>,
 ) -> Result<Response<OpenBody<AnswerBody>>, Infallible> {

@@ -111,10 +111,10 @@ impl Body for Sent {
 #[cfg(test)]
 mod tests {
     use http_body_util::{BodyExt as _, Full};
+    use member::metrics::calls::AllCalls;
 
     use super::*;
     use crate::client_port::unary::UnaryBody;
-    use member::metrics::calls::AllCalls;
 
     fn text(all: &AllCalls) -> String {
         let mut out = String::new();

@@ -17,6 +17,7 @@ use api::v3electionpb::election_server::ElectionServer;
 use api::v3lockpb::lock_server::LockServer;
 use base::limits;
 use http::{Request, Response};
+use hyper::body::Incoming;
 use member::access::Access;
 use member::access::caller::{CertificateName, Origin};
 use member::config::Config;
@@ -36,8 +37,8 @@ use tower::Service as _;
 use crate::client_port::body::{AnswerBody, RequestBody};
 use crate::client_port::call_options::{CallOptions, LeaderWait};
 use crate::client_port::counted::{self, Received};
-use crate::client_port::open_calls::{self, OpenBody};
-use crate::client_port::service::{Common, Service};
+use crate::client_port::open_calls;
+use crate::client_port::service::{Common, Responding, Service};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
 use crate::client_port::standard_services::StandardServices;
 use crate::client_port::{gzip, streaming, unary};
@@ -179,7 +180,7 @@ impl Service for Services {
         Some(&self.console)
     }
 
-    fn identify<B>(&self, request: &mut Request<B>, address: SocketAddr, certificate: Option<&CertificateName>) {
+    fn identify(&self, request: &mut Request<Incoming>, address: SocketAddr, certificate: Option<&CertificateName>) {
         if self.access.is_on() {
             let call = request.uri().path().into();
             request.extensions_mut().insert(Origin { address, call });
@@ -189,11 +190,7 @@ impl Service for Services {
         }
     }
 
-    fn call(
-        self: Arc<Self>,
-        connection: &Arc<Connection>,
-        request: Request<RequestBody>,
-    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<> {
+    fn call(self: Arc<Self>, connection: &Arc<Connection>, request: Request<RequestBody>) -> Responding {
         let open = self.common.open.begin(&request);
         let is_grpc = request.method() == http::Method::POST;
         let version = request.headers().get(&super::call_options::API_VERSION);
@@ -203,13 +200,13 @@ impl Service for Services {
         }
         let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, call));
         let responding = open.map(|open| (open, self.dispatch(connection.id, request, call)));
-        async move {
+        Box::pin(async move {
             let Some((open, responding)) = responding else { return Ok(open_calls::refusal()) };
             let Some(mut timed) = timed else { return responding.await.map(|response| open.hold(response, None)) };
             let Ok(response) = call_timing::follow(Arc::clone(&timed.timing), responding).await;
             timed.on_response(&response);
             Ok(open.hold(response, Some(timed)))
-        }
+        })
     }
 }
 

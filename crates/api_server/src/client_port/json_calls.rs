@@ -20,7 +20,7 @@ use crate::gateway::{self, Dispatch};
 
 /// Serves a request for one of the gateway's paths.
 pub(super) async fn respond(
-    services: Arc<impl Service>,
+    services: Arc<dyn Service>,
     connection: Arc<Connection>,
     mut request: Request<Incoming>,
 ) -> Result<Response<OpenBody<AnswerBody>>, Infallible> {
@@ -38,14 +38,14 @@ pub(super) async fn respond(
     Ok(response.map(|body| OpenBody::uncounted(body.into()).requiring(required)))
 }
 
-struct JsonCall<S> {
-    services: Arc<S>,
+struct JsonCall {
+    services: Arc<dyn Service>,
     connection: Arc<Connection>,
     /// Counts the call until the dispatch does.
     receiving: OpenCall,
 }
 
-impl<S: Service> Dispatch for JsonCall<S> {
+impl Dispatch for JsonCall {
     async fn call(self, request: Request<Body>) -> Response<Body> {
         drop(self.receiving);
         let Ok(response) = self.services.call(&self.connection, request.map(RequestBody::Json)).await;

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::{FutureExt as _, future};
-use http::{Request, Response, Version};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use http::{Request, Version};
 use http_body_util::{BodyExt as _, Either};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -27,10 +28,9 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tracing::{debug, warn};
 
 use crate::client_port::admission::{Admission, Sender, Verdict};
-use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::body::RequestBody;
 use crate::client_port::connection_limit::Permits;
-use crate::client_port::open_calls::OpenBody;
-use crate::client_port::service::Service;
+use crate::client_port::service::{Responding, Service};
 use crate::client_port::{connection, console_calls, json_calls};
 use crate::{console, gateway};
 
@@ -56,8 +56,21 @@ pub fn with_ports(urls: &[String], configured: &[Listen], bound: &[Address]) -> 
 }
 
 /// Accepts and serves until `stop` changes; then lets open requests finish.
-pub async fn serve(
-    services: Arc<impl Service>,
+///
+/// The future is boxed, because every crate that polls an `async fn` compiles it again, with all that it awaits.
+pub fn serve(
+    services: Arc<dyn Service>,
+    listener: Acceptor,
+    admission: Arc<Admission>,
+    connections: Permits,
+    streams_max: u32,
+    stop: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
+    accept(services, listener, admission, connections, streams_max, stop).boxed()
+}
+
+async fn accept(
+    services: Arc<dyn Service>,
     listener: Acceptor,
     admission: Arc<Admission>,
     connections: Permits,
@@ -105,7 +118,7 @@ pub async fn serve(
 }
 
 async fn connection(
-    services: Arc<impl Service>,
+    services: Arc<dyn Service>,
     stream: Stream,
     address: SocketAddr,
     permit: OwnedSemaphorePermit,
@@ -163,18 +176,13 @@ async fn connection(
 }
 
 /// Serves a request that was admitted.
-fn respond<S: Service>(
-    service: Arc<S>,
-    connection: &Arc<Connection>,
-    request: Request<Incoming>,
-) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<S> {
+fn respond(service: Arc<dyn Service>, connection: &Arc<Connection>, request: Request<Incoming>) -> Responding {
     if gateway::is_path(request.uri().path()) {
-        // Boxed, so that it does not enlarge the future of every gRPC call.
-        future::Either::Left(json_calls::respond(service, Arc::clone(connection), request).boxed())
+        json_calls::respond(service, Arc::clone(connection), request).boxed()
     } else if console::is_path(request.uri().path()) {
-        future::Either::Left(console_calls::respond(service, Arc::clone(connection), request).boxed())
+        console_calls::respond(service, Arc::clone(connection), request).boxed()
     } else {
-        future::Either::Right(service.call(connection, request.map(RequestBody::Direct)))
+        service.call(connection, request.map(RequestBody::Direct))
     }
 }
 

@@ -4,7 +4,9 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
+use hyper::body::Incoming;
 use member::access::caller::CertificateName;
 use member::config::ClientPing;
 use member::metrics::Metrics;
@@ -15,7 +17,10 @@ use crate::client_port::open_calls::{OpenBody, OpenCalls};
 use crate::console::Console;
 use crate::gateway::Gateway;
 
-/// Serves the calls of one client thread.
+/// The future that produces the response to a call.
+pub type Responding = BoxFuture<'static, Result<Response<OpenBody<AnswerBody>>, Infallible>>;
+
+/// Serves the calls of one client thread. It is used as a trait object, so that the HTTP server is compiled only once.
 pub trait Service: Send + Sync + 'static {
     /// The state of the client port on this thread.
     fn common(&self) -> &Common;
@@ -26,14 +31,10 @@ pub trait Service: Send + Sync + 'static {
     }
 
     /// Adds to a request what the service needs to know about its connection.
-    fn identify<B>(&self, request: &mut Request<B>, address: SocketAddr, certificate: Option<&CertificateName>);
+    fn identify(&self, request: &mut Request<Incoming>, address: SocketAddr, certificate: Option<&CertificateName>);
 
     /// Serves a gRPC call, or a request for one of the [`HttpEndpoints`](crate::http::HttpEndpoints).
-    fn call(
-        self: Arc<Self>,
-        connection: &Arc<Connection>,
-        request: Request<RequestBody>,
-    ) -> impl Future<Output = Result<Response<OpenBody<AnswerBody>>, Infallible>> + Send + use<Self>;
+    fn call(self: Arc<Self>, connection: &Arc<Connection>, request: Request<RequestBody>) -> Responding;
 }
 
 /// The state of the client port on one thread.

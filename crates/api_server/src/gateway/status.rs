@@ -54,8 +54,9 @@ pub(super) fn line(status: &Status) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use member::errors;
+
+    use super::*;
 
     #[test]
     fn errors_have_the_bodies_of_etcd() {

@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use futures_util::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use mvcc::{Auth, Command, Identity, Need, Reject, Right, Span, View};
 use node::procedure::may_access_all_keys;
@@ -197,23 +198,25 @@ impl Authorizer {
 
     /// Like [`Self::check`], but catches up before it refuses: this member may not have applied a user or a
     /// permission that another member has acknowledged.
-    pub(crate) async fn check_fresh(
-        &self,
-        context: &Context,
-        needs: &[Need],
-    ) -> Result<(u64, Option<Identity>), Error> {
-        let check_locally = || self.retry_if_refused(context, || self.check(context, needs));
-        if !needs.iter().any(is_about_leases) {
-            return check_locally().await;
-        }
-        let attempt = || async move {
-            match self.partitioned.may_be_remote() {
-                true => self.check_at_holders(context, needs).await,
-                false => check_locally().await,
+    pub(crate) fn check_fresh<'a>(
+        &'a self,
+        context: &'a Context,
+        needs: &'a [Need],
+    ) -> BoxFuture<'a, Result<(u64, Option<Identity>), Error>> {
+        Box::pin(async move {
+            let check_locally = || self.retry_if_refused(context, || self.check(context, needs));
+            if !needs.iter().any(is_about_leases) {
+                return check_locally().await;
             }
-        };
-        // Boxed to keep the futures of other requests small.
-        Box::pin(retry_moved(&self.stores, attempt)).await
+            let attempt = || async move {
+                match self.partitioned.may_be_remote() {
+                    true => self.check_at_holders(context, needs).await,
+                    false => check_locally().await,
+                }
+            };
+            // Boxed to keep the future of the common case small.
+            Box::pin(retry_moved(&self.stores, attempt)).await
+        })
     }
 
     /// Like [`Self::check_fresh`] in a partitioned cluster, and covers every key that was attached to a lease before

@@ -3,6 +3,9 @@
 //! Each type has one responsibility, and uses only types further down in this table. [`RequestPath`] wires them
 //! together for one client thread. Everything specific to one request is passed in its [`Context`].
 //!
+//! The entry points with the largest futures are not `async fn`, but return a `BoxFuture`, so that their callers do not
+//! compile and check them again (decision 0034).
+//!
 //! | type | responsibility |
 //! |---|---|
 //! | [`Holder`] | the remote calls of other members, served from the local replicas |

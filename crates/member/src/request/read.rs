@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base::limits::ANSWER_BYTES_MAX;
 use base::{Consistency, Revision};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use mvcc::{
     Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Reject,
     Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
@@ -121,10 +122,12 @@ impl Reader {
     }
 
     /// Reads a range. The read is linearizable unless the request or its context chooses otherwise.
-    pub async fn range(&self, context: &Context, request: RangeRequest) -> Result<Ranged, Error> {
-        request.validate()?;
-        self.count(&request);
-        retry_moved(&self.stores, || self.range_once(context, &request)).await
+    pub fn range<'a>(&'a self, context: &'a Context, request: RangeRequest) -> BoxFuture<'a, Result<Ranged, Error>> {
+        Box::pin(async move {
+            request.validate()?;
+            self.count(&request);
+            retry_moved(&self.stores, || self.range_once(context, &request)).await
+        })
     }
 
     async fn range_once(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
@@ -138,9 +141,15 @@ impl Reader {
     }
 
     /// Runs a validated read-only transaction.
-    pub(super) async fn txn(&self, context: &Context, txn: Txn) -> Result<(Revision, TxnResult), Error> {
-        accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
-        retry_moved(&self.stores, || self.txn_once(context, &txn)).await
+    pub(super) fn txn<'a>(
+        &'a self,
+        context: &'a Context,
+        txn: Txn,
+    ) -> BoxFuture<'a, Result<(Revision, TxnResult), Error>> {
+        Box::pin(async move {
+            accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
+            retry_moved(&self.stores, || self.txn_once(context, &txn)).await
+        })
     }
 
     async fn txn_once(&self, context: &Context, txn: &Txn) -> Result<(Revision, TxnResult), Error> {
@@ -274,8 +283,8 @@ impl Reader {
     }
 
     /// Waits until a read of all keys could be served at `level`.
-    pub async fn wait_until_readable(&self, level: Consistency) -> Result<(), Error> {
-        retry_moved(&self.stores, || self.try_readable(level)).await
+    pub fn wait_until_readable(&self, level: Consistency) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { retry_moved(&self.stores, || self.try_readable(level)).await })
     }
 
     async fn try_readable(&self, level: Consistency) -> Result<(), Error> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Ack, GroupId, Revision};
+use futures_util::future::BoxFuture;
 use mvcc::{AuthChange, Command, Limits, Outcome, OutcomeResult, Reject};
 use node::routing::MoveWait;
 
@@ -75,7 +76,15 @@ impl Writer {
     }
 
     /// Authorizes, proposes and audits a validated command.
-    pub(super) async fn write_validated(
+    pub(super) fn write_validated<'a>(
+        &'a self,
+        context: &'a Context,
+        command: &'a Command,
+    ) -> BoxFuture<'a, Result<(Revision, OutcomeResult), Error>> {
+        Box::pin(self.authorize_and_propose(context, command))
+    }
+
+    async fn authorize_and_propose(
         &self,
         context: &Context,
         command: &Command,
