@@ -12,7 +12,7 @@ use crate::cluster::{binary, free_ports, is_reference};
 /// The line that puts `sinew` where the others look for it.
 const INSTALL: &str = "cargo install --locked --path crates/sinew";
 /// The first command, and the same without the build.
-const RUN: &str = "cargo run --release -- demo";
+const RUN: &str = "cargo run -- demo";
 const DEMO: &str = "sinew demo";
 
 /// A line after a `$`, with what belongs to it, and what the page says that it prints.
