@@ -14,7 +14,7 @@ const USAGE: &str = "usage: cargo xtask TASK
                       etcd's (installs the clients and etcd in target/)
   conformance --only lint|guide|jobs|faults|patroni|haproxy|round-trip|switch|helm|console
                       run one of its other checks
-  release NUMBER      build the binary of an earlier release, such as 0.3, or of a commit
+  release [NUMBER]    build the binary of the previous release, of another such as 0.2, or of a commit
   upgrade [--all]     test the upgrade from the previous release, or from all releases
   dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]
                       build a Debian package, a tarball and debug symbols in target/dist, from a build with
@@ -22,9 +22,9 @@ const USAGE: &str = "usage: cargo xtask TASK
                       or an existing binary
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
   charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
-  soak --minutes N    simulate clusters for N minutes, then test every planted defect
-  soak --ci [--turn WORD]
-                      run the CI subset: fixed seeds, and ten planted defects selected by WORD";
+  soak [--only clusters|kernel|searches|defects|releases|install]
+                      run the checks that take too long for CI, or one part of them
+  soak --minutes N    simulate clusters with new seeds for N minutes, then test every planted defect";
 
 fn main() -> ExitCode {
     let command_line: Vec<String> = std::env::args().skip(1).collect();
@@ -40,6 +40,7 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
         ["conformance"] => conformance::run(&root, None),
+        ["release"] => release::build(&root, release::PREVIOUS).map(|program| say(&program.display().to_string())),
         ["release", number] => release::build(&root, number).map(|program| say(&program.display().to_string())),
         ["upgrade"] => release::test_upgrades(&root, false),
         ["upgrade", "--all"] => release::test_upgrades(&root, true),

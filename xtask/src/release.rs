@@ -13,6 +13,9 @@ use crate::{cargo, say, target};
 /// The releases with their commits, oldest first, as in docs/upgrading.md.
 pub const RELEASES: [(&str, &str); 3] = [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8")];
 
+/// The number of the latest release.
+pub const PREVIOUS: &str = RELEASES[RELEASES.len() - 1].0;
+
 /// What begins the profiles, which are the last sections of the workspace's manifest.
 const PROFILES: &str = "\n[profile.";
 

@@ -1,74 +1,80 @@
-//! `cargo xtask soak`: simulates clusters for a number of minutes, then tests every planted defect.
+//! `cargo xtask soak`: the checks that take too long for CI. See docs/testing.md.
 //!
-//! With `--ci` the workload is fixed and takes a few minutes: seeds for clusters and for the kernel alone, and a
-//! rotating selection of ten planted defects. A failing seed is printed and minimized, and fails the task.
+//! A failing seed is printed and minimized, and fails the task.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::{cargo, say};
+use crate::{cargo, release, say, target};
 
-/// Seeds of clusters, 60 simulated seconds each, that CI runs.
-const CI_SEEDS: &str = "400";
-/// Seeds of the kernel alone that CI runs, for each of four protocols and three kinds of groups.
-const CI_KERNEL_SEEDS: &str = "100000..100334";
+/// The number of fixed seeds for clusters, of up to 60 simulated seconds each.
+const CLUSTER_SEEDS: &str = "400";
+/// The seeds of the kernel alone, for each of four protocols and three kinds of groups.
+const KERNEL_SEEDS: &str = "100000..100334";
 
-/// What to run.
-#[derive(Clone, PartialEq, Eq, Debug)]
-enum Amount {
-    Minutes(u64),
-    /// The string selects the planted defects; the default is the commit hash.
-    Ci(Option<String>),
-}
+type Part = fn(&Path) -> Result<(), String>;
 
-/// Runs the soak test that the arguments select.
+/// Each with its name on the command line.
+const PARTS: &[(&str, Part)] = &[
+    ("clusters", |root| simulate(root, &["--seeds", CLUSTER_SEEDS])),
+    ("kernel", walk_kernel),
+    ("searches", run_ignored_tests),
+    ("defects", |root| simulate(root, &["--seeds", "0", "--planted", "all", "--once"])),
+    ("releases", |root| release::test_upgrades(root, true)),
+    ("install", install_from_git),
+];
+
+/// Runs all parts or one, or simulates clusters with new seeds for a number of minutes.
 ///
 /// # Errors
-/// The arguments are invalid, the build fails, or a check fails.
+/// The arguments are invalid, a build fails, or a check fails.
 pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
-    let amount = parse(arguments)?;
-    let build = ["build", "--profile", "planted", "--package", "sim", "--example", "soak"];
-    cargo(root, &build, &[])?;
-    match amount {
-        Amount::Minutes(minutes) => {
-            // Other seeds every time; what is printed can be run again.
+    match arguments {
+        [] => PARTS.iter().try_for_each(|(_, part)| part(root)),
+        ["--only", name] => PARTS.iter().find(|part| part.0 == *name).ok_or_else(usage)?.1(root),
+        ["--minutes", minutes] => {
+            minutes.parse::<u64>().map_err(|cause| format!("--minutes {minutes}: {cause}"))?;
             let first = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
             say(&format!("==> seeds from {first}"));
-            soak(root, &["--first", &first.to_string(), "--minutes", &minutes.to_string(), "--planted", "all"])
+            simulate(root, &["--first", &first.to_string(), "--minutes", minutes, "--planted", "all"])
         }
-        Amount::Ci(word) => {
-            let word = word.map_or_else(|| commit(root), Ok)?;
-            soak(root, &["--seeds", CI_SEEDS, "--planted", &word])?;
-            let walk = ["test", "--profile", "planted", "--package", "kernel", "--test", "it", "keeps_every_invariant"];
-            // Each walk says how much time it simulated.
-            cargo(root, &[&walk[..], &["--", "--nocapture"]].concat(), &[("WALK_SEEDS", CI_KERNEL_SEEDS)])
-        }
+        _ => Err(usage()),
     }
 }
 
-fn parse(arguments: &[&str]) -> Result<Amount, String> {
-    match arguments {
-        ["--minutes", minutes] => {
-            minutes.parse().map(Amount::Minutes).map_err(|cause| format!("--minutes {minutes}: {cause}"))
-        }
-        ["--ci"] => Ok(Amount::Ci(None)),
-        ["--ci", "--turn", word] => Ok(Amount::Ci(Some((*word).to_owned()))),
-        _ => Err("usage: cargo xtask soak --minutes N | --ci [--turn WORD]".to_owned()),
-    }
+fn usage() -> String {
+    let names: Vec<&str> = PARTS.iter().map(|(name, _)| *name).collect();
+    format!("usage: cargo xtask soak [--only {} | --minutes N]", names.join("|"))
 }
 
-fn soak(root: &Path, arguments: &[&str]) -> Result<(), String> {
-    let run = ["run", "--quiet", "--profile", "planted", "--package", "sim"];
-    cargo(root, &[&run[..], &["--example", "soak", "--"], arguments].concat(), &[])
+fn simulate(root: &Path, arguments: &[&str]) -> Result<(), String> {
+    let run = ["run", "--profile", "planted", "--package", "sim", "--example", "soak", "--"];
+    cargo(root, &[&run, arguments].concat(), &[])
 }
 
-/// The commit hash, so that each commit tests different planted defects.
-fn commit(root: &Path) -> Result<String, String> {
-    let output = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(root).output();
-    let output = output.map_err(|cause| format!("git could not be started: {cause}; pass --turn WORD"))?;
-    let name = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    if name.is_empty() { Err("no git commit found: pass --turn WORD".to_owned()) } else { Ok(name) }
+fn walk_kernel(root: &Path) -> Result<(), String> {
+    let walk = ["test", "--profile", "planted", "--package", "kernel", "--test", "it", "keeps_every_invariant"];
+    // Each walk prints how much time it simulated.
+    cargo(root, &[&walk[..], &["--", "--nocapture"]].concat(), &[("WALK_SEEDS", KERNEL_SEEDS)])
+}
+
+/// The tests of the simulator and the model checker that `cargo test` ignores.
+fn run_ignored_tests(root: &Path) -> Result<(), String> {
+    cargo(
+        root,
+        &["test", "--tests", "--no-fail-fast", "--package", "sim", "--package", "explore", "--", "--ignored"],
+        &[],
+    )
+}
+
+/// Installs the current commit as docs/install.md describes, and runs the README's commands with it.
+fn install_from_git(root: &Path) -> Result<(), String> {
+    let (target, address) = (root.join(target(root)), format!("file://{}", root.display()));
+    let prefix = target.join("installed-from-git");
+    let paths = ["--target-dir", &target.to_string_lossy(), "--root", &prefix.to_string_lossy()];
+    cargo(root, &[&["install", "--debug", "--locked", "--git", &address, "sinew"], &paths[..]].concat(), &[])?;
+    let binary = prefix.join("bin/sinew");
+    cargo(root, &["test", "--test", "black_box", "readme"], &[("SINEW_TEST_BINARY", &binary.to_string_lossy())])
 }
 
 #[cfg(test)]
@@ -76,11 +82,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_parsed_or_rejected() {
-        assert_eq!(parse(&["--minutes", "5"]), Ok(Amount::Minutes(5)));
-        assert_eq!(parse(&["--ci", "--turn", "monday"]), Ok(Amount::Ci(Some("monday".to_owned()))));
-        for wrong in [&["--minutes"][..], &["--minutes", "a few"], &["--cii"], &[]] {
-            assert!(parse(wrong).is_err(), "{wrong:?}");
+    fn invalid_arguments_are_rejected() {
+        for wrong in [&["--minutes"][..], &["--minutes", "a few"], &["--only", "everything"], &["--ci"]] {
+            assert!(run(Path::new("."), wrong).is_err_and(|error| error.contains("--minutes")), "{wrong:?}");
         }
     }
 }

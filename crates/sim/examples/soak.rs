@@ -4,8 +4,9 @@
 //! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
 //! For six nodes with three replicas of each partition: `--placed`. For those of which one is lost and recovered:
 //! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For imports: `--import`. For clusters that get
-//! more partitions: `--grow`. For one defect: `--seeds 0 --planted W3`. Exits with 1 if a run fails or a defect is not
-//! found. The first failing run is shrunk, unless `--no-shrink` is given.
+//! more partitions: `--grow`. For one defect: `--seeds 0 --planted W3`; `--once` stops at the first run that finds it.
+//! Exits with 1 if a run fails or a defect is not found. The first failing run is shrunk, unless `--no-shrink` is
+//! given.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool that prints its results")]
 
@@ -107,9 +108,11 @@ impl Options {
                 None => Vec::new(),
                 Some("all") => sim::HUNTS.to_vec(),
                 Some(_) if sim::HUNTS.iter().any(|hunt| one(&hunt)) => sim::HUNTS.iter().filter(one).copied().collect(),
-                Some(arg) => rotation(arg),
+                Some(arg) => {
+                    return Err(format!("--planted {arg}: expected `all` or the ID of a defect that has a hunt"));
+                }
             },
-            once: value("--planted").is_some_and(|arg| arg != "all" && Defect::from_id(arg).is_none()),
+            once: args.iter().any(|arg| arg == "--once"),
             trace: args.iter().any(|arg| arg == "--trace"),
             shrinks: !args.iter().any(|arg| arg == "--no-shrink"),
         })
@@ -154,15 +157,6 @@ impl Options {
             (false, false) => config,
         }
     }
-}
-
-/// Ten consecutive hunts. The hash of `arg`, such as a commit ID, selects the first.
-fn rotation(arg: &str) -> Vec<Hunt> {
-    let start = arg.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
-    let hunts: Vec<Hunt> = (0..10).map(|step| sim::HUNTS[start.wrapping_add(step) % sim::HUNTS.len()]).collect();
-    let names: Vec<&str> = hunts.iter().map(|hunt| hunt.defect.id()).collect();
-    println!("planted defects selected by {arg:?}: {}", names.join(" "));
-    hunts
 }
 
 /// A progress line: overwritten on a terminal, otherwise printed periodically.

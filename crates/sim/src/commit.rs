@@ -216,6 +216,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "a long search: `cargo xtask soak --only searches`"]
     fn only_a_three_phase_commit_does_without_the_partition_that_keeps_the_decision() {
         // Takes the maximum, because in some runs the first transaction arrives halfway through the fault.
         let longest = |protocol| {
@@ -228,6 +229,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "a long search: `cargo xtask soak --only searches`"]
     fn recovery_releases_the_locks_of_a_crashed_or_paused_coordinator() {
         for protocol in CommitProtocol::ALL {
             for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen]

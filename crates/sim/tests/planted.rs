@@ -1,4 +1,6 @@
 //! Shows that the checks can fail: each test plants a defect in the production code and expects a check to find it.
+//!
+//! Most search many seeds, and run only in the soak.
 
 use std::time::Duration;
 
@@ -39,6 +41,7 @@ fn an_early_acknowledgement_is_found_by_the_ledger() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_state_apart_from_its_position_is_found_by_the_hashes() {
     // The history check (a command applied twice) or the recovery from a disk copy may find it first.
     let kinds = [FailureKind::Agreement, FailureKind::History, FailureKind::Recovery];
@@ -47,50 +50,59 @@ fn a_state_apart_from_its_position_is_found_by_the_hashes() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn an_unusable_snapshot_is_found_by_the_lack_of_progress() {
     let kinds = [FailureKind::Availability, FailureKind::Liveness];
     found(Defect::SnapshotWithoutMembership, Profile::Crash, &kinds);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn too_many_snapshots_at_a_time_are_found() {
     hunted(Defect::SnapshotsSentUnbounded, &[FailureKind::Transfers]);
     hunted(Defect::SnapshotsReceivedUnbounded, &[FailureKind::Transfers]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_target_that_differs_from_its_source_is_found_at_the_switch() {
     hunted(Defect::CopiedPastPrepared, &[FailureKind::Split]);
     hunted(Defect::SealedPrepares, &[FailureKind::Split]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_leader_that_waits_for_its_disk_is_found() {
     found(Defect::TicksWaitForDisk, Profile::Disk, &[FailureKind::Availability]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_node_that_believes_the_wall_clock_is_found() {
     found(Defect::WallClock, Profile::Clock, &[FailureKind::Availability, FailureKind::Liveness, FailureKind::Panic]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_deposed_leader_that_expires_leases_is_found() {
     found(Defect::StaleExpiry, Profile::Network, &[FailureKind::Agreement]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_leader_that_expires_leases_without_confirmation_is_found() {
     found(Defect::UnconfirmedExpiry, Profile::Calm, &[FailureKind::Agreement]);
     hunted(Defect::OldConfirmation, &[FailureKind::Agreement]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_new_leader_that_ends_leases_too_early_is_found_by_the_histories() {
     found(Defect::LeaseTimeKept, Profile::Network, &[FailureKind::History]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_lock_without_a_recheck_is_found_by_the_histories() {
     found(Defect::LockWithoutRecheck, Profile::Calm, &[FailureKind::History]);
     // The lock checker finds it in most runs. In the others, the lease checker finds that the lease had ended.
@@ -103,6 +115,7 @@ fn a_lock_without_a_recheck_is_found_by_the_histories() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
     for defect in [Defect::AgeIgnored, Defect::SessionIgnored, Defect::OneConfirmsAll] {
         hunted(defect, &[FailureKind::History]);
@@ -110,6 +123,7 @@ fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn an_import_that_loses_changes_or_breaks_leases_is_found() {
     hunted(Defect::CursorBeforePartitions, &[FailureKind::Import]);
     hunted(Defect::ImportWithoutNotes, &[FailureKind::Import]);
@@ -117,37 +131,44 @@ fn an_import_that_loses_changes_or_breaks_leases_is_found() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_lost_remote_write_that_is_reported_as_not_applied_is_found_by_the_histories() {
     hunted(Defect::LostWriteNotApplied, &[FailureKind::History]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_partition_that_is_missing_from_a_merge_is_found_by_the_histories() {
     hunted(Defect::PartitionMissing, &[FailureKind::History]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_snapshot_with_later_writes_is_found_when_it_is_restored() {
     hunted(Defect::SavedAfterRevision, &[FailureKind::Backup]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn an_unsupported_cluster_version_is_found_when_members_reach_it() {
     found(Defect::SilentMembersAgree, Profile::Crash, &[FailureKind::Agreement]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_lease_that_is_removed_before_its_keys_is_found() {
     hunted(Defect::RemovedTooSoon, &[FailureKind::History]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
     // The key of a lock may outlive its lease, so that contenders wait forever.
     hunted(Defect::AbsentPartitionEnded, &[FailureKind::History, FailureKind::Liveness]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn replicas_that_are_deleted_too_early_or_created_twice_are_found_by_their_ledger() {
     for defect in [Defect::UnlistedWhenOrdered, Defect::OldTopologyFollowed, Defect::ReplicaIdIsNodeId] {
         hunted(defect, &[FailureKind::Placement]);
@@ -155,26 +176,31 @@ fn replicas_that_are_deleted_too_early_or_created_twice_are_found_by_their_ledge
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_new_replica_that_serves_before_it_is_complete_is_found() {
     hunted(Defect::NewReplicaServes, &[FailureKind::Agreement, FailureKind::Backup, FailureKind::History]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_feed_that_passes_an_open_transaction_is_found_by_the_histories() {
     hunted(Defect::FeedNewestWrite, &[FailureKind::History]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_recovery_that_forgets_the_end_of_the_log_is_found() {
     hunted(Defect::LogEndForgotten, &[FailureKind::Recovery]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_member_that_is_trusted_with_an_old_copy_of_its_data_is_found() {
     hunted(Defect::OldCopyTrusted, &[FailureKind::Recovery]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_log_that_forgets_is_found_when_it_starts_or_before() {
     let kinds = [FailureKind::Recovery];
     found(Defect::DamageTruncated, Profile::Disk, &kinds);
@@ -184,11 +210,13 @@ fn a_log_that_forgets_is_found_when_it_starts_or_before() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_log_that_continues_after_half_a_batch_is_found() {
     found(Defect::HalfBatch, Profile::Disk, &[FailureKind::Panic, FailureKind::Recovery]);
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn watches_that_lose_repeat_or_promise_too_much_are_found_by_the_histories() {
     found(Defect::WatchFloorLost, Profile::Network, &[FailureKind::History]);
     found(Defect::WatchHistoryTwice, Profile::Calm, &[FailureKind::History]);
@@ -198,6 +226,7 @@ fn watches_that_lose_repeat_or_promise_too_much_are_found_by_the_histories() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn revisions_that_are_given_twice_or_too_low_are_found_when_they_are_given() {
     for defect in [Defect::ClockBeforeEpochStart, Defect::ClockWithoutProof, Defect::OneRevisionPerRound] {
         hunted(defect, &[FailureKind::Agreement]);
@@ -205,6 +234,7 @@ fn revisions_that_are_given_twice_or_too_low_are_found_when_they_are_given() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn what_appears_below_a_revision_that_was_read_is_found_at_once() {
     for defect in [Defect::SettleAtCommit, Defect::ReadInParallel] {
         hunted(defect, &[FailureKind::Agreement]);
@@ -212,6 +242,7 @@ fn what_appears_below_a_revision_that_was_read_is_found_at_once() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn watches_over_partitions_that_get_too_much_or_too_little_are_found() {
     for defect in [Defect::WatchUnsettled, Defect::WatchRevisionSplit, Defect::WatchProgressUnsettled] {
         hunted(defect, &[FailureKind::History]);
@@ -219,6 +250,7 @@ fn watches_over_partitions_that_get_too_much_or_too_little_are_found() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn transactions_that_see_half_of_others_are_found() {
     hunted(Defect::ReadPastPrepared, &[FailureKind::Agreement]);
     hunted(Defect::KeysCompleteAll, &[FailureKind::Agreement]);
@@ -229,6 +261,7 @@ fn transactions_that_see_half_of_others_are_found() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_majority_of_the_wrong_members_is_found_when_it_decides() {
     found(Defect::NewQuorumOnly, Profile::Members, &[FailureKind::Agreement]);
     found(Defect::LearnerVotes, Profile::Members, &[FailureKind::Agreement]);
@@ -253,6 +286,7 @@ fn a_failing_run_shrinks_and_still_fails_in_the_same_way() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_count_that_ignores_writes_after_an_open_transaction_is_found() {
     let defect = Defect::CountStopsAtPrepared;
     let config = |seed| config(seed, Profile::Network, Some(defect)).with_partitions(4).with_mostly_transactions();
