@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"math/rand"
 	"os"
 	"strconv"
 	"strings"
@@ -26,6 +27,9 @@ import (
 // Longer than any timeout of the server, which is when the client retries.
 const timeout = 60 * time.Second
 const writersPerMember = 4
+
+// Each pause lasts for the server's request timeout, so pauses are limited by their number and not by their duration.
+const pausesMax = 40
 
 type member struct {
 	endpoint string
@@ -113,11 +117,14 @@ func waitForWrites(members []*member) {
 	}
 }
 
-// Pauses the followers until the leader has reported an unknown outcome. A pause has no such effect if the leader steps
-// down before it proposes a write; then every writer is told "not done", and the followers are paused again.
+// Pauses the followers until the leader has reported an unknown outcome. A pause has no such effect unless a write is
+// in the leader's log, and with partitions it may still be waiting for its revision. Then no write is applied, and the
+// followers are paused again.
 func pauseFollowers(members []*member) {
-	waitFor("an unknown outcome", func() bool {
+	for pause := 0; pause < pausesMax; pause++ {
 		leader, followers := roles(members)
+		// The writers advance in step with the leader's responses, so each pause begins at another point of their cycle.
+		time.Sleep(time.Duration(rand.Int63n(int64(50 * time.Millisecond))))
 		failed, unknown := leader.failed.Load(), leader.unknown.Load()
 		signal(followers, syscall.SIGSTOP)
 		waitFor("the leader's timeout", func() bool {
@@ -125,8 +132,11 @@ func pauseFollowers(members []*member) {
 		})
 		signal(followers, syscall.SIGCONT)
 		waitForWrites(members)
-		return leader.unknown.Load() > unknown
-	})
+		if leader.unknown.Load() > unknown {
+			return
+		}
+	}
+	log.Fatalf("no unknown outcome in %d pauses", pausesMax)
 }
 
 func main() {
