@@ -184,6 +184,7 @@ fn the_tools_of_the_previous_release_work() {
 pub(crate) fn check_tools(release: ClusterVersion) {
     run(async {
         let cluster = Cluster::start(3).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
         let folder = tempfile::tempdir().expect("a directory");
         let check = |arguments: &str, expected: &str| {
             let mut command = Command::new(program(release));

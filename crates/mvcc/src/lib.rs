@@ -84,6 +84,7 @@ pub use snapshot::restore::{
 };
 pub use snapshot::saved_keys::SavedKeys;
 pub use snapshot::saved_metadata::KeySummary;
+pub use snapshot::saved_rows::saved_value;
 pub use snapshot::source_reader::{SourcePage, SourceReader};
 pub use snapshot::split_partitions::Splitter;
 pub use snapshot::verify::Verifier;

@@ -277,7 +277,7 @@ fn write_snapshot(file: &Path, backup: Backup) -> Result<(), Fault> {
     let part = PathBuf::from(part);
     let mut output = File::create(&part).map_err(|error| io("create", &part, &error))?;
     let (mut reader, mut frames) =
-        (SnapshotReader::new(backup.rows).without(mvcc::is_secret), SnapshotFrames::default());
+        (SnapshotReader::new(backup.rows).filter_map(mvcc::saved_value), SnapshotFrames::default());
     let mut complete = || {
         while let Some(chunk) = reader.next_chunk()? {
             output.write_all(&frames.frame(&chunk)).map_err(|error| io("write", &part, &error))?;

@@ -39,20 +39,20 @@ pub struct SnapshotReader {
     /// The last key sent.
     after: Option<Bytes>,
     done: bool,
-    is_left_out: fn(&[u8]) -> bool,
+    filter: fn(&[u8], Bytes) -> Option<Bytes>,
 }
 
 impl SnapshotReader {
     /// Streams all rows of `view` from the start.
     #[must_use]
     pub fn new(view: Box<dyn View>) -> Self {
-        Self { view, sequence: 0, after: None, done: false, is_left_out: |_| false }
+        Self { view, sequence: 0, after: None, done: false, filter: |_, value| Some(value) }
     }
 
-    /// Leaves out rows with these keys.
+    /// Sends the value that `filter` returns for each row, and omits the row if there is none.
     #[must_use]
-    pub fn without(self, is_left_out: fn(&[u8]) -> bool) -> Self {
-        Self { is_left_out, ..self }
+    pub fn filter_map(self, filter: fn(&[u8], Bytes) -> Option<Bytes>) -> Self {
+        Self { filter, ..self }
     }
 
     /// Rewinds to the chunk `sequence`, which starts after the key `after`. The receiver supplies both.
@@ -74,9 +74,7 @@ impl SnapshotReader {
         let mut last = true;
         for row in self.view.scan(from, Bound::Unbounded) {
             let (key, value) = row?;
-            if (self.is_left_out)(&key) {
-                continue;
-            }
+            let Some(value) = (self.filter)(&key, value) else { continue };
             if !builder.fits(&key, &value) {
                 last = false;
                 break;

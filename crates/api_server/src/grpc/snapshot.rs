@@ -91,14 +91,9 @@ impl FileEncoder {
 
     /// The responses for the chunks that these rows complete.
     fn encode_rows(&mut self, chunks: &mut ChunkBuilder, rows: Rows) -> Vec<pb::SnapshotResponse> {
-        let rows = rows.into_iter().filter(|(key, _)| !is_omitted(key));
-        rows.filter_map(|(key, value)| chunks.push(&key, &value)).map(|chunk| self.encode(&chunk)).collect()
+        let completed = rows.into_iter().filter_map(|(key, value)| chunks.push(&key, &mvcc::saved_value(&key, value)?));
+        completed.map(|chunk| self.encode(&chunk)).collect()
     }
-}
-
-/// The token secret is omitted: it would let any holder of the file authenticate as any user.
-fn is_omitted(row_key: &[u8]) -> bool {
-    mvcc::is_secret(row_key)
 }
 
 /// Runs on a blocking thread.
@@ -108,7 +103,7 @@ fn send_local(
     sender: &mpsc::Sender<Piece>,
     runtime: &Handle,
 ) -> Result<(), Fault> {
-    let mut reader = SnapshotReader::new(backup.rows).without(is_omitted);
+    let mut reader = SnapshotReader::new(backup.rows).filter_map(mvcc::saved_value);
     while let Some(chunk) = reader.next_chunk()? {
         if !runtime.block_on(send(sender, file.encode(&chunk))) {
             break;

@@ -7,6 +7,7 @@ pub mod merge_partitions;
 pub mod restore;
 pub mod saved_keys;
 pub mod saved_metadata;
+pub mod saved_rows;
 pub mod source_reader;
 pub mod split_partitions;
 pub mod verify;

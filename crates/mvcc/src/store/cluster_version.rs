@@ -56,6 +56,13 @@ impl VersionHistory {
         Ok(is_new)
     }
 
+    /// This history with `max` in the place of every higher version.
+    pub(crate) fn capped(self, max: ClusterVersion) -> Self {
+        let mut versions: Vec<_> = self.0.into_iter().map(|(version, since)| (version.min(max), since)).collect();
+        versions.dedup_by_key(|(version, _)| *version);
+        Self(versions)
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         for (version, since) in &self.0 {
