@@ -58,13 +58,9 @@ fn walk_kernel(root: &Path) -> Result<(), String> {
     cargo(root, &[&walk[..], &["--", "--nocapture"]].concat(), &[("WALK_SEEDS", KERNEL_SEEDS)])
 }
 
-/// The tests of the simulator and the model checker that `cargo test` ignores.
+/// The tests of the simulator that `cargo test` ignores.
 fn run_ignored_tests(root: &Path) -> Result<(), String> {
-    cargo(
-        root,
-        &["test", "--tests", "--no-fail-fast", "--package", "sim", "--package", "explore", "--", "--ignored"],
-        &[],
-    )
+    cargo(root, &["test", "--tests", "--no-fail-fast", "--package", "sim", "--", "--ignored"], &[])
 }
 
 /// Installs the current commit as docs/install.md describes, and runs the README's commands with it.

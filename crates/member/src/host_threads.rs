@@ -4,14 +4,11 @@ use std::rc::Rc;
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread::JoinHandle;
 
-use base::GroupId;
-use base::{ClusterVersion, Fault, limits};
-use node::GroupStart;
+use base::{ClusterVersion, Fault, GroupId, limits};
 use node::revision_oracle::WINDOW;
-use node::{Event, LeaderPolicy, Node, NodeConfig, PartitionConfig};
+use node::{Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig};
 use placement::Topology;
-use storage::{DataDir, Wal};
-use storage::{DirWatch, KnownPeers, Starts};
+use storage::{DataDir, DirWatch, KnownPeers, Starts, Wal};
 use tokio::sync::mpsc;
 
 use crate::clock::{self, random};
