@@ -238,7 +238,10 @@ pub(crate) fn check_unknown_outcomes(release: ClusterVersion) {
         .await;
         // etcd's Go client would send the write again after `DeadlineExceeded`.
         assert_eq!(status.code(), Code::Internal, "{status}");
-        assert!(!put.status.success() && put.output.contains("etcdserver: request timed out"), "{}", put.output);
+        // Release 0.2 prints the server's message, and later ones replace it with the text that scripts expect.
+        let is_verbatim = release == ClusterVersion::SECOND;
+        let expected = if is_verbatim { "etcdserver: request timed out" } else { "context deadline exceeded" };
+        assert!(!put.status.success() && put.output.contains(expected), "{}", put.output);
         assert_eq!(txn.status.code(), Some(3), "the exit code of an unknown outcome: {}", txn.output);
     });
 }
