@@ -43,6 +43,14 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, par
     assert!(status.code() == code && status.message().contains(part), "{status:?}");
 }
 
+/// Checks the first revision after an import. With several partitions, a restart of the revision oracle skips those that
+/// were reserved, and a member that repeats its request to a slow oracle skips the revision of the first response.
+#[track_caller]
+fn assert_continues(written: i64, cursor: i64, is_partitioned: bool) {
+    let step_max = if is_partitioned { 65_536 + 100 } else { 1 };
+    assert!((1..=step_max).contains(&(written - cursor)), "{written} follows {cursor}");
+}
+
 /// Reads all keys at a level, and compares them with the source at the revision of the response, which it returns.
 async fn read(client: &Client, source: &Source, level: &str) -> Result<i64, String> {
     let request = with_metadata("sinew-consistency", level, prefix_request(PREFIX));
@@ -190,8 +198,7 @@ fn a_restart_after_the_finish_continues_above_the_cursor() {
         cluster.kill(0);
         cluster.restart(0);
         cluster.wait_ready().await;
-        let written = put(&cluster.client(0), KEY, "v").await;
-        assert!((1..=65_537).contains(&(written - source.revision)), "{written} follows {}", source.revision);
+        assert_continues(put(&cluster.client(0), KEY, "v").await, source.revision, true);
     });
 }
 
@@ -277,9 +284,10 @@ fn check_failover(size: usize, layout: &[&str]) {
         check_reads(&cluster, &source).await;
         importer.finish_import(source.revision).await;
         // Through a member that may not have applied the finish yet.
-        assert_eq!(put(&cluster.client(leader), KEY, "v").await, source.revision + 1);
+        let written = put(&cluster.client(leader), KEY, "v").await;
+        assert_continues(written, source.revision, !layout.contains(&"--partitions=1"));
         for stream in [&mut all, &mut one] {
-            assert_eq!(revisions(&stream.events(1).await), [source.revision + 1]);
+            assert_eq!(revisions(&stream.events(1).await), [written]);
         }
     });
 }
@@ -371,7 +379,7 @@ fn a_member_that_joins_a_standby_takes_over_the_import() {
         client.import_changes(&source.random(20)).await;
         check_reads(&cluster, &source).await;
         client.finish_import(source.revision).await;
-        assert_eq!(put(&client, KEY, "v").await, source.revision + 1);
+        assert_continues(put(&client, KEY, "v").await, source.revision, true);
     });
 }
 
