@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::{cargo, say, target};
+use crate::{cargo, output_of, say, target};
 
 /// The releases with their commits, oldest first, as in docs/upgrading.md.
 pub const RELEASES: [(&str, &str); 3] = [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8")];
@@ -43,15 +43,15 @@ pub fn build(root: &Path, release: &str) -> Result<PathBuf, String> {
     let adapted = adapt(&read(&manifest)?, &read(&root.join("Cargo.toml"))?, commit)?;
     fs::write(&manifest, adapted).map_err(|error| format!("{}: {error}", manifest.display()))?;
 
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     // With a target directory of its own, the build does not replace the binary that other tests are running.
-    cargo.args(["build", "--package", "sinew", "--target-dir", "target"]).current_dir(&source);
-    cargo.env("CARGO_BUILD_BUILD_DIR", root.join(target(root))).env("CARGO_INCREMENTAL", "0");
+    let mut arguments = ["build", "--package", "sinew", "--target-dir", "target"].map(String::from).to_vec();
     for entry in fs::read_dir(source.join("crates")).map_err(|error| format!("{}: {error}", source.display()))? {
         let name = entry.map_err(|error| format!("{}: {error}", source.display()))?.file_name();
-        cargo.arg(format!("--config=profile.dev.package.{}.opt-level=0", name.display()));
+        arguments.push(format!("--config=profile.dev.package.{}.opt-level=0", name.display()));
     }
-    run(&mut cargo, "the build")?;
+    let shared = root.join(target(root)).display().to_string();
+    let environment = [("CARGO_BUILD_BUILD_DIR", shared.as_str()), ("CARGO_INCREMENTAL", "0")];
+    cargo(&source, &arguments.iter().map(String::as_str).collect::<Vec<_>>(), &environment)?;
     let built = source.join("target/debug/sinew");
     fs::rename(&built, &program).map_err(|error| format!("{}: {error}", built.display()))?;
     Ok(program)
@@ -88,17 +88,12 @@ fn unpack(root: &Path, commit: &str, source: &Path) -> Result<(), String> {
     archive.args(["archive", "--format=tar", commit]).current_dir(root).stdout(Stdio::piped());
     let mut archive = archive.spawn().map_err(|error| format!("git: {error}"))?;
     let files = archive.stdout.take().ok_or("git archive has no output")?;
-    let unpacked = run(Command::new("tar").arg("-x").current_dir(source).stdin(files), "tar");
+    let unpacked = output_of(Command::new("tar").arg("-x").current_dir(source).stdin(files)).map(drop);
     let archived = archive.wait().map_err(|error| format!("git: {error}"))?;
     match archived.success() {
         true => unpacked,
         false => Err(format!("git archive {commit}: {archived}; the commit may be missing from a shallow clone")),
     }
-}
-
-fn run(command: &mut Command, what: &str) -> Result<(), String> {
-    let status = command.status().map_err(|error| format!("{what}: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("{what} failed: {status}")) }
 }
 
 #[cfg(test)]
