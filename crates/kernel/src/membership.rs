@@ -61,6 +61,11 @@ impl Membership {
         self.voters.contains(&replica) || self.outgoing.contains(&replica)
     }
 
+    /// Whether the voters on the nodes that are `available` form a quorum.
+    pub fn has_quorum_on(&self, available: impl Fn(NodeId) -> bool) -> bool {
+        crate::quorum::has_quorum(self, |voter| self.nodes.get(&voter).is_some_and(|node| available(*node)))
+    }
+
     /// Whether `replica` belongs to the group in any part.
     #[must_use]
     pub fn contains(&self, replica: ReplicaId) -> bool {

@@ -64,8 +64,10 @@ impl PeerVersions {
             }
             let others = membership.nodes.values().filter(|node| **node != me);
             let silent = if planted(Defect::SilentMembersAgree) { version_max } else { known };
-            let announced = others.map(|node| self.of(now, *node).unwrap_or(silent)).fold(version_max, Ord::min);
-            let supported = if is_managed && group.id != GroupId::META { known } else { announced };
+            let supported = match is_managed && group.id != GroupId::META {
+                true => known,
+                false => others.map(|node| self.of(now, *node).unwrap_or(silent)).fold(version_max, Ord::min),
+            };
             if supported <= group.version {
                 return false;
             }

@@ -4,10 +4,7 @@
 //! versions. The cluster version is therefore not raised, and the older release can still open this member's directory.
 //! This member stops only if those peers leave no majority, so one forgotten member does not stop an upgraded cluster.
 
-use std::collections::BTreeSet;
-
-use base::{ClusterVersion, Fault, NodeId, ReplicaId};
-use kernel::Membership;
+use base::{ClusterVersion, Fault, NodeId};
 use node::PeerMessage;
 use tracing::error;
 
@@ -45,17 +42,11 @@ pub(crate) fn may_receive(
              members to {previous} first, or stop all members and start them with {own}. This member's data directory \
              can still be used with Sinew {theirs}"
         );
-        if has_majority_without(&shared.node_status.meta_membership(), &too_old) {
+        if shared.node_status.meta_membership().has_quorum_on(|node| !too_old.contains(&node)) {
             error!(peer = %name, id = %format_args!("{:x}", id.0), %reason, "peer refused");
         } else {
             shared.failure.fail("peer", Fault::Refused(reason));
         }
     }
     false
-}
-
-/// Whether the voters that are not on these nodes are a majority.
-fn has_majority_without(membership: &Membership, nodes: &BTreeSet<NodeId>) -> bool {
-    let is_usable = |voter: &&ReplicaId| membership.nodes.get(voter).is_some_and(|node| !nodes.contains(node));
-    2 * membership.voters.iter().filter(is_usable).count() > membership.voters.len()
 }
