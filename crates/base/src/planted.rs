@@ -83,6 +83,8 @@ defects! {
     QuestionForAll = "C24",
     /// A node's monotonic clock follows the wall clock, including its jumps.
     WallClock = "C23",
+    /// A leader requests entries from its disk again at each heartbeat, although the request is still pending.
+    LoadRepeated = "C25",
     /// Pre-votes are counted as votes.
     PreVotesCount = "C21",
     /// Ticks wait for the disk, so a leader whose disk stalls never steps down.

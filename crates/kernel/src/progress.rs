@@ -28,6 +28,17 @@ pub(crate) enum Mode {
     Snapshot,
 }
 
+/// The state of reading entries for a follower from the node's log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Load {
+    Idle,
+    /// The host has yet to respond to a request for entries from this index. However long that takes, another request
+    /// would only wait behind it.
+    Pending(Index),
+    /// The host found no entries. The next heartbeat retries.
+    Failed,
+}
+
 /// The leader's replication state for one follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Progress {
@@ -51,10 +62,10 @@ pub(crate) struct Progress {
     pub(crate) heartbeat_due: bool,
     /// An empty append must go out this turn for a read confirmation.
     pub(crate) confirm_due: bool,
-    /// Number of the append that probes.
-    pub(crate) probe_seq: u64,
-    /// A load from the node's log is in progress, from this index.
-    pub(crate) loading: Option<Index>,
+    /// The number of the first append that probed at `next`; zero before that. Repetitions keep it, because a follower
+    /// that takes longer than a heartbeat to respond never rejects the latest one.
+    probe_seq: u64,
+    pub(crate) load: Load,
     /// Entries the load brought, starting at `next`.
     pub(crate) loaded: VecDeque<Entry>,
     inflight: VecDeque<(Index, usize)>,
@@ -76,7 +87,7 @@ impl Progress {
             heartbeat_due: false,
             confirm_due: false,
             probe_seq: 0,
-            loading: None,
+            load: Load::Idle,
             loaded: VecDeque::new(),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
@@ -105,7 +116,9 @@ impl Progress {
         match self.mode {
             Mode::Probe { .. } => {
                 self.mode = Mode::Probe { waiting: true };
-                self.probe_seq = confirm_seq;
+                if self.probe_seq == 0 {
+                    self.probe_seq = confirm_seq;
+                }
             }
             Mode::Replicate => {
                 self.inflight.push_back((last, bytes));
@@ -157,6 +170,7 @@ impl Progress {
     /// Starts over in `mode` at `next`, with nothing in flight.
     pub(crate) fn restart(&mut self, mode: Mode, next: Index) {
         self.mode = mode;
+        self.probe_seq = 0;
         self.inflight.clear();
         self.inflight_bytes = 0;
         self.seek(next);

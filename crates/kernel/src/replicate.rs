@@ -2,6 +2,7 @@
 //! of a turn travel in one message. An empty append is sent only if there is information to send but no entry.
 
 use base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
+use base::planted::{Defect, planted};
 use base::{Ballot, Index, ReplicaId};
 
 use crate::config::Config;
@@ -10,7 +11,7 @@ use crate::entry::{Entry, Position};
 use crate::leader::Leadership;
 use crate::log::Log;
 use crate::message::{Body, Message, UNANSWERED};
-use crate::progress::{Mode, Progress};
+use crate::progress::{Load, Mode, Progress};
 use crate::ready::LoadRequest;
 use crate::replica::{Replica, RoleState};
 
@@ -44,18 +45,25 @@ impl Replica {
     pub(crate) fn has_appends(&self) -> bool {
         let RoleState::Leader(leadership) = &self.role else { return false };
         leadership.peers.iter().any(|(_, peer)| {
-            let behind = peer.next <= self.log.last() && (peer.loading.is_none() || !peer.loaded.is_empty());
+            let waits_for_load = peer.load != Load::Idle && peer.loaded.is_empty();
+            let behind = peer.next <= self.log.last() && !waits_for_load;
             peer.heartbeat_due || peer.confirm_due || (behind && peer.is_open()) || tells_commit(peer, self.commit)
         })
     }
 
-    /// Handles entries that the host loaded for follower `to`: consecutive, starting at the requested index. An empty
-    /// result means that the load failed; it is retried with the next heartbeat.
+    /// Handles entries that the host loaded for follower `to`: consecutive, starting at the requested index. The host
+    /// must respond to every request. An empty result means that the load failed; it is retried with the next heartbeat.
     pub fn loaded(&mut self, now: base::Instant, to: ReplicaId, entries: Vec<Entry>) {
         self.advance(now);
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let Some(peer) = leadership.peers.get_mut(to) else { return };
-        let asked = peer.loading.take();
+        let Load::Pending(from) = peer.load else { return };
+        peer.load = match entries.first() {
+            None => Load::Failed,
+            Some(first) if first.index == from => Load::Idle,
+            // It was requested in an earlier ballot.
+            Some(_) => return,
+        };
         let log = &self.log;
         let fits = |(index, entry): (u64, &Entry)| {
             entry.index == Index(index)
@@ -63,7 +71,7 @@ impl Replica {
                 && log.origin(entry.index) == Some(entry.origin)
         };
         // The log may have changed meanwhile. Entries that do not match are requested again.
-        if asked == Some(peer.next) && (peer.next.0..).zip(&entries).all(fits) {
+        if (peer.next.0..).zip(&entries).all(fits) {
             peer.loaded = entries.into();
         }
     }
@@ -141,9 +149,8 @@ impl Turn<'_> {
         if peer.heartbeat_due && peer.mode == (Mode::Probe { waiting: true }) {
             peer.mode = Mode::Probe { waiting: false };
         }
-        if peer.heartbeat_due && peer.loaded.is_empty() {
-            // A load may have failed.
-            peer.loading = None;
+        if peer.heartbeat_due && (peer.load == Load::Failed || planted(Defect::LoadRepeated)) {
+            peer.load = Load::Idle;
         }
         let asks = peer.heartbeat_due || peer.confirm_due;
         let mut said = false;
@@ -151,6 +158,14 @@ impl Turn<'_> {
             if peer.next <= self.log.base().index {
                 peer.become_snapshot();
                 self.snapshots.push(id);
+                break;
+            }
+            if peer.mode != Mode::Replicate && peer.next < self.log.cached_from() {
+                // Nothing is read from the disk for a follower that may be down, or may need other entries.
+                let number = self.next_number();
+                self.append(id, peer, Entries::default(), 0, number);
+                peer.sent(peer.next.prev(), 0, number);
+                said = true;
                 break;
             }
             let (entries, bytes) = self.next_entries(id, peer);
@@ -180,8 +195,8 @@ impl Turn<'_> {
         if !peer.loaded.is_empty() {
             return sized(take_loaded(peer, bytes_max).into());
         }
-        if peer.loading.is_none() {
-            peer.loading = Some(peer.next);
+        if peer.load == Load::Idle {
+            peer.load = Load::Pending(peer.next);
             let until = self.log.cached_from();
             self.loads.push(LoadRequest { to: id, from: peer.next, until, bytes_max: LOAD_BYTES_MAX });
         }

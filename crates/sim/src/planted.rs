@@ -228,6 +228,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::SnapshotWithoutMembership, By::Raft, On::Crash, 40),
         targeted(D::SnapshotsSentUnbounded, By::Raft, Aim::LaggingNodes, 20),
         targeted(D::SnapshotsReceivedUnbounded, By::Raft, Aim::LaggingNodes, 20),
+        hunt(D::LoadRepeated, By::Raft, On::Crash, 200),
         hunt(D::MarkApart, By::Raft, On::Crash, 40),
         hunt(D::ApplyTwice, By::Raft, On::Crash, 40),
         hunt(D::LateConfirmation, By::Raft, On::Network, 40),

@@ -24,7 +24,7 @@ pub enum FailureKind {
     Answers,
     /// A message cannot be decoded.
     Wire,
-    /// A node sends or receives more snapshots at a time than it may.
+    /// A node sends or receives more snapshots at a time than it may, or reads its log again and again for a follower.
     Transfers,
     /// A replica was created twice, or deleted while its group relied on it.
     Placement,

@@ -58,6 +58,12 @@ fn an_unusable_snapshot_is_found_by_the_lack_of_progress() {
 
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
+fn repeated_reads_of_a_slow_disk_are_found() {
+    hunted(Defect::LoadRepeated, &[FailureKind::Transfers]);
+}
+
+#[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn too_many_snapshots_at_a_time_are_found() {
     hunted(Defect::SnapshotsSentUnbounded, &[FailureKind::Transfers]);
     hunted(Defect::SnapshotsReceivedUnbounded, &[FailureKind::Transfers]);

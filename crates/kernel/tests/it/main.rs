@@ -1,5 +1,6 @@
 //! Tests of the kernel from outside: golden traces, a random walk with invariants, and the bytes on the wire.
 
+mod catch_up;
 mod disk;
 mod invariants;
 mod promotion;

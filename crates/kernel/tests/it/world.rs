@@ -56,6 +56,8 @@ pub(crate) struct World {
     /// Disks and state machines answer at once.
     pub(crate) auto_sync: bool,
     pub(crate) auto_apply: bool,
+    /// If set, loads wait here for [`World::load`].
+    pub(crate) held_loads: Option<VecDeque<(u64, LoadRequest)>>,
     /// Attest durability as soon as a record is written (a planted defect).
     pub(crate) lying_disk: bool,
     pub(crate) cuts: BTreeSet<(u64, u64)>,
@@ -73,6 +75,7 @@ impl World {
             events: Vec::new(),
             auto_sync: true,
             auto_apply: true,
+            held_loads: None,
             lying_disk: false,
             cuts: BTreeSet::new(),
             seed,
@@ -186,7 +189,6 @@ impl World {
     }
 
     fn perform(&mut self, number: u64, lsn: Lsn, ready: Ready) {
-        let now = self.now;
         if !ready.records.is_empty() {
             self.events.push(Event::Wrote(number, ready.records.clone()));
             self.host(number).disk.write(lsn, ready.records);
@@ -214,10 +216,19 @@ impl World {
         }
         for load in ready.loads {
             self.events.push(Event::Loaded(number, load.clone()));
-            let host = self.host(number);
-            let entries = host.disk.written.log.range(load.from..load.until).map(|(_, entry)| entry.clone()).collect();
-            host.replica.as_mut().expect("the replica runs").loaded(now, load.to, entries);
+            match &mut self.held_loads {
+                Some(held) => held.push_back((number, load)),
+                None => self.load(number, &load),
+            }
         }
+    }
+
+    /// Responds to a request for entries.
+    pub(crate) fn load(&mut self, number: u64, load: &LoadRequest) {
+        let now = self.now;
+        let host = self.host(number);
+        let entries = host.disk.written.log.range(load.from..load.until).map(|(_, entry)| entry.clone()).collect();
+        host.replica.as_mut().expect("the replica runs").loaded(now, load.to, entries);
     }
 
     /// Makes the oldest batch durable, and says so.

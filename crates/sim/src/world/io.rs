@@ -19,10 +19,17 @@ use crate::report::FailureKind;
 
 type Rows = Vec<(Bytes, Bytes)>;
 
+/// In one of this many seeds, reading the log takes [`SLOW_LOAD_FACTOR`] times as long: up to four heartbeats.
+const SEEDS_PER_SLOW_DISK: u64 = 5;
+const SLOW_LOAD_FACTOR: u64 = 200;
+/// Loads that may wait for one follower: that of the current ballot, and those that earlier ballots have left.
+const LOADS_PER_FOLLOWER_MAX: usize = 3;
+
 impl World<'_> {
     pub(super) fn submit_io(&mut self, machine: usize, job: IoJob) {
         let Some(process) = &mut self.machines[machine].process else { return };
         process.io.push_back(job);
+        self.check_loads(machine);
         self.work_on_io(machine);
     }
 
@@ -33,7 +40,8 @@ impl World<'_> {
             return;
         }
         process.io_busy = true;
-        let duration = between(&mut self.random.host, 30, 2000);
+        let is_slow = matches!(process.io[0], IoJob::Load(..)) && self.config.seed.is_multiple_of(SEEDS_PER_SLOW_DISK);
+        let duration = between(&mut self.random.host, 30, 2000) * if is_slow { SLOW_LOAD_FACTOR } else { 1 };
         self.schedule.after(duration, SimEvent::IoDone { machine, life });
     }
 
@@ -123,6 +131,19 @@ impl World<'_> {
             IoJob::SnapshotDiscard(id) => drop(process.incoming.remove(&id)),
         }
         Ok(())
+    }
+
+    /// Checks that a leader whose disk is slow does not queue more and more reads for the follower of the newest job.
+    fn check_loads(&mut self, machine: usize) {
+        let state = &self.machines[machine];
+        let Some(process) = &state.process else { return };
+        let Some(IoJob::Load(group, newest)) = process.io.back() else { return };
+        let is_same = |job: &&IoJob| matches!(job, IoJob::Load(of, load) if of == group && load.to == newest.to);
+        let loads = process.io.iter().filter(is_same).count();
+        if loads > LOADS_PER_FOLLOWER_MAX {
+            let detail = format!("{} has {loads} reads of its log queued for {} of {group}", state.id, newest.to);
+            self.fail(FailureKind::Transfers, detail);
+        }
     }
 
     /// Checks the number of snapshots that a host holds: open views, and received rows that are not installed yet.

@@ -12,7 +12,8 @@ use super::record::{damaged, decode_record};
 use super::segment::Segment;
 use crate::disk::Disk;
 
-/// Neighbouring records are read together up to this many bytes.
+/// Neighbouring records are read together up to this many bytes. The gap before a record, which has padding and the
+/// records of other groups, must be no longer than the record, so a read is at most twice as large as its entries.
 const READ_BYTES_MAX: u64 = 1024 * 1024;
 
 /// What a read found.
@@ -55,7 +56,7 @@ impl WalReader {
             let mut end = first.at.offset;
             let follows = |piece: &&Piece| {
                 let fits = piece.segment.number == first.segment.number
-                    && piece.at.offset >= end
+                    && piece.at.offset.checked_sub(end).is_some_and(|gap| gap <= piece.at.len)
                     && u64::from(piece.at.offset + piece.at.len - first.at.offset) <= READ_BYTES_MAX;
                 end = piece.at.offset + piece.at.len;
                 fits
