@@ -6,12 +6,20 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::store::Store;
+use base::Fault;
+use lsm_tree::AbstractTree;
 
-/// Runs in level 0 that show that compaction falls behind, and that it is far behind. The tree stores the number
-/// of runs in one byte, so it must stay well below 256.
+use super::store::Store;
+use crate::disk::DISK_FULL;
+
+/// Runs in level 0 that show that compaction falls behind, and that it is far behind.
 const LEVEL0_RUNS_HIGH: usize = 80;
 const LEVEL0_RUNS_FULL: usize = 144;
+/// The runs up to which level 0 grows while compactions have no disk space. Further rows stay in memory and in the log.
+pub(super) const LEVEL0_RUNS_MAX: usize = 216;
+/// The tree stores the number of runs in one byte, and cannot be opened if there are more. Those beyond
+/// [`LEVEL0_RUNS_MAX`] are for the deletions that make a full compaction fit.
+pub(super) const LEVEL0_RUNS_STORABLE: usize = u8::MAX as usize;
 /// The total delay of the writes that fill one buffer, at [`LEVEL0_RUNS_HIGH`].
 const BUFFER_DELAY: Duration = Duration::from_millis(50);
 /// That delay doubles with this many further runs.
@@ -58,6 +66,20 @@ impl Store {
 
     pub(super) fn is_level0_full(&self) -> bool {
         self.level0_runs.load(Ordering::Relaxed) >= LEVEL0_RUNS_FULL
+    }
+
+    /// Fails as a full disk does if level 0 has `runs_max` runs: writers get that far only while nothing can be
+    /// compacted. The caller holds the lock of the flusher until it has added its run.
+    pub(super) fn check_level0(&self, operation: &'static str, runs_max: usize) -> Result<(), Fault> {
+        let runs = self.tree().l0_run_count();
+        if runs < runs_max {
+            return Ok(());
+        }
+        let cause = format!(
+            "{DISK_FULL} ({runs} runs of tables wait for a compaction); free space on this file system, or delete keys \
+             and compact history"
+        );
+        Err(Fault::Io { operation, path: self.place(), cause })
     }
 
     /// Buffers take more memory than was granted.

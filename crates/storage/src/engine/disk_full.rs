@@ -57,6 +57,8 @@ pub(super) struct DiskFullState {
     known: Mutex<BTreeSet<u64>>,
     /// A piece of work has failed and may have left files behind.
     has_unfinished: AtomicBool,
+    /// The list of tables on disk may name tables that the tree does not know.
+    is_uncertain: AtomicBool,
     /// The last failure of each kind of work, until it succeeds.
     failures: Mutex<[Option<Failure>; 4]>,
 }
@@ -69,6 +71,7 @@ impl DiskFullState {
             writing: RwLock::new(()),
             known: Mutex::new(known),
             has_unfinished: AtomicBool::new(false),
+            is_uncertain: AtomicBool::new(false),
             failures: Mutex::default(),
         }
     }
@@ -111,6 +114,12 @@ impl DiskFullState {
         }
     }
 
+    /// Removes no table from now on, because a failure has left it unknown which ones are in use. The caller holds the
+    /// guard.
+    pub(super) fn keep_all_tables(&self) {
+        self.is_uncertain.store(true, Ordering::Release);
+    }
+
     /// Records that the work ran out of space. The caller must not hold the guard.
     pub(super) fn failed(&self, work: Work, fault: &Fault) {
         debug!(?work, %fault, "not enough disk space; backing off");
@@ -143,6 +152,9 @@ impl DiskFullState {
             return true;
         }
         let Some(_exclusive) = self.writing.try_write() else { return false };
+        if self.is_uncertain.load(Ordering::Acquire) {
+            return true;
+        }
         let known = self.known.lock();
         for number in numbers(&self.tables).filter(|number| !known.contains(number)) {
             let path = self.tables.join(number.to_string());
@@ -211,5 +223,10 @@ mod tests {
         disk_full.enter(Work::Compaction).map(drop).expect("compactions may have space");
         disk_full.done(Work::Flush);
         assert!(!disk_full.is_short());
+
+        write(5);
+        disk_full.keep_all_tables();
+        disk_full.failed(Work::Flush, &no_space("flush", &tables, 0, 1));
+        assert_eq!(left(), BTreeSet::from([1, 2, 3, 5]), "the list on disk may name 5");
     }
 }

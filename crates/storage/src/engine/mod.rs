@@ -199,8 +199,9 @@ impl LsmEngine {
     /// [`Fault::Io`], permanently unless the disk is full.
     pub fn compact_fully(&self) -> Result<(), Fault> {
         let _one = self.compacting.lock();
-        self.flush_all()?;
-        self.store().compact_fully()
+        let store = self.store();
+        store.flush_for_full_compaction()?;
+        store.compact_fully()
     }
 
     /// Makes everything written so far durable, and with it the mark.

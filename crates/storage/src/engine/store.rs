@@ -21,11 +21,12 @@ use mvcc::{Batch, Scan, Space, View};
 use parking_lot::Mutex;
 
 use super::arena::SpareChunks;
+use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
 use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
 use super::compaction_strategy::{TABLE_BYTES, frugal_strategy, strategy};
 use super::config::{Caches, active_version, fault, open_tree, verify_version};
-use super::disk_full::{DiskFullState, Work};
+use super::disk_full::{DiskFullState, Work, free_beyond};
 use super::foreign;
 use super::group_sizes::GroupSizes;
 use super::layers::{Layers, newest_first, newest_rows};
@@ -44,6 +45,9 @@ const SLOW_DELETION_BYTES: u64 = 256 << 20;
 /// How long it waits, and how often it checks. Most views are open for less than a millisecond.
 const OLDER_VIEWS_TIMEOUT: Duration = Duration::from_secs(1);
 const OLDER_VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// More than a table needs for a row besides its key and value: lengths, sequence number, index and filter.
+const ROW_OVERHEAD_BYTES: u64 = 24;
 
 /// Longest row key: the tree stores the length in 16 bits.
 pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
@@ -255,19 +259,23 @@ impl Store {
             return Err(fault.clone());
         }
         let writing = self.disk_full.enter(work)?;
-        let done = piece();
-        drop(writing);
-        match done {
+        match piece() {
             Ok(done) => {
                 self.disk_full.done(work);
                 Ok(done)
             }
             Err(fault) if is_full(&fault) && self.knows_its_version() => {
+                // A compaction can fail after it has activated its tables.
+                self.disk_full.learn(self.tree.current_version().iter_tables().map(Table::id));
+                drop(writing);
                 self.disk_full.failed(work, &fault);
                 Err(fault)
             }
-            // If two steps fail concurrently, either error will do.
-            Err(fault) => Err(self.failed.get_or_init(|| fault).clone()),
+            Err(fault) => {
+                self.disk_full.keep_all_tables();
+                // If two steps fail concurrently, either error will do.
+                Err(self.failed.get_or_init(|| fault).clone())
+            }
         }
     }
 
@@ -285,10 +293,40 @@ impl Store {
     /// Writes sealed buffers to level 0, durably and all at once. Returns whether there were any.
     pub(super) fn flush(&self) -> Result<bool, Fault> {
         let _one = self.flusher.lock();
-        self.run_maintenance(Work::Flush, || self.flush_once())
+        self.run_maintenance(Work::Flush, || self.flush_once(LEVEL0_RUNS_MAX))
     }
 
-    fn flush_once(&self) -> Result<bool, Fault> {
+    /// Flushes all buffers, so that a full compaction drops the rows that they delete. Attempts that fail for lack of
+    /// disk space must not use up the runs of level 0, so a full level only gets another if the remaining rows fit.
+    pub(super) fn flush_for_full_compaction(self: &Arc<Self>) -> Result<(), Fault> {
+        if !self.is_level0_full() {
+            self.seal();
+            return self.flush().map(drop);
+        }
+        if self.has_space_for_remaining_rows()? {
+            self.seal();
+            let _one = self.flusher.lock();
+            self.run_maintenance(Work::FullCompaction, || self.flush_once(LEVEL0_RUNS_STORABLE))?;
+        }
+        Ok(())
+    }
+
+    /// Reads at most as much as the disk could hold. A compaction does not copy blobs, and deletes the obsolete ones
+    /// first, so their space counts as free.
+    fn has_space_for_remaining_rows(self: &Arc<Self>) -> Result<bool, Fault> {
+        let Some(free) = free_beyond(&self.path) else { return Ok(true) };
+        let mut left = free + self.blobs.bytes();
+        for row in all_rows(&Arc::clone(self).pinned_view()) {
+            let (key, value) = row?;
+            let Some(rest) = left.checked_sub((key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES) else {
+                return Ok(false);
+            };
+            left = rest;
+        }
+        Ok(true)
+    }
+
+    fn flush_once(&self, runs_max: usize) -> Result<bool, Fault> {
         let sealed = self.layers().sealed.clone();
         if sealed.is_empty() {
             // A view that was open when a compaction ended has kept the replaced tables on disk. A store that refuses
@@ -306,6 +344,7 @@ impl Store {
             if !all_fit {
                 fits(bytes_to_write(buffers))?;
             }
+            self.check_level0("flush", runs_max)?;
             self.write_tables(buffers)?;
             let resident = self.next_resident(buffers);
             self.settle_buffers(buffers, resident);
@@ -323,6 +362,8 @@ impl Store {
 
     /// Makes tables part of level 0, all in one durable step.
     fn register(&self, operation: &'static str, NewTables { tables, blobs }: NewTables<'_>) -> Result<(), Fault> {
+        let runs = self.tree.l0_run_count();
+        assert!(runs < LEVEL0_RUNS_STORABLE, "level 0 has {runs} runs, and cannot store another");
         // Before the tree has them: a compaction may replace them at once, and views still read them.
         self.disk_full.learn(tables.iter().map(Table::id));
         if let Err(error) = self.tree.register_tables(&tables, None, None, &[], self.watermark()) {
@@ -347,7 +388,7 @@ impl Store {
         self.run_maintenance(Work::Replacement, || {
             self.disk_full.check("install", bytes)?;
             let written = self.tables_with_changes(space, new)?;
-            if written.tables.is_empty() { Ok(()) } else { self.activate_tables(space, written) }
+            if written.tables.is_empty() { Ok(()) } else { self.activate_tables(space, written, new.is_none()) }
         })
     }
 
@@ -362,9 +403,11 @@ impl Store {
     }
 
     /// Makes tables with rows of a replicated group part of the tree, and of what views see.
-    fn activate_tables(&self, space: Space, tables: NewTables<'_>) -> Result<(), Fault> {
+    fn activate_tables(&self, space: Space, tables: NewTables<'_>, is_removal: bool) -> Result<(), Fault> {
         // A flush relies on being the only one to add rows to the tree.
         let flusher = self.flusher.lock();
+        // Removing a group frees disk space, so it may use the last runs.
+        self.check_level0("install", if is_removal { LEVEL0_RUNS_STORABLE } else { LEVEL0_RUNS_MAX })?;
         // No batch may be published before the caches are empty: the next view would see the tables and old rows.
         let writer = self.writer.lock();
         self.register("install", tables)?;
@@ -466,12 +509,19 @@ impl Store {
         removed
     }
 
-    /// Removes the versions of the tree that no view needs, and the tables that only they contain.
+    /// Removes the versions of the tree that no view needs, and the tables that only they contain. On some file systems
+    /// even that needs disk space. The work that made them obsolete is done nevertheless, and the next flush retries.
     fn remove_versions(&self) -> Result<(), Fault> {
         let watermark = self.watermark();
         self.level0_runs.store(self.tree.l0_run_count(), Ordering::Relaxed);
         let mut versions = self.tree.get_version_history_lock();
-        versions.maintenance(&self.path, watermark).map_err(|error| self.fault("remove old versions", &error))
+        match versions.maintenance(&self.path, watermark).map_err(|error| self.fault("remove old versions", &error)) {
+            Err(fault) if is_full(&fault) => {
+                tracing::debug!(%fault, "cannot remove obsolete files yet");
+                Ok(())
+            }
+            removed => removed,
+        }
     }
 
     /// Deletes the blobs that no view can read. This needs no disk space, but may take too long for the flusher.

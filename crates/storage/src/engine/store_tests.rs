@@ -230,7 +230,7 @@ fn the_rows_of_a_group_are_replaced_at_one_moment() {
     let before = Arc::clone(&store).view();
     let tables = store.tables_with_changes(group, Some(&new)).expect("tables");
     assert!(is(&store, "old", 0..300) && is(&left_by_a_crash("before"), "old", 0..300));
-    store.activate_tables(group, tables).expect("in force");
+    store.activate_tables(group, tables, false).expect("in force");
     assert!(is(&store, "new", 200..500) && is(&left_by_a_crash("after"), "new", 200..500));
     assert_eq!(before.get(&group.placed(b"c0000")), Ok(Some("old".into())), "a view from before");
     for store in [&store, &left_by_a_crash("others")] {

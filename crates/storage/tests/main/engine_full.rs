@@ -66,6 +66,40 @@ fn a_disk_full_of_blobs_breaks_nothing_and_is_emptied() {
     fill_and_empty(ClusterVersion::LATEST);
 }
 
+#[test]
+#[expect(clippy::print_stderr, reason = "a skipped test must say so")]
+fn flushes_without_space_for_compactions_leave_a_tree_that_opens_and_can_be_emptied() {
+    let folder = tempfile::tempdir().expect("temporary directory");
+    let Some(disk) = Mounted::at(&folder.path().join("disk")) else {
+        return eprintln!("SKIPPED: mounting a tmpfs is not permitted here, so no disk can be filled");
+    };
+    let open = || LsmEngine::open(disk.0.join("engine"), OPTIONS).expect("open");
+    let key = |number: u64| Bytes::from(format!("c{number:06}"));
+    let write = |engine: &LsmEngine, at, rows: Vec<_>| {
+        engine.write(Batch { rows: [rows, vec![mark_row(&mark(at, 1))]].concat() }).expect("write");
+    };
+    let engine = open();
+    write(&engine, 1, (0..3000).map(|number| (key(number), Some(vec![1; 4000].into()))).collect());
+    engine.flush_all().expect("flush");
+    assert!(ReserveFile::of(&disk.0).take(disk.free_bytes() - (8 << 20)).expect("there is space"));
+
+    let refused = (2..300).find_map(|at| {
+        write(&engine, at, vec![(key(0), Some(at.to_string().into()))]);
+        engine.flush_all().err()
+    });
+    assert!(refused.is_some_and(|fault| is_full(&fault)), "{:?}", engine.stats());
+    let runs = engine.stats().level0_runs;
+    assert!(engine.compact_fully().is_err_and(|fault| is_full(&fault)));
+    assert_eq!(engine.stats().level0_runs, runs, "an attempt that cannot succeed adds a run");
+    drop(engine);
+
+    let engine = open();
+    assert_eq!(rows(&*engine.view()).len(), 3001);
+    write(&engine, 300, (100..3000).map(|number| (key(number), None)).collect());
+    engine.compact_fully().expect("the remaining rows fit");
+    assert_eq!((engine.stats().level0_runs, rows(&*engine.view()).len()), (0, 101));
+}
+
 #[expect(clippy::print_stderr, reason = "a skipped test must say so")]
 fn fill_and_empty(version: ClusterVersion) {
     let folder = tempfile::tempdir().expect("temporary directory");

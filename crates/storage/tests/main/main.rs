@@ -8,6 +8,8 @@ mod engine_groups;
 mod engine_model;
 mod engine_probes;
 mod engine_stress;
+mod failing_calls;
+mod file_failures;
 mod first_start;
 mod layout;
 mod snapshot;
