@@ -110,6 +110,10 @@ fn a_write_for_all_members_shows_everywhere_at_once_or_says_who_is_missing() {
         write_to_all(&writer, "1").await;
 
         cluster.pause(slow);
+        let mut fenced = with_metadata("sinew-ack", "all", put_request("a", "fenced"));
+        fenced.metadata_mut().insert("sinew-fence", "no-lock=5".parse().expect("text"));
+        let lost = writer.kv().put(fenced).await.expect_err("the fence does not hold");
+        assert!(lost.code() == Code::FailedPrecondition && lost.message().contains("fence"), "{lost}");
         let unconfirmed = write(&writer, "all", "2").await.expect_err("one member stands still");
         assert_eq!(unconfirmed.code(), Code::Internal, "{unconfirmed}");
         assert!(unconfirmed.message().contains("was executed") && unconfirmed.message().contains(&missing));

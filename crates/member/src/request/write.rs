@@ -155,11 +155,17 @@ impl Writer {
             OutcomeResult::AnswerTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}
         }
-        if waits_for_all {
+        if waits_for_all && !executed_nothing(command, &result) {
             Box::pin(self.acks.wait_for_all_members(revision)).await?;
         }
         Ok((revision, result))
     }
+}
+
+/// Whether a transaction has failed its compares and has no other branch, like a write whose fence does not hold. The
+/// client must learn that, and no member has anything to confirm.
+fn executed_nothing(command: &Command, result: &OutcomeResult) -> bool {
+    matches!((command, result), (Command::Txn(txn), OutcomeResult::Txn(done)) if !done.succeeded && txn.failure.is_empty())
 }
 
 /// Whether a command is needed to repair a corrupt cluster: to replace members and to clear alarms. For that root must
