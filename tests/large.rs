@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use api::etcdserverpb::RangeRequest;
+use api::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::{get_request, prefix_request};
@@ -28,6 +28,32 @@ fn large_value_goes_round() {
             assert_eq!(answer.kvs[0].value.len(), value.len());
             assert!(answer.kvs[0].value == value, "the value came back changed");
         }
+    });
+}
+
+#[test]
+fn an_idle_member_frees_the_disk_space_of_compacted_history() {
+    if is_reference() {
+        return; // It needs a defragmentation.
+    }
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        // Values in the engine's tables, and values in files of their own.
+        for (count, bytes) in [(150, 100_000), (8, 1_000_000)] {
+            for number in 0..count {
+                client.put(&format!("gone/{bytes}/{number}"), vec![number; bytes]).await.expect("a put");
+            }
+        }
+        let range = prefix_request("gone/");
+        let all = DeleteRangeRequest { key: range.key, range_end: range.range_end, prev_kv: false };
+        client.kv().delete_range(all).await.expect("a delete");
+        watch::compact(&client, watch::put(&client, "kept", "v").await).await;
+        eventually("the space is free", || async {
+            let size = client.status().await.map_err(|status| status.to_string())?.db_size;
+            if size < 4 << 20 { Ok(()) } else { Err(format!("{size} bytes")) }
+        })
+        .await;
     });
 }
 

@@ -13,6 +13,7 @@ use storage::{LsmEngine, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
+use crate::host::garbage::Garbage;
 use crate::host::sweep_lock::SweepLock;
 use crate::metrics::Metrics;
 use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
@@ -145,7 +146,7 @@ pub(crate) fn run(
     (metrics, paths): &(Arc<Metrics>, DiskPaths),
 ) -> Result<(), Fault> {
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
-    let mut has_retired_rows = false;
+    let mut garbage = Garbage::default();
     // Measure before the first write, so that the quota holds for it, too.
     let engine = stores.engine();
     measure(maintenance, engine);
@@ -167,7 +168,7 @@ pub(crate) fn run(
             }
             Ok::<(), Fault>(())
         })?;
-        sweep(maintenance, stores, &mut has_retired_rows)?;
+        sweep(maintenance, stores, &mut garbage)?;
         measure(maintenance, engine);
         metrics.disks.measure(paths);
     }
@@ -254,13 +255,13 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 }
 
 /// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
-/// of those that are served. `has_retired_rows` records that such rows were deleted and still occupy disk space.
-fn sweep(maintenance: &Maintenance, stores: &Stores, has_retired_rows: &mut bool) -> Result<(), Fault> {
+/// of those that are served.
+fn sweep(maintenance: &Maintenance, stores: &Stores, garbage: &mut Garbage) -> Result<(), Fault> {
     let skips_meta = stores.partitioning().map.has_several();
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
     for group in stores.each().into_keys().skip(skips_meta.into()) {
-        let floor = sweep_one(maintenance, stores, group, has_retired_rows)?;
+        let floor = sweep_one(maintenance, stores, group, garbage)?;
         if held.binary_search(&group).is_ok() {
             lowest = lowest.min(floor);
         }
@@ -272,8 +273,8 @@ fn sweep(maintenance: &Maintenance, stores: &Stores, has_retired_rows: &mut bool
         maintenance.swept.send_replace(lowest);
     }
     // A full compaction rewrites all groups, so consecutive splits share one, unless the next one waits for space.
-    if stores.topology().attempt().is_none() && std::mem::take(has_retired_rows) {
-        tracing::info!("freeing the disk space of retired partitions");
+    if stores.topology().attempt().is_none() && garbage.take_if_due(maintenance.sizes.taken()) {
+        tracing::info!("freeing the disk space of retired partitions or compacted history");
         maintenance.make_room();
     }
     Ok(())
@@ -285,7 +286,7 @@ fn sweep_one(
     maintenance: &Maintenance,
     stores: &Stores,
     group: GroupId,
-    has_retired_rows: &mut bool,
+    garbage: &mut Garbage,
 ) -> Result<Option<Revision>, Fault> {
     let engine = stores.engine();
     loop {
@@ -294,10 +295,10 @@ fn sweep_one(
         let Ok(store) = stores.of(group) else { return Ok(None) };
         let view = store.view();
         let (state, piece) = (mvcc::state(&*view)?, mvcc::sweep(&*view, SWEEP_EVENTS)?);
+        garbage.add(&*view, &piece.batch, state.is_retired())?;
         drop(view);
         if !piece.batch.rows.is_empty() {
             store.write(piece.batch)?;
-            *has_retired_rows |= state.is_retired();
         }
         drop(step);
         if piece.done {
