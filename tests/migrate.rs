@@ -5,6 +5,9 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, TxnRequest};
+use api::mvccpb::{Event, KeyValue};
+use api::sinew::v1::ImportChangesRequest;
+use api::sinew::v1::import_client::ImportClient;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -258,7 +261,11 @@ fn wrong_sources_and_targets_are_refused_and_a_lost_source_needs_force() {
         let (mut source, other) = tokio::join!(Cluster::start(1), Cluster::start(1));
         let client = source.client(0);
         let cursor = put(&client, "k", "original").await;
-        let target = standby_of(&source, 1, &[]).await;
+        let (target, partitioned, torn) = tokio::join!(
+            standby_of(&source, 1, &[]),
+            standby_of(&source, 1, &["--partitions", "4"]),
+            standby_of(&source, 1, &[])
+        );
         check(2, &migrate(&target, &target), "are the same cluster").await;
         check(1, &migrate(&source, &other), "the target is not a standby").await;
         check(1, &migrate(&other, &target), "the target is not a copy of this source").await;
@@ -268,7 +275,8 @@ fn wrong_sources_and_targets_are_refused_and_a_lost_source_needs_force() {
         }
         check(1, &migrate(&other, &target), "the target is not a copy of this source").await;
 
-        compact(&client, put(&client, "k", "lost").await).await;
+        let lost = put(&client, "k", "lost").await;
+        compact(&client, lost).await;
         check(1, &migrate(&source, &target), "Restore the target from a newer snapshot").await;
         check(1, &verify(&source, &target), "a revision that both retain").await;
 
@@ -276,10 +284,40 @@ fn wrong_sources_and_targets_are_refused_and_a_lost_source_needs_force() {
         let at_target = format!("--endpoints {}", target.nodes[0].endpoint());
         check(1, &format!("{} --finish --dial-timeout 100ms", migrate(&source, &target)), "to the source").await;
         check(2, &format!("migrate --finish {at_target}"), "--force").await;
-        for _ in 0..2 {
-            check(0, &format!("migrate --finish --force {at_target}"), &format!("at revision {cursor};")).await;
-        }
-        assert_eq!(target.client(0).get("k").await.expect("a read").kvs[0].value, "original");
-        assert!(put(&target.client(0), "k", "new").await > cursor);
+        check_promotion(&target, lost).await;
+        check_promotion(&partitioned, lost).await;
+        check_incomplete_revision_is_never_applied(&torn, cursor).await;
+        check(2, &format!("{} --finish --bump-revision 5", migrate(&source, &target)), "needs --finish --force").await;
     });
+}
+
+fn force(target: &Cluster) -> String {
+    format!("migrate --finish --force --endpoints {} --command-timeout 30s", target.nodes[0].endpoint())
+}
+
+/// `lost` is a revision of the source that was not copied.
+async fn check_promotion(target: &Cluster, lost: i64) {
+    let (client, output) = (target.client(0), exits(0, &force(target)).await);
+    assert!(output.contains(&format!("after revision {} are not in the target", lost - 1)), "{output}");
+    assert_eq!(client.get("k").await.expect("a read").kvs[0].value, "original");
+    let revision = put(&client, "k", "new").await;
+    assert!(revision > lost + 999_999_999, "{revision}");
+    let repeated = exits(0, &force(target)).await;
+    assert!(repeated.contains("is finished at") && output.contains(&repeated), "{output}, then {repeated}");
+    let mut stream = Stream::open(&client).await;
+    stream.create(from(lost + 1, prefix("k")));
+    let (created, canceled) = (stream.next().await, stream.next().await);
+    assert!(created.created && canceled.compact_revision > lost + 1, "{created:?}, {canceled:?}");
+}
+
+async fn check_incomplete_revision_is_never_applied(target: &Cluster, cursor: i64) {
+    let (client, next) = (target.client(0), cursor + 1);
+    let pair =
+        KeyValue { key: "half".into(), create_revision: next, mod_revision: next, version: 1, ..Default::default() };
+    let events = vec![Event { kv: Some(pair), ..Default::default() }];
+    let half = ImportChangesRequest { after: cursor, offset: 0, through: cursor, events };
+    ImportClient::new(client.channel()).changes(half).await.expect("a part of a revision");
+    check(1, &force(target), "only a part of revision").await;
+    check(0, &format!("{} --bump-revision 0", force(target)), &format!("at revision {cursor};")).await;
+    assert_eq!(client.get("half").await.expect("a read").count, 0);
 }

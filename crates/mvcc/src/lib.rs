@@ -80,7 +80,7 @@ pub use read::stream::{Chunk, ChunkEnd, RangeStream};
 pub use snapshot::changes::Changes;
 pub use snapshot::merge_partitions::Saved;
 pub use snapshot::restore::{
-    is_about, is_about_users, is_dropped_on_restore, is_origin, restored, state_in, with_origin,
+    BUMP_REVISION, is_about, is_about_users, is_dropped_on_restore, is_origin, restored, state_in, with_origin,
 };
 pub use snapshot::saved_keys::SavedKeys;
 pub use snapshot::saved_metadata::KeySummary;

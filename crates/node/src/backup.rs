@@ -13,8 +13,7 @@ use placement::{BadRules, PartitionCount, PartitionId, PartitionMap, Partitionin
 use crate::revision_oracle::end_of_window;
 use crate::routing::Routing;
 
-/// The default increase of the revision in a restore or a recovery, as recommended by etcd.
-pub const BUMP_REVISION: i64 = 1_000_000_000;
+pub use mvcc::BUMP_REVISION;
 
 /// How a cluster places its keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

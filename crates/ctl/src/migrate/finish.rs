@@ -27,7 +27,7 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 /// The most leases whose TTLs are copied again. That takes a fraction of the quiet time.
 const LEASES_REFRESHED_MAX: usize = 1_000;
 /// Attempts to finish at the target's cursor, which a following `migrate` moves when leases expire at the source.
-const ATTEMPTS_MAX: usize = 20;
+pub(super) const ATTEMPTS_MAX: usize = 20;
 
 /// The state of the source at one moment.
 struct Observation {
@@ -40,7 +40,7 @@ struct Observation {
 pub(super) async fn run(context: &Context<'_>, assumes_same_passwords: bool) -> Result<i64, Error> {
     match finish_if_quiet(context, assumes_same_passwords).await {
         // An earlier finish was interrupted after it had fixed the last revision.
-        Err(error) if error.is(ServerError::ImportFrozen) => force(&context.target).await,
+        Err(error) if error.is(ServerError::ImportFrozen) => finish_at_cursor(&context.target).await,
         result => result,
     }
 }
@@ -78,14 +78,19 @@ async fn finish_if_quiet(context: &Context<'_>, assumes_same_passwords: bool) ->
     ))
 }
 
-/// Finishes the import without the source, and returns the last imported revision.
-pub(super) async fn force(target: &Store) -> Result<i64, Error> {
+/// Finishes the import wherever it stands, and returns the last imported revision.
+pub(super) async fn finish_at_cursor(target: &Store) -> Result<i64, Error> {
     for _ in 0..ATTEMPTS_MAX {
         if let Some(cursor) = finish_at(target, context::status(target).await?.cursor).await? {
             return Ok(cursor);
         }
     }
-    Err(Error::fatal("the target keeps importing changes; stop `sinew migrate` and repeat the command".to_owned()))
+    Err(still_importing())
+}
+
+/// The error if the cursor moves before every attempt to finish.
+pub(super) fn still_importing() -> Error {
+    Error::fatal("the target keeps importing changes; stop `sinew migrate` and repeat the command".to_owned())
 }
 
 /// Fails if clients have written keys to the source after the revision at which the import was finished.
@@ -107,7 +112,7 @@ pub(super) async fn check_afterwards(context: &Context<'_>, cursor: i64) -> Resu
 }
 
 /// Returns the revision at which the import is finished, or `None` if the cursor has moved.
-async fn finish_at(target: &Store, cursor: i64) -> Result<Option<i64>, Error> {
+pub(super) async fn finish_at(target: &Store, cursor: i64) -> Result<Option<i64>, Error> {
     let error = match target.call(ImportFinishRequest { cursor }).await {
         Ok(_) => return Ok(Some(cursor)),
         Err(error) => error,

@@ -2,6 +2,7 @@
 //!
 //! Invariants: the source is only read, and the target stores all progress, so every step can be interrupted, repeated,
 //! or run by two processes at once. `follow` and `finish` direct the steps `origin`, `changes`, `leases` and `users`.
+//! `promote` finishes without the source.
 
 mod changes;
 mod context;
@@ -10,6 +11,7 @@ mod finish;
 mod follow;
 mod leases;
 mod origin;
+mod promote;
 mod users;
 
 use std::cell::RefCell;
@@ -49,6 +51,10 @@ pub struct MigrateArgs {
     /// With --finish and without --from: open the target as it is, because the source is lost
     #[arg(long)]
     force: bool,
+    /// With --force: increase the revision by this amount, and compact the history. Choose a value greater than the
+    /// number of revisions that were not copied; 0 keeps the revision and the history [default: 1000000000]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(i64).range(0..=promote::BUMP_MAX))]
+    bump_revision: Option<i64>,
     /// With --finish: do not download a snapshot of etcd 3.4 to look for changed passwords
     #[arg(long)]
     assume_same_passwords: bool,
@@ -62,6 +68,8 @@ impl MigrateArgs {
             "migrate supports only -w simple; `sinew status -w json` reports the state of a standby"
         } else if (self.force || self.assume_same_passwords) && !self.finish {
             "--force and --assume-same-passwords need --finish"
+        } else if self.bump_revision.is_some() && !self.force {
+            "--bump-revision needs --finish --force; an orderly finish keeps the revisions"
         } else if self.force && !self.from.is_empty() {
             "--force finishes without the source and cannot be combined with --from"
         } else if !self.force && self.from.is_empty() {
@@ -84,9 +92,8 @@ pub(crate) async fn run(
     arguments.validate(&settings)?;
     let target = Store::new("the target", "--user", settings.clone());
     if arguments.force {
-        let cursor = finish::force(&target).await?;
-        writeln!(err, "Warning: any changes of the source after revision {cursor} are not in the target")?;
-        return print_finished(cursor, out);
+        let bump = arguments.bump_revision.unwrap_or(mvcc::BUMP_REVISION);
+        return print_finished(promote::run(&target, bump, err).await?, out);
     }
     let source = Store::new("the source", "--from-user", arguments.flags.settings(&arguments.from, &settings)?);
     let context = Context { source, target, snapshots, err: RefCell::new(err) };

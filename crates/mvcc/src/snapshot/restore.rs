@@ -17,6 +17,9 @@ use crate::store::rows;
 use crate::store::staged::Staged;
 use crate::store::state::State;
 
+/// The default increase of the revision in a restore, a recovery or a forced promotion, as recommended by etcd.
+pub const BUMP_REVISION: i64 = 1_000_000_000;
+
 /// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
 /// alarms, partition rules, reserved revisions, topology, origin, import, splits and token secret. `bump` is added to
 /// the revision.

@@ -1,0 +1,73 @@
+//! `migrate --finish --force`: opens the target for writes although the source is lost.
+//!
+//! Invariant: unless the operator declines it, the target is opened only at a revision above those that the source may
+//! have issued, with everything below compacted. Fencing tokens then keep rising, and a watch that resumes at one of
+//! the source's revisions fails instead of skipping events. Repeating an interrupted command only raises the revision
+//! further.
+
+use std::io::Write;
+
+use api::etcdserverpb::CompactionRequest;
+use api::sinew::v1::ImportChangesRequest;
+use connect::server_error::ServerError;
+
+use super::context;
+use super::finish::{ATTEMPTS_MAX, finish_at, finish_at_cursor, still_importing};
+use crate::store::{Error, Store};
+
+/// The largest `--bump-revision`. An import accepts revisions up to twice as much.
+pub(super) const BUMP_MAX: i64 = 1 << 60;
+
+/// Finishes the import `bump` revisions above the imported one, and returns the revision at which it is finished.
+pub(super) async fn run(target: &Store, bump: i64, err: &mut dyn Write) -> Result<i64, Error> {
+    let status = context::status(target).await?;
+    if !status.importing {
+        return Ok(status.cursor);
+    }
+    writeln!(err, "Warning: any changes of the source after revision {} are not in the target", status.cursor)?;
+    if bump > 0 {
+        match finish_above(target, bump).await {
+            // That finish has copied everything from a source without writers, and has fixed the last revision.
+            Err(error) if error.is(ServerError::ImportFrozen) => {
+                writeln!(err, "Warning: an earlier finish was interrupted; completing it, which keeps the revisions")?;
+            }
+            result => return result,
+        }
+    }
+    finish_at_cursor(target).await
+}
+
+async fn finish_above(target: &Store, bump: i64) -> Result<i64, Error> {
+    for _ in 0..ATTEMPTS_MAX {
+        let status = context::status(target).await?;
+        if !status.importing {
+            return Ok(status.cursor);
+        }
+        // The empty step would complete that revision, and so apply a part of a transaction.
+        if status.offset > 0 {
+            return Err(incomplete(status.cursor + 1));
+        }
+        let through = status.cursor.saturating_add(bump);
+        let skip = ImportChangesRequest { after: status.cursor, offset: 0, through, events: Vec::new() };
+        if target.call(skip).await?.cursor != through {
+            continue;
+        }
+        match target.call(CompactionRequest { revision: through, physical: false }).await {
+            // An attempt with an unknown outcome may have reached only some partitions. A higher floor reaches all.
+            Err(error) if error.is(ServerError::Compacted) => continue,
+            result => result?,
+        };
+        if let Some(cursor) = finish_at(target, through).await? {
+            return Ok(cursor);
+        }
+    }
+    Err(still_importing())
+}
+
+fn incomplete(revision: i64) -> Error {
+    Error::fatal(format!(
+        "the target has only a part of revision {revision}, so its revision cannot be increased; it is still a \
+         standby. Save a snapshot of it and restore that without --standby, which increases the revision. Or add \
+         --bump-revision 0 and restart all clients, because revisions of the source are then used again"
+    ))
+}
