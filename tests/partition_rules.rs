@@ -153,3 +153,22 @@ fn whoever_writes_while_a_rule_is_added_finds_his_keys_again() {
         }
     });
 }
+#[test]
+fn white_space_around_a_rule_is_not_part_of_its_prefix() {
+    run(async {
+        let mut cluster = Cluster::start_with(1, &["--partitions=2", "--partition-rule=users/=2, items/=2"]).await;
+        cluster.kill(0);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        cluster.client(0).put("orders/1", "v").await.expect("a put");
+        let check = |words: &[&str], code, expected: &str| {
+            let Ended { status, output } = partition(&cluster, words);
+            assert!(status.code() == Some(code) && output.contains(expected), "{words:?}: {output}");
+        };
+        check(&["rule", "list"], 0, "users/=2\nitems/=2\n");
+        let plan = ["grow", "--to=4", "--dry-run", "--rule=odrers/=keys, orders/=keys"];
+        check(&plan, 0, "warning: the rule \"odrers/=keys\" matches no key\nthe rule \"orders/=keys\" matches 1 key\n");
+        check(&["grow", "--to=4", "--rule=a/=keys;b/=keys"], 2, "looks like several rules");
+        check(&["rule", "add", "a/=keys,b/=keys"], 1, "looks like several rules");
+    });
+}

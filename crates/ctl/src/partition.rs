@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use api::sinew::v1::{ListPartitionsResponse, LocateResponse, Partition, ReplicaMove};
 use clap::{Args, Subcommand};
 use connect::{Client, Failure, Format, Settings};
+use placement::Rule;
 use serde_json::{Value, json};
 
 use crate::kv::bytes_of;
@@ -86,7 +87,8 @@ pub(crate) async fn run(
             }
         }
         PartitionCommand::Rule(RuleCommand::Add { rule }) => {
-            client.add_rule(rule.clone()).await?;
+            let rule = Rule::from_argument(rule).map_err(|error| Failure::Request(error.to_string()))?;
+            client.add_rule(rule.to_string()).await?;
             writeln!(streams.out, "{rule} is in force")?;
         }
         PartitionCommand::Rule(RuleCommand::List) => {

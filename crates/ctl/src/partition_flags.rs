@@ -18,24 +18,45 @@ pub struct PartitionFlags {
     /// the keys over all partitions, use the word `keys` instead of a number. An empty prefix matches all keys. By
     /// default, keys that share their first path component are stored together
     #[arg(long, value_name = "PREFIX=N", value_delimiter = ',', help_heading = "Cluster")]
-    pub partition_rule: Vec<Rule>,
+    partition_rule: Vec<String>,
     /// Commit protocol for cross-partition transactions: parallel, two-phase or three-phase; a request can override it
     #[arg(long, value_name = "NAME", default_value_t, help_heading = "Cluster")]
     pub commit_protocol: CommitProtocol,
 }
 
 impl PartitionFlags {
+    /// The rules that the flags specify.
+    ///
+    /// # Errors
+    /// One of them is not a rule.
+    pub fn rules(&self) -> Result<Vec<Rule>, String> {
+        let rules = self.partition_rule.iter().map(|text| Rule::from_argument(text));
+        rules.collect::<Result<_, _>>().map_err(|error| format!("--partition-rule: {error}"))
+    }
+
     /// The partitioning that the flags specify; `None` if neither flag is given.
     ///
     /// # Errors
-    /// The rules conflict.
+    /// The rules are invalid, or conflict.
     pub fn partitioning(&self) -> Result<Option<Partitioning>, String> {
         if self.partitions.is_none() && self.partition_rule.is_empty() {
             return Ok(None);
         }
-        let map = PartitionMap::new(self.partitions.unwrap_or_default(), self.partition_rule.clone());
+        self.with_rules(self.rules()?).map(Some)
+    }
+
+    /// The partitioning that releases up to 0.3 create from these flags, if it is another one. They take white space
+    /// and separators as part of a prefix.
+    #[must_use]
+    pub fn literal_partitioning(&self) -> Option<Partitioning> {
+        let rules: Vec<Rule> = self.partition_rule.iter().map(|text| text.parse().ok()).collect::<Option<_>>()?;
+        if self.rules().is_ok_and(|intended| intended == rules) { None } else { self.with_rules(rules).ok() }
+    }
+
+    fn with_rules(&self, rules: Vec<Rule>) -> Result<Partitioning, String> {
+        let map = PartitionMap::new(self.partitions.unwrap_or_default(), rules);
         let map = map.map_err(|error| format!("--partition-rule: {error}"))?;
-        Ok(Some(Partitioning { map, start: Revision(1) }))
+        Ok(Partitioning { map, start: Revision(1) })
     }
 }
 
@@ -47,7 +68,7 @@ mod tests {
     fn rules_need_partitions() {
         let flags = |partitions: &str, rules: &[&str]| PartitionFlags {
             partitions: Some(partitions.parse().expect("a number of partitions")),
-            partition_rule: rules.iter().map(|rule| rule.parse().expect("a rule")).collect(),
+            partition_rule: rules.iter().map(|rule| (*rule).to_owned()).collect(),
             commit_protocol: CommitProtocol::default(),
         };
         assert_eq!(PartitionFlags::default().partitioning(), Ok(None));

@@ -54,6 +54,9 @@ pub enum BadRule {
         /// The parts of its prefix.
         parts: usize,
     },
+    /// Several rules that are separated by something other than a comma, or where only one is expected.
+    #[error("{0:?} looks like several rules: give one at a time, or separate them with commas in a list")]
+    Several(String),
     /// The prefix is too long.
     #[error("the prefix of a rule has {0} bytes: at most {PREFIX_BYTES_MAX} are allowed")]
     LongPrefix(usize),
@@ -101,6 +104,22 @@ impl Rule {
             }
         }
         Ok(rule)
+    }
+
+    /// Reads a rule from the command line, without the white space around it. Stored rules are read with [`FromStr`],
+    /// which takes every character literally.
+    ///
+    /// # Errors
+    /// The text is not a rule, or is probably several.
+    pub fn from_argument(text: &str) -> Result<Self, BadRule> {
+        let text = text.trim();
+        let is_separator = |character: char| character.is_whitespace() || matches!(character, ',' | ';');
+        let is_split = |split: &str| split == "keys" || split.parse::<u32>().is_ok();
+        let ends_a_rule = |rest: &str| rest.split_once(is_separator).is_some_and(|(split, _)| is_split(split));
+        if text.split('=').skip(1).any(ends_a_rule) {
+            return Err(BadRule::Several(text.to_owned()));
+        }
+        text.parse()
     }
 
     /// The prefix of the keys that it applies to.
@@ -181,6 +200,20 @@ mod tests {
         ] {
             let error = text.parse::<Rule>().unwrap_err().to_string();
             assert!(error.contains(says), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_argument_is_one_rule_without_surrounding_white_space() {
+        let check = |text| Rule::from_argument(text).map(|rule| rule.to_string());
+        for text in [" a/=keys", "a/=2 ", "\ta b/=1\r\n", " =keys", "a=1/=2", "a=b c/=keys"] {
+            assert_eq!(check(text), Ok(text.trim().to_owned()));
+        }
+        for text in ["a/=keys b/=keys", "a/=2;b/=2", "a/=2; b/=2", "=keys,b/=1", "a/=2\nb/=2", "a/=2;=keys"] {
+            assert_eq!(check(text), Err(BadRule::Several(text.to_owned())));
+        }
+        for stored in [" a/=keys", "a/=keys;b/=keys"] {
+            assert_eq!(stored.parse::<Rule>().unwrap().to_string(), stored);
         }
     }
 

@@ -3,6 +3,7 @@
 //! Invariant: the warning is printed before anything changes, and nothing prompts. The cluster finishes a growth by
 //! itself, so the command may be interrupted and repeated.
 
+use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::sinew::v1::grow_request::Action;
 use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, PlannedSplit};
 use clap::{Args, value_parser};
@@ -15,6 +16,8 @@ use super::listing::{Listing, settings_json};
 use super::wait::{Goal, wait};
 use super::{Stage, advise};
 use crate::print::bytes;
+use crate::quote::quoted;
+use crate::store::ALL_KEYS;
 use crate::streams::Streams;
 
 /// Arguments of `partition grow`.
@@ -37,7 +40,7 @@ pub(crate) struct GrowArgs {
     #[arg(value_parser = value_parser!(u32).range(1..=i64::from(PARTITIONS_MAX)))]
     to: Option<u32>,
     /// Divide the directories under a prefix: PREFIX=PARTS or PREFIX=keys. Repeat the flag, or use commas
-    #[arg(long = "rule", value_name = "RULE", value_delimiter = ',')]
+    #[arg(long = "rule", value_name = "RULE", value_delimiter = ',', value_parser = Rule::from_argument)]
     rules: Vec<Rule>,
     /// Cancel the growth or split in progress; partitions that have been split remain
     #[arg(long, conflicts_with_all = ["to", "rules", "replication_factor"])]
@@ -61,7 +64,7 @@ Examples:
   sinew partition split --rule users/=keys --into 4")]
 pub(crate) struct SplitArgs {
     /// The directory and how to divide it: PREFIX=PARTS or PREFIX=keys
-    #[arg(long, value_name = "RULE")]
+    #[arg(long, value_name = "RULE", value_parser = Rule::from_argument)]
     rule: Rule,
     /// Number of partitions for the keys under the prefix
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(2..=i64::from(PARTITIONS_MAX - 1)))]
@@ -119,6 +122,9 @@ async fn request(
     let mut plan = client.administer(Kind::Read, request.clone()).await.map_err(advise)?;
     if !plan.splits.is_empty() {
         writeln!(streams.err, "{}", warning(&plan))?;
+        for rule in rules {
+            writeln!(streams.err, "{}", describe_rule(&client, rule).await)?;
+        }
     }
     if !flags.dry_run {
         // The request can be repeated, like a read, so another member may be tried if its outcome is unknown.
@@ -164,6 +170,23 @@ fn warning(plan: &GrowResponse) -> &'static str {
             "warning: revisions will have gaps, as they do now. This cannot be undone: only restoring a snapshot leads \
              back to fewer partitions"
         }
+    }
+}
+
+/// Says how many keys a rule matches, so that a misspelled prefix is noticed.
+async fn describe_rule(client: &Client, rule: &Rule) -> String {
+    // A prefix ends with a slash, and the next byte is the digit zero.
+    let (key, range_end) = match rule.prefix().split_last() {
+        Some((_, start)) => (rule.prefix().to_vec().into(), [start, b"0"].concat().into()),
+        None => (ALL_KEYS, ALL_KEYS),
+    };
+    let rule = quoted(rule.to_string().as_bytes());
+    match client.range(RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() }).await {
+        Ok(RangeResponse { count: 0, .. }) => format!("warning: the rule {rule} matches no key"),
+        Ok(RangeResponse { count, .. }) => {
+            format!("the rule {rule} matches {count} key{}", if count == 1 { "" } else { "s" })
+        }
+        Err(failure) => format!("warning: cannot count the keys of the rule {rule}: {}", failure.reason()),
     }
 }
 

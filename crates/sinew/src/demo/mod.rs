@@ -83,13 +83,14 @@ pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
     let founders = port_choice.pick(0..arguments.nodes).map_err(Failure::Usage)?;
     let signals = Signals::install(None::<fn()>)?;
     let directory = DataDir::new(arguments.data_dir.as_deref())?;
+    let partitioning = crate::serve::partitioning(&arguments.partitions, &directory.path().join(name_of(0)), false);
     let blueprint = Blueprint {
         directory: directory.path().to_path_buf(),
         founders,
         port_choice,
         consensus: arguments.consensus,
         certificates: certificates(directory.path(), arguments.tls)?,
-        partitioning: arguments.partitions.partitioning().map_err(Failure::Usage)?,
+        partitioning: partitioning.map_err(Failure::Usage)?,
         commit_protocol: arguments.partitions.commit_protocol,
     };
     let members = Members::start(blueprint, signals.monitor.clone())?;

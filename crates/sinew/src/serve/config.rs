@@ -63,6 +63,8 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     let advertised: Vec<Url> = advertise_client.iter().chain(&advertise_peer).cloned().collect();
     let tls_urls = Urls { client: &client_urls, probes: &http.urls, peer: &peer_urls, advertised: &advertised };
     let (client_tls, peer_tls) = tls_flags::settings(&flags.tls, &tls_urls, &data_dir)?;
+    let is_joining = !join.is_empty() || initial_cluster_state == ClusterState::Existing;
+    let partitioning = super::partitioning(&flags.partitions, &data_dir, is_joining)?;
 
     Ok(Config {
         name,
@@ -86,7 +88,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         initial_cluster_state,
         force_new_cluster: flags.force_new_cluster,
         consensus: flags.consensus,
-        partitioning: flags.partitions.partitioning()?,
+        partitioning,
         commit_protocol: flags.partitions.commit_protocol,
         leader_priority: flags.leader_priority,
         spread_partitions: flags.spread_partitions,

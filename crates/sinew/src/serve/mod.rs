@@ -11,6 +11,7 @@ mod file;
 mod flags;
 mod http_flags;
 mod join;
+mod partitioning;
 mod ready;
 mod sources;
 mod systemd;
@@ -20,6 +21,7 @@ mod urls;
 pub(crate) use compatibility::{ignored_flags, with_compatibility};
 pub(crate) use edge::{EdgeFlags, edge_command, run_edge};
 pub(crate) use flags::ServeFlags;
+pub(crate) use partitioning::partitioning;
 pub(crate) use ready::when_ready;
 pub(crate) use sources::{Sources, gather};
 

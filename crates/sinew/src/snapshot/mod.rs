@@ -105,6 +105,7 @@ fn warn(warnings: &[String], streams: &mut Streams<'_>) -> Result<(), Failure> {
 async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<(), Failure> {
     private_files::by_default();
     let config = serve::config_of(&arguments.serve_flags)?;
+    let rules = arguments.partitions.rules().map_err(Failure::Usage)?;
     let data_dir = config.data_dir.clone();
     let copy = copy_of_pipe(&arguments.input.file, &data_dir).await?;
     let file = copy.as_ref().map_or(&*arguments.input.file, Part::path).to_owned();
@@ -115,7 +116,7 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
         writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
     }
     let (origin, may_have_had_partitions) = (input.origin(), input.may_omit_partitions());
-    let layout = origin.layout.overridden(arguments.partitions.partitions, &arguments.partitions.partition_rule);
+    let layout = origin.layout.overridden(arguments.partitions.partitions, &rules);
     let options = RestoreOptions {
         layout: layout.map_err(|error| Failure::Usage(format!("--partition-rule: {error}")))?,
         bump: arguments.bump_revision,
