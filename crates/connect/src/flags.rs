@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::builder::{OsStringValueParser, StringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command};
 
 /// Lets every switch of `command` and its subcommands take a value too (`--prefix=false`), and be repeated.
@@ -57,6 +57,12 @@ pub fn go_number(argument: Arg) -> Arg {
 /// Parses a path that may be empty, because scripts write `--cacert="$CACERT"` even if the variable is unset.
 pub fn any_file() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
+}
+
+/// Parses an item of a comma-separated list, without the white space around it. A blank item is kept, because an empty
+/// one can select a default, such as accepting every certificate.
+pub fn list_item() -> impl TypedValueParser<Value = String> {
+    StringValueParser::new().map(|text| if text.trim().is_empty() { text } else { text.trim().to_owned() })
 }
 
 /// Parses a boolean as Go does.
@@ -239,5 +245,12 @@ mod tests {
         assert_eq!(used, [pair("name", "SINEW_NAME"), pair("out", "ETCD_OUT")]);
         assert_eq!(expand(&["x", "--name=a", "-wfields"]).0, ["x", "--name=a", "-wfields"]);
         assert_eq!(expand(&["x", "--name", "a", "--outer"]).0, ["x", "--out=json", "--name", "a", "--outer"]);
+    }
+
+    #[test]
+    fn items_of_a_list_are_trimmed_but_never_emptied() {
+        let command = Command::new("x").arg(Arg::new("list").value_delimiter(',').value_parser(list_item()));
+        let matches = command.get_matches_from(["x", "a, b c\r, ,"]);
+        assert_eq!(matches.get_many::<String>("list").expect("a list").collect::<Vec<_>>(), ["a", "b c", " ", ""]);
     }
 }

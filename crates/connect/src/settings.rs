@@ -7,7 +7,7 @@ use std::time::Duration;
 use base::{Ack, Consistency};
 use clap::Args;
 
-use crate::flags::{go_bool, go_duration};
+use crate::flags::{go_bool, go_duration, list_item};
 use crate::identity::{Identity, IdentityArgs};
 use crate::security::{Security, TlsArgs};
 use crate::{Failure, Format, Style};
@@ -20,7 +20,7 @@ use crate::{Failure, Format, Style};
 pub struct Globals {
     /// Endpoints of the cluster, tried in order; one is enough. A Unix socket is unix://PATH
     /// [default: 127.0.0.1:2379]
-    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
+    #[arg(long, global = true, value_delimiter = ',', value_parser = list_item(), value_name = "HOST:PORT,...")]
     endpoints: Vec<String>,
     /// Output format: simple, fields, json, table or protobuf [default: simple]
     #[arg(long, short = 'w', global = true, value_name = "FORMAT")]

@@ -105,7 +105,7 @@ pub(crate) async fn run(arguments: &MemberArgs, settings: &Settings, streams: &m
 }
 
 fn urls(list: &str) -> Vec<String> {
-    list.split(',').map(str::to_owned).collect()
+    list.split(',').map(|url| url.trim().to_owned()).collect()
 }
 
 /// The environment variables for starting the new member, as etcdctl prints them.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use connect::Failure;
+use connect::flags::list_item;
 use tls::Pair;
 use tls::certificate::date;
 use tls::issue::{Authority, Subject, write};
@@ -41,10 +42,10 @@ pub(crate) struct CertArgs {
     #[arg(default_value = "certs", value_name = "FOLDER")]
     folder: PathBuf,
     /// Host names and IP addresses of the members; localhost is always included
-    #[arg(long, value_delimiter = ',', value_name = "HOST,...")]
+    #[arg(long, value_delimiter = ',', value_parser = list_item(), value_name = "HOST,...")]
     host: Vec<String>,
     /// Generate only client certificates, one for each name; the name identifies the client
-    #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
+    #[arg(long, value_delimiter = ',', value_parser = list_item(), value_name = "NAME,...")]
     client: Vec<String>,
     /// Validity period of the certificates, in days
     #[arg(long, default_value_t = 365, value_name = "DAYS", value_parser = clap::value_parser!(i32).range(1..=3650))]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base::Revision;
 use clap::Args;
 use connect::Failure;
-use connect::flags::go_duration;
+use connect::flags::{go_duration, list_item};
 use jobs::{Rules, Task, keys, txn};
 use mvcc::RangeRequest;
 
@@ -61,10 +61,11 @@ pub(super) struct RulesArgs {
     #[arg(long, default_value = "168h", value_name = "DURATION", value_parser = go_duration)]
     keep: Duration,
     /// Start after these jobs have ended with all their tasks committed
-    #[arg(long, value_name = "JOB,...", value_delimiter = ',', conflicts_with = "after_any")]
+    #[arg(long, value_name = "JOB,...", value_delimiter = ',', value_parser = list_item())]
+    #[arg(conflicts_with = "after_any")]
     after: Vec<String>,
     /// Start after all of these jobs have ended, even if they failed
-    #[arg(long, value_name = "JOB,...", value_delimiter = ',')]
+    #[arg(long, value_name = "JOB,...", value_delimiter = ',', value_parser = list_item())]
     after_any: Vec<String>,
     /// Maximum size of a task's payload
     #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]

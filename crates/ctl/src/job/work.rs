@@ -191,7 +191,7 @@ async fn work_for(
 /// Reads the jobs in a comma-separated list, without duplicates.
 async fn find(connection: &Connection, names: &str) -> Result<Vec<JobRecord>, Failure> {
     let mut jobs: Vec<JobRecord> = Vec::new();
-    for name in names.split(',') {
+    for name in names.split(',').map(str::trim) {
         let known = lifecycle::job(connection, name).await?;
         if jobs.iter().all(|other| other.name != known.name) {
             jobs.push(known);
