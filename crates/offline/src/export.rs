@@ -117,7 +117,8 @@ fn convert(file: &Path, scratch: &Path, part: &Path, progress: &dyn Progress) ->
 
 fn metadata(store: &dyn View) -> Result<Metadata, Fault> {
     let state = mvcc::state(store)?;
-    let lease = |mvcc::Lease { id, ttl_s, remaining_s, .. }: mvcc::Lease| etcd_files::Lease { id, ttl_s, remaining_s };
+    // Unless checkpoints are enabled, etcd never clears a remaining time, and every renewal would give only that much.
+    let lease = |mvcc::Lease { id, ttl_s, .. }: mvcc::Lease| etcd_files::Lease { id, ttl_s, remaining_s: 0 };
     Ok(Metadata {
         revision: state.revision,
         compaction_floor: state.compacted.max(Revision(0)),
@@ -125,4 +126,30 @@ fn metadata(store: &dyn View) -> Result<Metadata, Fault> {
         auth: saved_users::of_store(store)?,
         ..Metadata::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use base::LeaseId;
+    use bytes::Bytes;
+    use mvcc::{Command, LeaseCheckpoint, LeaseGrant, LeaseInstance, Machine, MemEngine};
+
+    use super::*;
+
+    #[test]
+    fn a_lease_is_exported_without_its_checkpoint() {
+        let (engine, id) = (MemEngine::new(), LeaseId(7));
+        let mut machine = Machine::open(&engine).unwrap();
+        let mut execute = |command: Command| {
+            let mut apply = machine.begin(engine.view()).unwrap();
+            apply.command(&command.encode(), false).unwrap();
+            engine.write(apply.finish(Bytes::new()).0).unwrap();
+            mvcc::lease(&*engine.view(), id).unwrap().unwrap()
+        };
+        let instance = execute(Command::LeaseGrant(LeaseGrant { id, ttl_s: 320 })).instance;
+        let checkpoint = LeaseCheckpoint { leases: vec![(LeaseInstance { id, instance }, 20)] };
+        assert_eq!(execute(Command::LeaseCheckpoint(checkpoint)).remaining_s, 20);
+        let exported = metadata(&*engine.view()).unwrap().leases;
+        assert_eq!(exported, [etcd_files::Lease { id, ttl_s: 320, remaining_s: 0 }]);
+    }
 }
