@@ -41,10 +41,12 @@ fn only_ascii_white_space_separates_words() {
 }
 
 #[test]
-fn lines_after_commit_are_rejected() {
+fn lines_after_the_end_are_reported() {
     run(async {
         let cluster = Cluster::start(1).await;
         check(&cluster, "txn begin", "put a 1\ncommit\n\nput b 2\ncommit\n", 2, "line 4 comes after commit");
+        let shifted = "create(\"c\") = \"0\"\n\n\nput c 1\n\n\nget c\n\n";
+        check(&cluster, "txn", shifted, 0, "Warning: the input from line 7 on is ignored");
     });
 }
 

@@ -149,7 +149,7 @@ pub(crate) async fn run(
 /// Rejects commands after the end of the transaction. It does not wait for the end of the input, because a program
 /// may keep its pipe open until it has read the outcome.
 fn check_end(input: &mut Lines<impl Read>, end: &str) -> Result<(), Failure> {
-    while input.has_buffered() || rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|bytes| bytes > 0) {
+    while input.has_received() {
         let Some(line) = input.read()? else { break };
         if !matches!(line.trim_ascii(), "" | "exit" | "quit") {
             return Err(Failure::Usage(format!(

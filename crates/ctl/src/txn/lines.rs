@@ -2,7 +2,7 @@
 //!
 //! Invariant: no more is read than the largest request can take as text, so endless input cannot exhaust memory.
 
-use std::io::{BufRead as _, BufReader, Read};
+use std::io::{BufRead as _, BufReader, IsTerminal as _, Read, stdin};
 
 use base::limits::REQUEST_BYTES_CEILING;
 use connect::Failure;
@@ -45,9 +45,24 @@ impl<R: Read> Lines<R> {
         Ok((count > 0).then(|| line.to_owned()))
     }
 
-    /// Whether more input has been received already.
-    pub(crate) fn has_buffered(&self) -> bool {
+    /// Whether more input has been received already. What is typed ahead on a terminal belongs to the shell.
+    pub(crate) fn has_received(&self) -> bool {
         !self.input.buffer().is_empty()
+            || !stdin().is_terminal() && rustix::io::ioctl_fionread(stdin()).is_ok_and(|bytes| bytes > 0)
+    }
+
+    /// The number of the next line that is not blank, if it has begun to arrive. It never waits for input.
+    pub(crate) fn next_received(mut self) -> Result<Option<usize>, Failure> {
+        while self.bytes_left > 0 && self.has_received() {
+            let Some(&byte) = self.input.fill_buf()?.first() else { break };
+            if !byte.is_ascii_whitespace() {
+                return Ok(Some(self.number + 1));
+            }
+            self.number += usize::from(byte == b'\n');
+            self.bytes_left -= 1;
+            self.input.consume(1);
+        }
+        Ok(None)
     }
 }
 

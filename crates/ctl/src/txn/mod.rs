@@ -66,6 +66,14 @@ impl TxnArgs {
         let success = section(&mut input, self.interactive, parse_operation)?;
         prompt("failure requests (get, put, del):")?;
         let failure = section(&mut input, self.interactive, parse_operation)?;
+        // etcdctl ignores the rest too, so scripts may depend on that.
+        if let Some(number) = input.next_received()? {
+            writeln!(
+                streams.err,
+                "Warning: the input from line {number} on is ignored: a transaction has three sections, and each empty \
+                 line ends one"
+            )?;
+        }
         Ok(TxnRequest { compare, success, failure })
     }
 }
@@ -347,5 +355,15 @@ mod tests {
         for text in ["", "\n\n", "\nput a b", "\nput a b\n\n"] {
             assert!(matches!(read(text, false).0, Err(Failure::Usage(_))), "{text:?}");
         }
+    }
+
+    #[test]
+    fn only_text_after_the_third_section_is_reported() {
+        let check = |rest: &'static [u8]| {
+            let mut input = Lines::new(rest);
+            input.read().and_then(|_| input.next_received())
+        };
+        assert_eq!(check(b"\n \r\n\n"), Ok(None));
+        assert_eq!(check(b"\n\n \xff"), Ok(Some(3)));
     }
 }
