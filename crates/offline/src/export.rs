@@ -11,7 +11,7 @@ use etcd_files::{Metadata, Writer};
 use kernel::Mark;
 use mvcc::{Changes, Engine as _, Space, View};
 use storage::DataDir;
-use storage::disk::sync_name;
+use storage::disk::publish;
 
 use crate::input::{etcd_kind, io, read, unusable};
 use crate::offline_engine::OfflineEngine;
@@ -60,8 +60,7 @@ pub fn export_to_etcd(file: &Path, output: &Path, progress: &dyn Progress) -> Re
         let part = staging.join("part");
         let exported = convert(file, &staging.join("engine"), &part, progress)?;
         refuse_existing(output)?;
-        std::fs::rename(&part, output).map_err(|error| io("rename", &part, &error))?;
-        sync_name(output)?;
+        publish(&part, output)?;
         Ok(exported)
     });
     let removed = remove(&staging);

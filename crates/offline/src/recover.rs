@@ -21,7 +21,7 @@ use member::startup::StartError;
 use mvcc::MemberRecord;
 use node::backup::{BUMP_REVISION, Backup};
 use placement::PartitionCount;
-use storage::disk::{SyncMode, sync_name};
+use storage::disk::{SyncMode, publish};
 use storage::{DataDir, FirstMembers, Identity, OsDisk, SnapshotFrames, SnapshotReader, recovery_swap};
 use tracing::warn;
 
@@ -284,8 +284,7 @@ fn write_snapshot(file: &Path, backup: Backup) -> Result<(), Fault> {
         }
         output.sync_all().map_err(|error| io("sync", &part, &error))?;
         summary(&part)?;
-        std::fs::rename(&part, file).map_err(|error| io("rename", &part, &error))?;
-        sync_name(file)
+        publish(&part, file)
     };
     complete().or_else(|fault| remove(&part).and(Err(fault)))
 }

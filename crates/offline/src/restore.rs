@@ -16,7 +16,7 @@ use mvcc::State;
 use node::backup::{BUMP_REVISION, Layout};
 use placement::Topology;
 use storage::FirstMembers;
-use storage::disk::sync_name;
+use storage::disk::{publish, sync_name};
 
 use crate::from_etcd::{self, Replay};
 use crate::input::{Format, Input, io, read};
@@ -95,8 +95,7 @@ pub fn restore(
     if target.exists() {
         move_up(&staging, target)?;
     } else {
-        std::fs::rename(&staging, target).map_err(|error| io("rename", &staging, &error))?;
-        sync_name(target)?;
+        publish(&staging, target)?;
     }
     Ok(Restored { member: member_list.me().id, revision: start, warnings })
 }

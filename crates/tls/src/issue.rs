@@ -2,9 +2,6 @@
 //!
 //! Keys are ECDSA on the curve P-256: small, fast and widely supported.
 
-use std::fs::OpenOptions;
-use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use rcgen::{
@@ -182,23 +179,15 @@ pub(crate) fn self_signed(directory: &Path, hosts: &[String], days: u32) -> Resu
     Ok(pair)
 }
 
-/// Writes a certificate and its key, which only its owner can read. Each file is replaced as a whole.
+/// Writes a certificate and its key, which only its owner can read. Each file is replaced as a whole, and durably.
 ///
 /// # Errors
 /// A file cannot be written.
 pub fn write(pair: &Pair, certificate: &str, key: &str) -> Result<(), String> {
     for (file, text, mode) in [(&pair.key, key, 0o600), (&pair.certificate, certificate, 0o644)] {
-        let new = file.with_extension("new");
-        let written = || -> std::io::Result<()> {
-            if let Some(directory) = file.parent().filter(|directory| !directory.as_os_str().is_empty()) {
-                std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            }
-            let mut out = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
-            out.write_all(text.as_bytes())?;
-            out.sync_all()?;
-            std::fs::rename(&new, file)
-        };
-        written().map_err(|error| format!("{}: {error}", file.display()))?;
+        let directory = file.parent().map_or(Ok(()), |directory| durable::create_directories(directory, 0o700));
+        let written = directory.and_then(|()| durable::write(file, text.as_bytes(), mode));
+        written.map_err(|error| format!("{}: {error}", file.display()))?;
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ const LAYERED_CRATES: &[&str] = &[
     "client",
     "connect",
     "ctl",
+    "durable",
     "edge",
     "etcd_files",
     "explore",

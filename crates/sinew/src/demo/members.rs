@@ -204,7 +204,8 @@ impl Blueprint {
 
     fn write_mark(&self, number: u16, kind: &str, text: &str) -> Result<(), Failure> {
         let path = self.mark(number, kind);
-        fs::write(&path, text).map_err(|error| Failure::Request(format!("cannot write {}: {error}", path.display())))
+        let written = durable::write(&path, text.as_bytes(), 0o666);
+        written.map_err(|error| Failure::Request(format!("cannot write {}: {error}", path.display())))
     }
 
     /// The ports and the configuration of a member that is not a founder.

@@ -219,8 +219,8 @@ fn compress(path: &Path) -> io::Result<()> {
     let part = with(".part");
     let mut packed = flate2::write::GzEncoder::new(File::create(&part)?, flate2::Compression::default());
     io::copy(&mut File::open(path)?, &mut packed)?;
-    packed.finish()?.sync_all()?;
-    fs::rename(&part, with(COMPRESSED))?;
+    packed.finish()?;
+    durable::publish(&part, &with(COMPRESSED))?;
     fs::remove_file(path)
 }
 

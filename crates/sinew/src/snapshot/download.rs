@@ -12,7 +12,7 @@ use bytes::Bytes;
 use connect::client::describe;
 use connect::{Client, Failure, Settings, for_each, private_files};
 use offline::Summary;
-use storage::disk::sync_name;
+use storage::disk::publish;
 
 /// The state of the member at an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -173,8 +173,7 @@ impl Part {
                 file.display()
             )));
         }
-        std::fs::rename(&self.0, file)?;
-        sync_name(file).map_err(|fault| Failure::Request(fault.to_string()))
+        publish(&self.0, file).map_err(|fault| Failure::Request(fault.to_string()))
     }
 }
 

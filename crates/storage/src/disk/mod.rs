@@ -16,7 +16,7 @@ use base::Fault;
 
 pub use mem::{MemDisk, WriteFault};
 pub use os::{OsDisk, SyncMode, io_fault};
-pub use path::{create_directories, sync_name};
+pub use path::{create_directories, publish, sync_name};
 pub use space::FreeSpace;
 pub use unchanged::UnchangedDisk;
 
