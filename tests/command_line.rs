@@ -165,3 +165,16 @@ fn wait_for<T>(attempt: impl Fn() -> Result<T, String>) -> T {
         std::thread::sleep(Duration::from_millis(100));
     }
 }
+
+#[test]
+fn a_write_skips_an_endpoint_that_closes_the_connection_before_it_is_sent() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let stopping = fake_server::start(|_, _| fake_server::Reply::HangUp).await;
+        let healthy = fake_server::start(|_, _| fake_server::Reply::Message(Vec::new())).await;
+        let line = format!("put k v --endpoints {stopping},{healthy} --dial-timeout 30s --command-timeout 30s");
+        crate::migrate::check(0, &line, "OK").await;
+    });
+}

@@ -349,6 +349,8 @@ impl Client {
         match self.tls_rejection.take() {
             Some(reason) => AttemptError::Tls(reason),
             None if requires_tls(&status) => AttemptError::Tls(TLS_REQUIRED.to_owned()),
+            // A channel reconnects by itself after it has lost its connection.
+            None if is_connect_error(&status) => not_connected(&status),
             None => AttemptError::Refused(status),
         }
     }
@@ -409,19 +411,27 @@ impl Client {
 
     async fn try_connect(&self, endpoint: &str) -> Result<Channel, AttemptError> {
         let (target, dialler) = self.target(endpoint).map_err(AttemptError::Unreachable)?;
-        let channel = target.connect_with_connector(dialler).await.map_err(|error| {
-            let reason = root_cause(&error);
-            if transport::is_handshake_error(&error) {
-                AttemptError::Tls(reason)
-            } else {
-                AttemptError::Unreachable(reason)
-            }
-        })?;
-        // The kernel accepts connections even for a process that is suspended.
-        if self.endpoints.len() > 1 && timeout(self.dial_timeout, wait_for_response(&channel)).await.is_err() {
-            return Err(AttemptError::Unreachable("no response".to_owned()));
+        let channel = target.connect_with_connector(dialler).await.map_err(|error| not_connected(&error))?;
+        if self.endpoints.len() > 1 {
+            self.probe(&channel).await?;
         }
         Ok(channel)
+    }
+
+    /// Waits for any response to a health check, including `Unimplemented`. The kernel accepts connections even for a
+    /// process that is suspended or stopping.
+    async fn probe(&self, channel: &Channel) -> Result<(), AttemptError> {
+        let check = Request::new(Bytes::new());
+        let response = encoded::send(channel.clone(), "/grpc.health.v1.Health/Check", check, RECEIVE_BYTES_DEFAULT);
+        match timeout(self.dial_timeout, response).await {
+            Err(_) => Err(AttemptError::Unreachable("no response".to_owned())),
+            // A status from the server has no source.
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(match self.classify(status) {
+                AttemptError::Refused(status) => not_connected(&status),
+                error @ (AttemptError::Unreachable(_) | AttemptError::Tls(_)) => error,
+            }),
+            Ok(_) => Ok(()),
+        }
     }
 
     /// Returns the tonic endpoint and the connector for `endpoint`.
@@ -450,10 +460,16 @@ impl Client {
     }
 }
 
-/// Waits for any response to a health check, including `Unimplemented`.
-async fn wait_for_response(channel: &Channel) {
-    let check = Request::new(Bytes::new());
-    let _ = encoded::send(channel.clone(), "/grpc.health.v1.Health/Check", check, RECEIVE_BYTES_DEFAULT).await;
+/// Describes a failure to connect.
+fn not_connected(error: &(dyn std::error::Error + 'static)) -> AttemptError {
+    let reason = root_cause(error);
+    if transport::is_handshake_error(error) { AttemptError::Tls(reason) } else { AttemptError::Unreachable(reason) }
+}
+
+/// Whether the request was not sent, because no connection could be established for it.
+fn is_connect_error(status: &Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.any(|cause| cause.is::<tonic::ConnectError>())
 }
 
 /// Whether the token has expired, or users or roles have changed since it was issued.
@@ -519,5 +535,20 @@ mod tests {
         assert_eq!(describe(&Status::internal("etcdserver: request timed out")), "context deadline exceeded");
         assert_eq!(describe(&Status::unknown("hm")), "rpc error: code = Unknown desc = hm");
         assert_eq!(describe(&Status::deadline_exceeded("x")), "context deadline exceeded");
+    }
+
+    #[tokio::test]
+    async fn only_a_failed_reconnection_shows_that_nothing_was_sent() {
+        let client = Client::new(&crate::Globals::default().settings().expect("valid defaults"));
+        let put = async |endpoint: &str| {
+            let (target, dialler) = client.target(endpoint).expect("an endpoint");
+            let (channel, request) = (target.connect_with_connector_lazy(dialler), Request::new(PutRequest::default()));
+            client.classify(unary(channel, request, RECEIVE_BYTES_DEFAULT).await.expect_err("no response"))
+        };
+        let missing = std::env::temp_dir().join(format!("sinew-missing-{}/socket", std::process::id()));
+        let error = put(&format!("unix://{}", missing.display())).await;
+        assert!(matches!(error, AttemptError::Unreachable(_)), "{error:?}");
+        let error = put(&fake_server::start(|_, _| fake_server::Reply::HangUp).await).await;
+        assert!(matches!(error, AttemptError::Refused(_)), "{error:?}");
     }
 }
