@@ -14,7 +14,7 @@ use crate::lane::JOBS_PREFIX;
 use crate::partition::{PARTITIONS_MAX, PartitionCount, PartitionId};
 use crate::rule::{Rule, Split};
 use crate::rule_set::{RuleSet, is_default};
-use crate::split::{BadSplit, Divider, PartitionSplit};
+use crate::split::{BadSplit, Divider, Division, PartitionSplit};
 
 /// Maximum rules per cluster. Each key is compared with all of them.
 const RULES_MAX: usize = 64;
@@ -215,7 +215,7 @@ impl PartitionMap {
         self.rules.given()
     }
 
-    /// The rule that applies to a key.
+    /// The rule for a key in the last split and all later ones.
     #[must_use]
     pub fn rule_of(&self, key: &[u8]) -> &Rule {
         self.rules.rule_of(key)
@@ -225,6 +225,36 @@ impl PartitionMap {
     #[must_use]
     pub fn directory_of<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         self.rules.directory_of(key)
+    }
+
+    /// The rule that has placed a key, and its directory by that rule. During a growth, and after one was cancelled,
+    /// this differs from [`Self::rule_of`] in the partitions that were not split.
+    #[must_use]
+    pub fn placement_of<'a>(&self, key: &'a [u8]) -> (&Rule, Option<&'a [u8]>) {
+        let (mut partition, mut rules) = (self.root_of(key), &self.root_rules);
+        while let Some(divider) = self.dividers.get(&partition) {
+            if !matches!(&divider.split.division, Division::Prefix(rule) if !key.starts_with(rule.prefix())) {
+                rules = &divider.rules;
+            }
+            partition = divider.target_of(key);
+        }
+        (rules.rule_of(key), rules.directory_of(key))
+    }
+
+    /// The partitions in which one of [`Self::rules`] applies, in ascending order; `None` if it places all its keys.
+    #[must_use]
+    pub fn scope_of(&self, rule: &Rule) -> Option<Vec<PartitionId>> {
+        let has_rule = |rules: &RuleSet| rules.given().any(|given| given == rule);
+        // The source of a split by prefix has all keys of its rule.
+        let is_own = |split: &PartitionSplit| matches!(&split.division, Division::Prefix(own) if own == rule);
+        if has_rule(&self.root_rules) || self.splits.iter().any(is_own) {
+            return None;
+        }
+        let applies =
+            |divider: &&Divider| matches!(divider.split.division, Division::Hash(_)) && has_rule(&divider.rules);
+        let sources = self.dividers.values().filter(applies).map(|divider| divider.split.source);
+        let scope: BTreeSet<_> = sources.flat_map(|source| self.successors(source)).collect();
+        (scope != self.leaves).then(|| scope.into_iter().collect())
     }
 
     /// The partition that holds a key.

@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::split::Division;
 
 fn map(count: u16, rules: &[&str]) -> PartitionMap {
     let rules = rules.iter().map(|rule| rule.parse().unwrap()).collect();
@@ -331,4 +330,28 @@ proptest! {
         let hash = xxh3_64(map.directory_of(&key).unwrap_or(&key));
         prop_assert_eq!(map.partition_of(&key).group().0, 1 + hash % (1 << bits));
     }
+}
+
+#[test]
+fn the_rule_of_an_unfinished_growth_applies_only_where_it_has_split() {
+    let rule: Rule = "=keys".parse().unwrap();
+    let grow = |map: &PartitionMap, source| split(map, PartitionId(source), 2, Division::Hash(vec![rule.clone()]));
+    let half = grow(&map(2, &["a/=2"]), 1);
+    let whole = grow(&half, 2);
+    assert_eq!(half.scope_of(&rule), Some(vec![PartitionId(3), PartitionId(4)]));
+    assert_eq!((half.scope_of(&"a/=2".parse().unwrap()), whole.scope_of(&rule)), (None, None));
+    let mut seen = BTreeSet::new();
+    for directory in (0..20).map(|number| format!("{number}/")) {
+        let key = format!("{directory}key");
+        let (placed_by, together) = half.placement_of(key.as_bytes());
+        let is_split = half.partition_of(key.as_bytes()) != PartitionId(2);
+        let expected = if is_split { ("=keys", None) } else { ("=1", Some(directory.as_bytes())) };
+        assert_eq!((placed_by.to_string().as_str(), together), expected);
+        assert_eq!(whole.placement_of(key.as_bytes()), (&rule, None));
+        seen.insert(is_split);
+    }
+    assert_eq!(seen.len(), 2);
+    let (founded, own) = (map(2, &[]), "a/=keys".parse().unwrap());
+    let spread = split(&founded, founded.partition_of(b"a/"), 3, by_prefix("a/=keys"));
+    assert_eq!((spread.scope_of(&own), spread.placement_of(b"a/1")), (None, (&own, None)));
 }

@@ -3751,6 +3751,7 @@ pub struct ListPartitionsResponse {
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
     /// The co-location rules, PREFIX=PARTS or PREFIX=keys. By default, keys with the same first segment are co-located.
+    /// A rule that a growth has applied only in part is followed by its partitions: "=keys (only in partitions 5, 6)".
     #[prost(string, repeated, tag = "2")]
     pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// In ascending order.

@@ -100,7 +100,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         }
         Ok(Response::new(pb::ListPartitionsResponse {
             member_id: self.member_list.me().id.0,
-            rules: self.stores.routing().map().rules().map(ToString::to_string).collect(),
+            rules: describe_rules(self.stores.routing().map()),
             partitions,
             clock: leader(GroupId::META).0,
         }))
@@ -109,10 +109,13 @@ impl pb::partitions_server::Partitions for PartitionsService {
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateResponse>, Status> {
         let routing = self.stores.routing();
         let map = routing.map();
-        let locate = |key: &bytes::Bytes| pb::Location {
-            partition: u32::from(map.partition_of(key).0),
-            rule: map.rule_of(key).to_string(),
-            directory: map.directory_of(key).map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
+        let locate = |key: &bytes::Bytes| {
+            let (rule, directory) = map.placement_of(key);
+            pb::Location {
+                partition: u32::from(map.partition_of(key).0),
+                rule: rule.to_string(),
+                directory: directory.map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
+            }
         };
         let locations = request.into_inner().keys.iter().map(locate).collect();
         Ok(Response::new(pb::LocateResponse { locations }))
@@ -150,6 +153,16 @@ impl pb::partitions_server::Partitions for PartitionsService {
         self.transactions.end(request.into_inner(), is_from_member).await?;
         Ok(Response::new(pb::ResolveResponse {}))
     }
+}
+
+/// The rules. One that a growth has not applied everywhere is followed by its partitions.
+fn describe_rules(map: &placement::PartitionMap) -> Vec<String> {
+    let describe = |rule: &placement::Rule| {
+        let Some(scope) = map.scope_of(rule) else { return rule.to_string() };
+        let numbers: Vec<_> = scope.iter().map(|partition| partition.0.to_string()).collect();
+        format!("{rule} (only in partitions {})", numbers.join(", "))
+    };
+    map.rules().map(describe).collect()
 }
 
 /// Adds what other members report. A partition that is not held here is described by its leader, or else by the most
