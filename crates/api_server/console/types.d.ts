@@ -127,6 +127,7 @@ interface Top {
   connections: number;
   stored_keys: number;
   stored_bytes: number;
+  estimated: boolean;
   prefixes: {
     prefix: Base64;
     reads_per_second: number;

@@ -175,15 +175,19 @@ impl Report {
     }
 
     fn text(&self) -> String {
-        let estimated =
-            if self.keys_seen < self.keys { format!(", estimated from {}", self.keys_seen) } else { String::new() };
+        let is_estimated = self.keys_seen < self.keys;
+        let estimated = if is_estimated { format!(", estimated from {}", self.keys_seen) } else { String::new() };
+        let stored = |amount: u64, format: fn(u64) -> String| match is_estimated {
+            true => format!("~{}", format(rounded(amount))),
+            false => format(amount),
+        };
         let mut text = format!(
             "Members {}   reads/s {}   writes/s {}   connections {}\nStored  {} in {} keys{estimated}\n",
             self.members,
             rate(self.reads),
             rate(self.writes),
             self.connections,
-            bytes(self.bytes),
+            stored(self.bytes, bytes),
             self.keys,
         );
         for line in &self.silent {
@@ -192,7 +196,8 @@ impl Report {
         let prefixes = self.prefixes.iter().map(|prefix| {
             let written = bytes(prefix.written_bytes_per_second as u64);
             let (reads, writes) = (rate(prefix.reads_per_second), rate(prefix.writes_per_second));
-            [name(&prefix.prefix), reads, writes, written, prefix.keys.to_string(), bytes(prefix.bytes)]
+            let keys = stored(prefix.keys, |keys| keys.to_string());
+            [name(&prefix.prefix), reads, writes, written, keys, stored(prefix.bytes, bytes)]
         });
         let largest = self.largest.iter().map(|(key, size)| [name(key), bytes(*size)]);
         let clients = self.clients.iter().map(|client| {
@@ -267,6 +272,12 @@ fn rate(per_second: f64) -> String {
     if per_second < 9.95 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
 }
 
+/// Rounds an estimate to two significant digits.
+fn rounded(amount: u64) -> u64 {
+    let unit = 10_u64.pow(amount.checked_ilog10().unwrap_or(0).saturating_sub(1));
+    amount.saturating_add(unit / 2) / unit * unit
+}
+
 /// Returns a key unchanged if it is UTF-8 without control characters, and escaped otherwise.
 fn escaped(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
@@ -337,12 +348,12 @@ mod tests {
         report.silent.push("n3 does not tell: Connection refused".to_owned());
         let expected = "\
 Members 3   reads/s 120   writes/s 1.5   connections 6
-Stored  80 kB in 9000 keys, estimated from 90
+Stored  ~80 kB in 9000 keys, estimated from 90
 n3 does not tell: Connection refused
 
 PREFIX  READS/S  WRITES/S  WRITTEN/S  KEYS  STORED
-a/          120       1.0     4.0 kB     7   70 kB
-b/          0.0       0.5     2.0 kB     7   70 kB
+a/          120       1.0     4.0 kB    ~7  ~70 kB
+b/          0.0       0.5     2.0 kB    ~7  ~70 kB
 
 LARGEST KEYS  STORED
 a/\\n           60 kB
@@ -354,6 +365,11 @@ CLIENT    CALLS/S  WATCHES  CONNECTIONS
         let json: serde_json::Value = serde_json::from_str(&report.json()).expect("JSON");
         assert_eq!(json["prefixes"][0]["reads_per_second"], 120.0);
         assert_eq!((&json["largest_keys"][0]["bytes"], &json["clients"][0]["watches"]), (&60_000.into(), &9.into()));
+    }
+
+    #[test]
+    fn estimates_have_two_significant_digits() {
+        assert_eq!([0, 7, 99, 375, 20_523, 99_600].map(rounded), [0, 7, 99, 380, 21_000, 100_000]);
     }
 
     #[test]

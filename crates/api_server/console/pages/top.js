@@ -14,8 +14,12 @@ const INTERVAL_MS = 3000;
 const LARGEST_KEYS_MAX = 10;
 
 export const prefixesPage = memberPage("prefixes", (top) => [
-  figures({ ...rates(top), "Stored keys": number(top.stored_keys), "Stored data": bytes(top.stored_bytes) }),
-  card("Prefixes", "Busiest first; keys and sizes are sampled once a minute", prefixes(top.prefixes)),
+  figures({
+    ...rates(top),
+    "Stored keys": number(top.stored_keys),
+    "Stored data": stored(top, top.stored_bytes, bytes),
+  }),
+  card("Prefixes", "Busiest first; keys and sizes are sampled once a minute", prefixes(top)),
   top.largest.length > 0 && card("Largest keys", "From a sample", largest(top.largest)),
 ]);
 
@@ -48,8 +52,14 @@ function rates(top) {
   return { "Reads per second": number(top.reads_per_second), "Writes per second": number(top.writes_per_second) };
 }
 
-/** @param {Top["prefixes"]} listed */
-function prefixes(listed) {
+/** @type {(top: Top, amount: number, format: (amount: number) => string) => string} */
+function stored(top, amount, format) {
+  return top.estimated ? `~${format(Number(amount.toPrecision(2)))}` : format(amount);
+}
+
+/** @param {Top} top */
+function prefixes(top) {
+  const listed = top.prefixes;
   if (listed.length === 0) return empty("No keys or requests yet", "Generate some load with `sinew bench`.");
   const rows = listed.map((row) => ({ ...row, rate: row.reads_per_second + row.writes_per_second }));
   rows.sort((a, b) => b.rate - a.rate || b.bytes - a.bytes);
@@ -59,8 +69,8 @@ function prefixes(listed) {
     ["Reads/s", (row) => number(row.reads_per_second), "number"],
     ["Writes/s", (row) => number(row.writes_per_second), "number"],
     ["Written/s", (row) => bytes(row.written_bytes_per_second), "number"],
-    ["Keys", (row) => number(row.keys), "number"],
-    ["Size", (row) => bytes(row.bytes), "number"],
+    ["Keys", (row) => stored(top, row.keys, number), "number"],
+    ["Size", (row) => stored(top, row.bytes, bytes), "number"],
   ]);
 }
 

@@ -111,6 +111,7 @@ fn top(top: pb::TopResponse) -> Value {
         "connections": top.connections,
         "stored_keys": stored.keys,
         "stored_bytes": stored.bytes,
+        "estimated": stored.keys_seen < stored.keys,
         "prefixes": top.prefixes.iter().map(prefix).collect::<Value>(),
         "largest": stored.largest.iter().map(large).collect::<Value>(),
         "clients": top.callers.iter().map(client).collect::<Value>(),
