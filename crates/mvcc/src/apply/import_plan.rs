@@ -1,7 +1,8 @@
 //! Checks imported changes against a store, and determines which of their events can be written.
 //!
 //! Invariant: the events of a plan can be written without a reject, and give each key the version that it has in the
-//! source. The events of a revision above the source's compaction floor are written together or not at all.
+//! source. The events of a revision above the source's compaction floor are written together or not at all,
+//! except in an offline import.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +40,15 @@ pub(crate) struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     pub(crate) fn new(view: &dyn View, state: &ImportState, changes: &'a ImportChanges) -> Result<Self, ReadError> {
+        Self::build(view, state, changes, true)
+    }
+
+    /// A plan that treats the events of an incomplete revision as complete, for a store that has no readers.
+    pub(crate) fn unheld(view: &dyn View, state: &ImportState, changes: &'a ImportChanges) -> Result<Self, ReadError> {
+        Self::build(view, state, changes, false)
+    }
+
+    fn build(view: &dyn View, state: &ImportState, changes: &'a ImportChanges, holds: bool) -> Result<Self, ReadError> {
         let ImportChanges { from, to, events } = changes;
         // All events up to the floor have the position of the floor.
         let lowest = if from.revision < state.floor { state.floor } else { Revision(0) };
@@ -55,6 +65,7 @@ impl<'a> Plan<'a> {
         if held_bytes > IMPORT_REVISION_BYTES_MAX {
             return Err(Reject::ImportRevisionTooLarge.into());
         }
+        let (complete, held) = if holds { (complete, held) } else { (rest, &[][..]) };
         let released = if advances && state.held_bytes > 0 { held_events(view)? } else { Vec::new() };
         // Held events are checked when their revision is complete, because they may continue each other.
         if !planted(Defect::ImportAtAnyCursor) {
@@ -62,6 +73,13 @@ impl<'a> Plan<'a> {
         }
         Ok(Self { compacted, released, complete, held, held_bytes })
     }
+}
+
+/// The last revision of which an import has written events, and their number.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LastWritten {
+    pub(crate) revision: Revision,
+    pub(crate) events: u32,
 }
 
 /// A key after the events so far.

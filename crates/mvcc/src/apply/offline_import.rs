@@ -2,6 +2,8 @@
 //!
 //! Invariant: the rows of each group depend only on the steps, and not on which partitions the member holds. So the
 //! members of a new cluster can each import the same source. After an error the stores must be discarded.
+//!
+//! A revision may be written in several batches, so the stores can be read only while the cursor is after a whole one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +11,7 @@ use base::limits::IMPORT_LEASES_MAX;
 use base::{Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 
+use crate::apply::import_plan::LastWritten;
 use crate::apply::machine::{Apply, Machine};
 use crate::metadata::import::ImportState;
 use crate::metadata::lease::leases;
@@ -40,6 +43,7 @@ struct Store<'a> {
     engine: &'a dyn Engine,
     machine: Machine,
     mark: Bytes,
+    last: LastWritten,
 }
 
 impl<'a, F: Fn(&[u8]) -> GroupId> OfflineImport<'a, F> {
@@ -58,7 +62,8 @@ impl<'a, F: Fn(&[u8]) -> GroupId> OfflineImport<'a, F> {
             notes.of_listed.extend(lease.noted.iter().map(|(partition, _)| (*partition, lease.id)));
         }
         let begin = |group, engine: &'a dyn Engine| {
-            let mut store = Store { engine, machine: Machine::open(engine)?, mark: mark(group) };
+            let (machine, last) = (Machine::open(engine)?, LastWritten::default());
+            let mut store = Store { engine, machine, mark: mark(group), last };
             store.apply(|apply| apply.begin_import(floor)).map(|()| store)
         };
         let partitions = partitions
@@ -78,6 +83,8 @@ impl<'a, F: Fn(&[u8]) -> GroupId> OfflineImport<'a, F> {
     pub fn execute(&mut self, step: Import) -> Result<(), ReadError> {
         match step {
             Import::Changes(changes) if changes.from != self.cursor() => Err(Reject::ImportCursorMoved.into()),
+            // The events of an incomplete revision are written already, and cannot be discarded.
+            Import::Finish(_) if self.cursor().events > 0 => Err(Reject::ImportCursorMoved.into()),
             step if self.partitions.is_empty() => self.cluster.execute(step),
             Import::Changes(changes) => self.import_changes(&changes),
             Import::Finish(revision) => self.finish(revision),
@@ -108,10 +115,6 @@ impl<'a, F: Fn(&[u8]) -> GroupId> OfflineImport<'a, F> {
     }
 
     fn finish(&mut self, revision: Revision) -> Result<(), ReadError> {
-        // The notes cover the events of an incomplete revision, which the stores would discard.
-        if self.cursor().events > 0 {
-            return Err(Reject::ImportCursorMoved.into());
-        }
         self.cluster.execute(Import::Freeze(revision))?;
         let number = self.state()?.copy_number.expect("the import is frozen");
         let Notes { mut of_listed, unlisted, .. } = std::mem::take(&mut self.notes);
@@ -153,6 +156,10 @@ impl Store<'_> {
     fn execute(&mut self, step: Import) -> Result<(), ReadError> {
         step.validate()?;
         // There is no user whose permissions could be checked.
-        self.apply(|apply| apply.step_import(&step).map(drop))
+        let Import::Changes(changes) = &step else { return self.apply(|apply| apply.step_import(&step).map(drop)) };
+        let mut last = self.last;
+        self.apply(|apply| apply.import_unheld(changes, &mut last))?;
+        self.last = last;
+        Ok(())
     }
 }

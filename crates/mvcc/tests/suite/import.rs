@@ -138,6 +138,28 @@ fn restore(source: &Source, count: u64, held: &[u64], lists_leases: bool) -> Arc
     shared
 }
 
+#[test]
+fn an_offline_import_writes_a_large_revision_batch_by_batch() {
+    let engine = MemEngine::new();
+    let (floor, mark) = (State::FRESH.compacted, |_| Bytes::from_static(&[0; 8]));
+    let mut import = OfflineImport::begin(&engine, BTreeMap::new(), |_| GroupId::META, floor, mark).unwrap();
+    let mut batcher = ImportBatcher::new(import.cursor()).with_events_max(2);
+    let keys: Vec<Bytes> = (0..7).rev().map(|number| format!("key{number}").into()).collect();
+    for (earlier, key) in (0..).zip(&keys) {
+        let (create_revision, mod_revision) = (Revision(2), Revision(2));
+        let pair = mvcc::KeyValue { key: key.clone(), create_revision, mod_revision, version: 1, ..Default::default() };
+        let Some(changes) = batcher.push(ImportEvent::Put(pair)) else { continue };
+        import.execute(Import::Changes(changes)).unwrap();
+        assert_eq!(mvcc::state(&*engine.view()).unwrap().keys, earlier);
+        assert!(import.execute(Import::Finish(Revision(1))).is_err());
+    }
+    batcher.complete(Revision(2));
+    import.execute(Import::Changes(batcher.take().unwrap())).unwrap();
+    import.execute(Import::Finish(Revision(2))).unwrap();
+    let events = history(&*engine.view()).into_iter().flat_map(|change| change.events);
+    assert_eq!(events.map(|event| event.kv.key).collect::<Vec<_>>(), keys);
+}
+
 proptest! {
     #![proptest_config(Config { cases: 200, failure_persistence: None, ..Config::default() })]
 

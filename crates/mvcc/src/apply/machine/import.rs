@@ -10,7 +10,7 @@ use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 
 use super::Apply;
-use crate::apply::import_plan::Plan;
+use crate::apply::import_plan::{LastWritten, Plan};
 use crate::apply::writer::Writer;
 use crate::metadata::import::ImportState;
 use crate::metadata::{lease, reserved_revisions};
@@ -96,13 +96,38 @@ impl Apply<'_> {
     }
 
     pub(super) fn import_changes(&mut self, state: &mut ImportState, changes: &ImportChanges) -> Result<(), ReadError> {
+        let plan = Plan::new(&self.staged, state, changes)?;
+        Ok(self.write_plan(state, changes, plan, &mut LastWritten::default())?)
+    }
+
+    /// Like [`Import::Changes`], but writes the events of an incomplete revision at once, so that memory does not grow
+    /// with the size of a revision. The store must not be read or finished until that revision is complete.
+    pub(crate) fn import_unheld(&mut self, changes: &ImportChanges, last: &mut LastWritten) -> Result<(), ReadError> {
+        let mut state = self.import.ok_or(Reject::NotImporting)?;
+        if changes.from != state.cursor {
+            return Err(Reject::ImportCursorMoved.into());
+        }
+        let plan = Plan::unheld(&self.staged, &state, changes)?;
+        self.write_plan(&mut state, changes, plan, last)?;
+        self.set_import(state);
+        Ok(())
+    }
+
+    fn write_plan(
+        &mut self,
+        state: &mut ImportState,
+        changes: &ImportChanges,
+        plan: Plan<'_>,
+        last: &mut LastWritten,
+    ) -> Result<(), Fault> {
         let ImportChanges { from, to, .. } = *changes;
-        let Plan { compacted, mut released, complete, held, held_bytes } = Plan::new(&self.staged, state, changes)?;
+        let Plan { compacted, mut released, complete, held, held_bytes } = plan;
         // Sub numbers need not be consecutive. These are above those of earlier commands, whatever their events were.
         let mut writer = Writer::new(&mut self.staged, &mut self.state, (state.floor.0, from.events), false);
         compacted.iter().try_for_each(|event| writer.import_compacted(event))?;
         released.extend_from_slice(complete);
-        released.chunk_by(|a, b| a.revision() == b.revision()).try_for_each(|events| self.write_revision(events))?;
+        let mut revisions = released.chunk_by(|a, b| a.revision() == b.revision());
+        revisions.try_for_each(|events| self.write_revision(events, last))?;
 
         let advances = to.revision > from.revision;
         if advances && state.held_bytes > 0 {
@@ -121,14 +146,16 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Writes all events of one revision.
-    fn write_revision(&mut self, events: &[ImportEvent]) -> Result<(), Fault> {
-        let place = (events[0].revision().0, 0);
+    /// Writes events of one revision, after those in `last` if that is the same one.
+    fn write_revision(&mut self, events: &[ImportEvent], last: &mut LastWritten) -> Result<(), Fault> {
+        let revision = events[0].revision();
+        let place = (revision.0, if last.revision == revision { last.events } else { 0 });
         // Watches have received these events from the source of the split.
         let is_watched = self.changes.is_some() && !self.is_receiving();
         let mut writer = Writer::new(&mut self.staged, &mut self.state, place, is_watched);
         events.iter().try_for_each(|event| writer.import(event))?;
         let written = writer.finish();
+        *last = LastWritten { revision, events: written.events };
         self.keep(written);
         Ok(())
     }
