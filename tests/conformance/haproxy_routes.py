@@ -1,7 +1,7 @@
-"""HAProxy with the configuration in deploy/ sends each kind of reader to a node that can serve it.
+"""HAProxy with the configuration in deploy/ sends each reader to a node that can serve it, and repeats no write.
 
-Arguments: the directory with HAProxy's files, its configuration, the sinew binary, a data directory for the edge, and,
-comma separated, the members' endpoints, their process IDs and two free ports.
+Arguments: the directory with HAProxy's files, its configuration, the sinew binary, etcdctl, a data directory for the
+edge, and, comma separated, the members' endpoints, their process IDs and three free ports.
 """
 
 import json
@@ -11,18 +11,21 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection
 from pathlib import Path
 
-from gateway import Json, encode, pair
+import websocket
+
+from gateway import Json, Store, encode, pair
+from relay import Relay
 from transcript import TIMEOUT_SECONDS, same, wait_for
 
-HOME, CONFIGURATION, SINEW, EDGE_DATA = map(Path, sys.argv[1:5])
-MEMBERS = sys.argv[5].split(",")
-MEMBER_PIDS = [int(pid) for pid in sys.argv[6].split(",")]
-PROXY, EDGE = (f"127.0.0.1:{port}" for port in sys.argv[7].split(","))
+HOME, CONFIGURATION, SINEW, ETCDCTL, EDGE_DATA = map(Path, sys.argv[1:6])
+MEMBERS = sys.argv[6].split(",")
+MEMBER_PIDS = [int(pid) for pid in sys.argv[7].split(",")]
+PROXY, READS, EDGE = (f"127.0.0.1:{port}" for port in sys.argv[8].split(","))
 KEY = "color"
 
 
@@ -35,9 +38,18 @@ def running(*command: str | Path, **environment: str) -> Iterator[None]:
             process.kill()
 
 
+@contextmanager
+def haproxy(members: list[str]) -> Iterator[None]:
+    addresses = {f"SINEW_MEMBER_{number}": member for number, member in enumerate(members, 1)}
+    addresses.update(SINEW_LISTEN=PROXY, SINEW_LISTEN_READS=READS, SINEW_EDGE_1=EDGE)
+    libraries = str(HOME / f"usr/lib/{platform.machine()}-linux-gnu")
+    with running(HOME / "usr/sbin/haproxy", "-q", "-f", CONFIGURATION, LD_LIBRARY_PATH=libraries, **addresses):
+        yield
+
+
 def call(path: str, body: Json, level: str | None = None) -> tuple[int, str, str]:
-    """Returns the status, the server that HAProxy chose, and the body."""
-    connection = HTTPConnection(PROXY, timeout=TIMEOUT_SECONDS)
+    """Calls the port for reads. Returns the status, the server that HAProxy chose, and the body."""
+    connection = HTTPConnection(READS, timeout=TIMEOUT_SECONDS)
     try:
         connection.request("POST", f"/v3/{path}", json.dumps(body), {"Sinew-Consistency": level} if level else {})
         response = connection.getresponse()
@@ -67,15 +79,62 @@ def expect_no_server(level: str | None) -> None:
     wait_for(f"HAProxy to refuse reads at level {level}", lambda: read(level)[:2] == unavailable)
 
 
-def grpc(*arguments: str) -> str:
-    """Runs a client command through the proxy, and returns its output, or nothing if it fails."""
-    command = [str(SINEW), *arguments, f"--endpoints={PROXY}", "--command-timeout=30s"]
+def grpc(endpoint: str, *arguments: str) -> str:
+    """Runs a client command at an endpoint, and returns its output, or nothing if it fails."""
+    command = [str(SINEW), *arguments, f"--endpoints={endpoint}", "--command-timeout=30s"]
     result = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_SECONDS)
     return result.stdout if result.returncode == 0 else ""
 
 
+def check_lost_response(relay: Relay) -> None:
+    """Go's gRPC library sends a call again if a proxy reports it as refused, whatever the application does."""
+    key, member = "written-once", Store(MEMBERS[0])
+
+    def version() -> int:
+        return int(member.call("kv/range", {"key": encode(key)}).get("kvs", [{}])[0].get("version", 0))
+
+    def put(endpoint: str) -> subprocess.CompletedProcess[str]:
+        command = [str(ETCDCTL), "put", key, "", f"--endpoints={endpoint}", "--dial-timeout=30s"]
+        return subprocess.run(
+            [*command, "--command-timeout=30s"], capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        )
+
+    relay.lose_response(key.encode(), lambda: version() > 0)
+    results = []
+
+    def is_sent() -> bool:
+        results.append(put(PROXY))
+        return relay.fault is None
+
+    # Until the health checks pass, the write may not reach a member.
+    wait_for("the write to reach a member", is_sent)
+    wait_for("the write to be applied", version)
+    same("the version of a key whose response was lost", 1, version())
+    same("the output of that write", "", results[-1].stdout)
+
+    refusal = "serves only ranges and watches"
+    same("a write over gRPC at the port for reads is refused", True, refusal in put(READS).stderr)
+    status, _, body = call("kv/put", pair(key, ""), "eventual")
+    same("a JSON write at the port for reads", (HTTPStatus.NOT_IMPLEMENTED, True), (status, refusal in body))
+    same("the version after the refused writes", 1, version())
+
+
+def check_websocket(endpoint: str) -> None:
+    def is_created() -> bool:
+        with closing(websocket.WebSocket()) as socket, suppress(websocket.WebSocketException, ConnectionError):
+            url = f"ws://{endpoint}/v3/watch"
+            socket.connect(url, timeout=TIMEOUT_SECONDS, http_no_proxy=["*"])  # type: ignore[no-untyped-call]
+            socket.send(json.dumps({"create_request": {"key": encode(KEY)}}))
+            return '"created":true' in str(socket.recv())
+        return False
+
+    wait_for(f"a watch over WebSocket at {endpoint}", is_created)
+
+
 def check_routes() -> None:
-    wait_for("a write", lambda: call("kv/put", pair(KEY, "red"))[0] == HTTPStatus.OK)
+    Store(PROXY).call("kv/put", pair(KEY, "red"))
+    check_websocket(PROXY)
+    check_websocket(READS)
     # Without an edge, the members serve every level.
     for level in [None, "strong", "bounded=5s", "eventual"]:
         expect_reads(level, "member", "red")
@@ -85,11 +144,10 @@ def check_routes() -> None:
         for level in ["eventual", "bounded=5s", "session=2"]:
             expect_reads(level, "edge", "red")
         expect_reads("strong", "member", "red")
-        same("the server of a write that names a level", "member", call("kv/put", pair("a", ""), "eventual")[1][:6])
 
         os.kill(MEMBER_PIDS[0], signal.SIGKILL)
         expect_reads(None, "member", "red")
-        wait_for("a write over gRPC", lambda: grpc("put", KEY, "blue"))
+        wait_for("a write over gRPC", lambda: grpc(PROXY, "put", KEY, "blue"))
         expect_reads("eventual", "edge", "blue")
 
         # The last member is alive, but has no leader.
@@ -97,15 +155,15 @@ def check_routes() -> None:
         expect_no_server("strong")
         expect_no_server("bounded=1s")
         expect_reads("eventual", "edge", "blue")
-        same("an eventual read over gRPC", f"{KEY}\nblue\n", grpc("get", KEY, "--consistency=eventual"))
+        same("an eventual read over gRPC", f"{KEY}\nblue\n", grpc(READS, "get", KEY, "--consistency=eventual"))
     expect_reads("eventual", "member-3", "blue")
 
 
 def main() -> None:
-    addresses = {f"SINEW_MEMBER_{number}": member for number, member in enumerate(MEMBERS, 1)}
-    libraries = str(HOME / f"usr/lib/{platform.machine()}-linux-gnu")
-    command = (HOME / "usr/sbin/haproxy", "-q", "-f", CONFIGURATION)
-    with running(*command, SINEW_LISTEN=PROXY, SINEW_EDGE_1=EDGE, LD_LIBRARY_PATH=libraries, **addresses):
+    relay = Relay(MEMBERS[0])
+    with haproxy([relay.endpoint] * len(MEMBERS)):
+        check_lost_response(relay)
+    with haproxy(MEMBERS):
         check_routes()
 
 

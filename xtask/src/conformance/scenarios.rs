@@ -24,8 +24,8 @@ const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 const POSTGRESQL: [&str; 3] = ["postgresql-15", "postgresql-client-15", "libpq5"];
 /// Two for each database server: PostgreSQL's and Patroni's.
 const PATRONI_PORTS: usize = 4;
-/// The proxy's and the edge's.
-const HAPROXY_PORTS: usize = 2;
+/// Two for the proxy, and one for the edge.
+const HAPROXY_PORTS: usize = 3;
 /// Two for each member that a migration script starts.
 const MIGRATION_PORTS: usize = 14;
 
@@ -51,11 +51,13 @@ pub(super) fn patroni(root: &Path, work: &Path, binary: &Path) -> Result<(), Str
 pub(super) fn haproxy(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
     install(PYTHON, work, install_requirements)?;
     install(HAPROXY, work, |folder| unpack_with_libraries(folder, &[HAPROXY]))?;
+    install(REFERENCE, work, install_etcd)?;
     say("==> HAProxy in front of three members and an edge");
     let data = work.join("cluster");
     let cluster = start_cluster(binary, &data, Some("raft"), &[], None)?;
     let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/haproxy_routes.py"));
-    command.arg(work.join(HAPROXY)).arg(root.join("deploy/haproxy/haproxy.cfg")).arg(binary).arg(data.join("edge"));
+    command.arg(work.join(HAPROXY)).arg(root.join("deploy/haproxy/haproxy.cfg")).arg(binary);
+    command.arg(etcd_program(&work.join(REFERENCE), "etcdctl")?).arg(data.join("edge"));
     command.args([cluster.endpoints(), cluster.process_ids(), joined(&free_ports(HAPROXY_PORTS)?)]);
     run_command(&mut command).map_err(|cause| format!("HAProxy failed: {cause}\n{}", cluster.logs()))
 }
