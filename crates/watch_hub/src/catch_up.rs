@@ -1,8 +1,9 @@
 //! Chooses what a stream sends next: responses to its requests, pending events, missed events from history, or
 //! progress.
 //!
-//! Invariant: a watch's events are sent in revision order and in whole revisions, and a progress message never precedes
-//! the events that it covers. Work is done in bounded steps, and only when the client can receive.
+//! Invariant: a watch's events are sent in revision order and in whole revisions, and neither a progress message nor
+//! the header of a response with events covers an event that has not been sent. Work is done in bounded steps, and only
+//! when the client can receive.
 
 use base::planted::{Defect, planted};
 use base::{Revision, Threshold};
@@ -73,8 +74,9 @@ impl Hub {
                     state.quiet = false;
                     on.sent = on.sent.max(last.kv.mod_revision);
                     self.counts.events += events.len() as u64;
+                    let revision = header_revision(last.kv.mod_revision, page.next, page.current);
                     let kind = ResponseKind::Events { events, fragment: state.fragment };
-                    on.control.push_back(Response { id: state.id, revision: page.current, kind });
+                    on.control.push_back(Response { id: state.id, revision, kind });
                 }
                 self.queue(watcher);
             }
@@ -151,11 +153,11 @@ impl Hub {
             bytes += events[before..].iter().map(size).sum::<usize>();
         }
         state.next = state.next.max(Revision(reached.0 + 1));
-        let (stream, id, fragment) = (state.stream, state.id, state.fragment);
+        let (stream, id, fragment, next) = (state.stream, state.id, state.fragment, state.next);
         if !events.is_empty() {
             state.quiet = false;
         }
-        if state.next > current {
+        if next > current {
             self.put_current(watcher);
         } else {
             self.queue(watcher);
@@ -165,7 +167,8 @@ impl Hub {
             on.sent = on.sent.max(last);
         }
         self.counts.events += events.len() as u64;
-        Some(Next::Response(Response { id, revision: current, kind: ResponseKind::Events { events, fragment } }))
+        let revision = header_revision(last, next, current);
+        Some(Next::Response(Response { id, revision, kind: ResponseKind::Events { events, fragment } }))
     }
 
     /// Asks for a page of history, one at a time.
@@ -182,6 +185,13 @@ impl Hub {
         let (source, until) = (state.source, self.feeds.of(state.source).recent.current().max(state.history_until));
         Some(Next::Read(PageRead { watcher, source, until, query, budget: self.config.budget }))
     }
+}
+
+/// The revision for the header of a response that ends with an event at `last`, for a watch that continues at `next`.
+/// It is the current one, as in etcd, only once the watch has caught up: some clients resume after the header's
+/// revision.
+fn header_revision(last: Revision, next: Revision, current: Revision) -> Revision {
+    if next > current { current } else { last }
 }
 
 fn size(event: &Event) -> usize {

@@ -71,7 +71,8 @@ fn atomic(record: &Record, _: &Truth) -> Result<(), String> {
 }
 
 /// When progress says a revision, everything up to it has been sent, and nothing up to it follows. It never says less
-/// than what was sent: a client that keeps the last revision it heard of would go back.
+/// than what was sent: a client that keeps the last revision it heard of would go back. The header of a response with
+/// events does not cover an unsent event either.
 fn bookmarkable(record: &Record, truth: &Truth) -> Result<(), String> {
     let wanted = truth.of_interest(record);
     let (mut told, mut sent, mut last) = (Revision(0), 0, Revision(0));
@@ -82,6 +83,8 @@ fn bookmarkable(record: &Record, truth: &Truth) -> Result<(), String> {
                 last = events.last().map_or(last, revision);
                 let late = events.iter().find(|event| revision(event) <= told);
                 ensure(late.is_none(), || format!("{late:?} after progress {told}"))?;
+                let due = wanted.iter().filter(|(revision, _)| revision <= at).count();
+                ensure(sent >= due, || format!("header {at} after {sent} of {due} events"))?;
             }
             ResponseKind::Progress => {
                 ensure(*at >= told.max(last), || format!("progress {at} after {last}"))?;
@@ -232,6 +235,7 @@ fn every_predicate_accepts_what_is_right_and_refuses_what_it_is_for() {
             record.messages.insert(2, (Revision(3), torn));
         }),
         ("bookmarkable", |record| record.messages[3].0 = Revision(5)),
+        ("bookmarkable", |record| record.messages[1].0 = Revision(4)),
         ("bookmarkable", |record| record.messages.swap(2, 3)),
         ("bookmarkable", |record| record.messages[3].0 = Revision(3)),
         ("present", |record| record.asked_at = Revision(5)),

@@ -365,5 +365,7 @@ fn a_watch_that_does_not_keep_up_costs_no_more_than_its_cursor() {
         .map(|(.., kind)| if let ResponseKind::Events { events, .. } = kind { events.len() } else { 0 })
         .sum();
     assert_eq!(count, 1000);
+    let headers: Vec<_> = sent.iter().map(|(_, revision, _)| *revision).collect();
+    assert_eq!(headers, [899, 999, 1009], "a client may resume after each");
     assert_eq!(hub.counts().slow_watchers, 0);
 }
