@@ -80,6 +80,7 @@ fn invalid_and_oversized_json_is_refused_and_large_json_is_served() {
         let nested = |depth| format!("{}{{}}{}", r#"{"success":[{"request_txn":"#.repeat(depth), "}]}".repeat(depth));
         for (path, body, status, code, part) in [
             ("/v3/kv/put", "{\n\"key\": \"YQ==\",\n}".to_owned(), 400, 3, "at line 3, column 1: trailing comma"),
+            ("/v3/kv/deleterange", r#"{"key":"app","range_end":"web"}"#.to_owned(), 400, 3, "invalid base64"),
             ("/v3/watch", "{x".to_owned(), 400, 3, "at line 1, column 2"),
             ("/v3/kv/txn", r#"{"compare":[{"result":"GRATER"}]}"#.to_owned(), 400, 3, "expected one of EQUAL"),
             ("/v3/kv/txn", nested(21), 400, 3, "too many operations"),

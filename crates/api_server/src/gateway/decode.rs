@@ -44,12 +44,8 @@ pub(crate) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
     if matches!(json.trim_ascii(), b"" | b"null") {
         return Ok(Bytes::from_static(&[0; PREFIX_BYTES]));
     }
-    let has_float = check_limits(json)?.has_float;
-    // Most requests have no floats, unknown fields or wrapped base64, and are parsed once.
-    let message = match parse(descriptor, json, true) {
-        Ok(message) if !has_float => message,
-        _ => parse(descriptor, &normalized(descriptor, json)?, false)?,
-    };
+    check_limits(json)?;
+    let message = parse(descriptor, &normalized(descriptor, json)?)?;
     let length = message.encoded_len();
     let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
     framed.push(0);
@@ -59,13 +55,13 @@ pub(crate) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
     Ok(framed.into())
 }
 
-fn check_limits(json: &[u8]) -> Result<Scanner, Invalid> {
+fn check_limits(json: &[u8]) -> Result<(), Invalid> {
     let mut scanner = Scanner::default();
     let exceeded = json.iter().position(|byte| {
         scanner.step(*byte);
         scanner.depth > DEPTH_MAX || scanner.values > VALUES_MAX
     });
-    let Some(offset) = exceeded else { return Ok(scanner) };
+    let Some(offset) = exceeded else { return Ok(()) };
     let reason = if scanner.depth > DEPTH_MAX {
         format!("objects and arrays are nested deeper than {DEPTH_MAX} levels")
     } else {
@@ -76,9 +72,9 @@ fn check_limits(json: &[u8]) -> Result<Scanner, Invalid> {
     Err(Invalid { line, column, reason })
 }
 
-fn parse(descriptor: &MessageDescriptor, json: &[u8], is_strict: bool) -> serde_json::Result<DynamicMessage> {
+fn parse(descriptor: &MessageDescriptor, json: &[u8]) -> serde_json::Result<DynamicMessage> {
     let mut parser = serde_json::Deserializer::from_slice(json);
-    let options = DeserializeOptions::new().deny_unknown_fields(is_strict);
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
     let message = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut parser, &options)?;
     parser.end().map(|()| message)
 }
@@ -86,8 +82,9 @@ fn parse(descriptor: &MessageDescriptor, json: &[u8], is_strict: bool) -> serde_
 /// Prepares `json` for the library's lenient mode, which ignores unknown fields as etcd does.
 ///
 /// That mode also ignores unknown enum names, so a misspelled comparison would silently become `EQUAL`: they are
-/// refused here, as are floats that may be rounded integers. And it refuses the line breaks that the `base64` program
-/// inserts, which etcd accepts: they are replaced with spaces after the string, so that later positions remain correct.
+/// refused here, as are floats that may be rounded integers, and plain text that it would take for base64. And it
+/// refuses the line breaks that the `base64` program inserts, which etcd accepts: they are replaced with spaces after
+/// the string, so that later positions remain correct.
 fn normalized<'a>(descriptor: &MessageDescriptor, json: &'a [u8]) -> serde_json::Result<Cow<'a, [u8]>> {
     let mut wrapped = Vec::new();
     let walk = Walk { kind: &Kind::Message(descriptor.clone()), wrapped: &mut wrapped };
@@ -114,7 +111,32 @@ fn remove_line_breaks(text: &mut [u8]) {
     text[written..].fill(b' ');
 }
 
-/// Visits a value of one kind, or a list of them. It checks enum names and floats, and collects base64 with escapes.
+/// Whether a JSON value is, or is a list with, text that lacks its padding and has unused bits set in its last
+/// character. No encoder produces that, so it is most likely a key that was not encoded, and means unrelated bytes.
+fn is_unencoded(json: &str) -> serde_json::Result<bool> {
+    let text = match json.as_bytes() {
+        [b'[', ..] => {
+            let mut strings = serde_json::from_str::<Vec<&RawValue>>(json)?.into_iter().map(RawValue::get);
+            return strings.try_fold(false, |found, text| Ok(found || text.starts_with('"') && is_unencoded(text)?));
+        }
+        [b'"', ..] if json.contains('\\') => {
+            Cow::Owned(serde_json::from_str::<String>(json)?.replace(['\r', '\n'], ""))
+        }
+        [b'"', ..] => Cow::Borrowed(json.trim_matches('"')),
+        _ => return Ok(false),
+    };
+    let digits = text.trim_end_matches('=');
+    // The characters whose last four bits, or last two bits, are zero.
+    let endings = match digits.len() % 4 {
+        2 => "AQgw",
+        3 => "AEIMQUYcgkosw048",
+        _ => return Ok(false),
+    };
+    Ok(!text.len().is_multiple_of(4) && !digits.ends_with(|last| endings.contains(last)))
+}
+
+/// Visits a value of one kind, or a list of them. It checks enum names, floats and base64, and collects base64 with
+/// escapes.
 struct Walk<'a, 'json> {
     kind: &'a Kind,
     wrapped: &'a mut Vec<&'json str>,
@@ -128,6 +150,10 @@ impl<'json> DeserializeSeed<'json> for Walk<'_, 'json> {
             Kind::Message(_) | Kind::Enum(_) | Kind::Int64 | Kind::Uint64 => parser.deserialize_any(self),
             Kind::Bytes => {
                 let text = <&RawValue>::deserialize(parser)?.get();
+                // The library reports an invalid escape afterwards, with its position.
+                if is_unencoded(text).unwrap_or(false) {
+                    return Err(de::Error::custom("invalid base64: keys, values and other bytes must be encoded"));
+                }
                 self.wrapped.extend(text.contains('\\').then_some(text));
                 Ok(())
             }
@@ -205,6 +231,8 @@ impl From<serde_json::Error> for Invalid {
 mod tests {
     use api::etcdserverpb as pb;
     use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
     use super::*;
     use crate::gateway::routes::Routes;
@@ -244,6 +272,24 @@ mod tests {
     }
 
     #[test]
+    fn plain_text_is_not_taken_for_unpadded_base64() {
+        let key = |text: &str| {
+            check::<pb::DeleteRangeRequest>("/v3/kv/deleterange", &format!(r#"{{"key":"{text}"}}"#)).map(|it| it.key)
+        };
+        for text in ["app", "web", "db", "routes", "YR=", r"ap\np", r"\u0061pp"] {
+            assert!(key(text).is_err_and(|error| error.contains("must be encoded")), "{text}");
+        }
+        // etcd ignores the unused bits of padded text.
+        for text in ["YQ", "YQ=", "YR==", r"YR\u003d\u003d", r"YQ\n"] {
+            assert_eq!(key(text), Ok("a".into()), "{text}");
+        }
+        for bytes in (0..=u8::MAX).flat_map(|last| [vec![last], vec![0xfb, last]]) {
+            assert_eq!(key(&URL_SAFE_NO_PAD.encode(&bytes)), Ok(bytes.into()));
+        }
+        assert!(is_unencoded(r#"["YQ", "app"]"#).unwrap() && !is_unencoded(r#"["YQ", 1]"#).unwrap());
+    }
+
+    #[test]
     fn line_breaks_are_kept_in_strings_that_are_not_base64() {
         let request = check::<pb::AuthenticateRequest>("/v3/auth/authenticate", r#"{"password":"a\nb","other":1}"#);
         assert_eq!(request.expect("valid").password, "a\nb");
@@ -256,7 +302,7 @@ mod tests {
             (r#"{"compare":["#, "line 1, column 12: EOF while parsing a list"),
             ("{} {}", "line 1, column 4: trailing characters"),
             ("[]", "line 1, column 1: invalid type: sequence"),
-            (r#"{"compare":[{"key":"a!"}]}"#, "line 1, column 23: invalid base64"),
+            (r#"{"compare":[{"key":"!A"}]}"#, "line 1, column 23: invalid base64"),
             (r#"{"compare":[{"key":"YQ\n==","version":"x"}]}"#, "line 1, column 41: invalid digit"),
             (r#"{"compare":[{"lease":3.7e+18}]}"#, "line 1, column 28: invalid value: floating point"),
             (r#"{"compare":[{"version":1,"lease":2}]}"#, "line 1, column 35: multiple fields provided for oneof"),

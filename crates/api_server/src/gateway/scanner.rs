@@ -11,8 +11,6 @@ pub(super) struct Scanner {
     pub(super) depth: usize,
     /// The number of fields and array elements. An empty object or array counts as if it had one.
     pub(super) values: usize,
-    /// Whether a number has had a fraction or an exponent.
-    pub(super) has_float: bool,
     token: Token,
 }
 
@@ -20,8 +18,6 @@ pub(super) struct Scanner {
 enum Token {
     #[default]
     Outside,
-    /// After a digit of a number.
-    Digit,
     String,
     /// After a backslash in a string.
     Escape,
@@ -29,12 +25,7 @@ enum Token {
 
 impl Scanner {
     pub(super) fn step(&mut self, byte: u8) {
-        if matches!(self.token, Token::Digit) {
-            self.has_float |= matches!(byte, b'.' | b'e' | b'E');
-            self.token = Token::Outside;
-        }
         match (self.token, byte) {
-            (Token::Outside, b'0'..=b'9') => self.token = Token::Digit,
             (Token::String, b'"') => self.token = Token::Outside,
             (Token::String, b'\\') => self.token = Token::Escape,
             (Token::Escape, _) | (Token::Outside, b'"') => self.token = Token::String,
@@ -44,7 +35,7 @@ impl Scanner {
             }
             (Token::Outside, b'}' | b']') => self.depth = self.depth.saturating_sub(1),
             (Token::Outside, b',') => self.values += 1,
-            (Token::Outside | Token::Digit | Token::String, _) => {}
+            (Token::Outside | Token::String, _) => {}
         }
     }
 }
