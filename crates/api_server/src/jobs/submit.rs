@@ -8,14 +8,15 @@ use base::Revision;
 use jobs::Lane;
 use jobs::job::{List, Loaded, TASKS_MAX};
 use jobs::lanes::{LANES_MAX, spread};
-use jobs::{Job, JobRecord, JobState, Rules, StoreResponse, Task, input, job, keys};
+use jobs::{Job, JobRecord, JobState, Rules, Task, input, job, keys};
 use member::clock::unix_ms;
 use member::errors::{Denial, Error};
+use mvcc::Txn;
 use tonic::Streaming;
 
 use super::client::Client;
 use super::space::Usage;
-use super::{data_loss, find, get, send};
+use super::{data_loss, find, get, is_permanent, send};
 
 /// The largest task in bytes. A client that wants a lower limit must enforce it.
 const TASK_BYTES_MAX: usize = 1_000_000;
@@ -262,19 +263,9 @@ impl<'a> Submission<'a> {
         tasks.iter().for_each(|task| self.written.add(task));
         let loaded = Loaded { next, changed: self.changed, fingerprint: None };
         let fingerprint = self.written.fingerprint();
-        match send(self.client, job::load(&lane, &loaded, &tasks, Some(&fingerprint))).await {
-            StoreResponse::Done(revision, result) if result.succeeded => {
-                self.changed = revision;
-                Ok(())
-            }
-            StoreResponse::Done(..) => {
-                Err(Error::conflict("another client is submitting the same job, or has removed it: retry"))
-            }
-            StoreResponse::Refused(reason) => Err(Error::precondition(reason)),
-            StoreResponse::Unknown => {
-                Err(Error::unavailable("the tasks may not have been written: repeat the call to resume"))
-            }
-        }
+        let load = job::load(&lane, &loaded, &tasks, Some(&fingerprint));
+        self.changed = self.apply(load, "the tasks may not have been written: repeat the call to resume").await?;
+        Ok(())
     }
 
     /// Creates the job, unless it exists.
@@ -282,29 +273,65 @@ impl<'a> Submission<'a> {
         if self.is_created {
             return Ok(());
         }
-        match send(self.client, job::create(&self.record.name, &self.record.job)).await {
-            StoreResponse::Done(revision, result) if result.succeeded => {
-                (self.record.changed, self.is_created) = (revision, true);
-                Ok(())
-            }
-            StoreResponse::Done(..) => Err(Error::conflict("another client is submitting a job with this name: retry")),
-            StoreResponse::Refused(reason) => Err(Error::precondition(reason)),
-            StoreResponse::Unknown => Err(Error::unavailable("the job may not have been created: repeat the call")),
-        }
+        let create = job::create(&self.record.name, &self.record.job);
+        self.record.changed = self.apply(create, "the job may not have been created: repeat the call").await?;
+        self.is_created = true;
+        Ok(())
     }
 
     /// Marks the job as loaded, so that its tasks can run.
     async fn finish(&mut self) -> Result<(), Error> {
         self.record.job = self.record.job.clone().with(&self.list);
-        match send(self.client, job::loaded(&self.record, unix_ms())).await {
-            StoreResponse::Done(_, result) if result.succeeded => Ok(()),
-            StoreResponse::Done(..) => {
+        let loaded = job::loaded(&self.record, unix_ms());
+        self.apply(loaded, "the job may or may not have started: repeat the call to find out").await.map(drop)
+    }
+
+    /// Sends one step, and returns its revision. `if_unknown` is the message for an unknown outcome.
+    async fn apply(&self, step: Txn, if_unknown: &str) -> Result<Revision, Error> {
+        match self.client.txn(step).await.map_err(|error| step_error(&error, if_unknown))? {
+            (revision, result) if result.succeeded => Ok(revision),
+            _ if self.is_created => {
                 Err(Error::conflict("another client is submitting the same job, or has removed it: retry"))
             }
-            StoreResponse::Refused(reason) => Err(Error::precondition(reason)),
-            StoreResponse::Unknown => {
-                Err(Error::unavailable("the job may or may not have started: repeat the call to find out"))
-            }
+            _ => Err(Error::conflict("another client is submitting a job with this name: retry")),
+        }
+    }
+}
+
+/// The error of a call whose step has failed. It is `Unavailable` only if the step was not applied.
+fn step_error(error: &Error, if_unknown: &str) -> Error {
+    match error {
+        _ if is_permanent(error) => Error::precondition(error.to_string()),
+        Error::Rejected(_) | Error::Denied(_) | Error::NotDone(_) => {
+            Error::unavailable(format!("the job has not started: repeat the call to resume ({error})"))
+        }
+        Error::Unknown(_) | Error::ResponseDropped(_) | Error::Fault(_) | Error::Internal(_) | Error::Foreign(_) => {
+            Error::Unknown(format!("{if_unknown} ({error})").into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use member::errors;
+    use mvcc::Reject;
+    use node::Uncertainty;
+    use tonic::{Code, Status};
+
+    use super::*;
+
+    #[test]
+    fn only_a_step_that_was_not_applied_invites_a_retry() {
+        for (error, code) in [
+            (Uncertainty::Timeout.into(), Code::Internal),
+            (errors::stopped_while_deciding(), Code::Internal),
+            (errors::no_leader(), Code::Unavailable),
+            (Reject::NoSpace.into(), Code::Unavailable),
+            (errors::too_large(), Code::FailedPrecondition),
+        ] {
+            let status = Status::from(step_error(&error, "unknown"));
+            assert_eq!(status.code(), code, "{error}");
+            assert!(status.message().contains(&error.to_string()), "{status}");
         }
     }
 }
