@@ -7,6 +7,7 @@ use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::request_op::Request as Operation;
 use rustix::process::Signal;
 use serde_json::json;
+use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic_health::pb::HealthCheckRequest;
@@ -266,6 +267,51 @@ fn a_write_that_loses_its_connection_is_unknown_and_the_edge_fails_over() {
         assert_eq!(client.get("k").await.expect("a strong read").kvs[0].version, 1);
         put(&client, "k", "again").await;
         assert_eq!(edge.metric(LOADS).await, 1.0);
+    });
+}
+
+#[test]
+fn one_client_does_not_break_the_forwarded_calls_of_others() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let relay = Relay::to(cluster.nodes[0].endpoint()).await;
+        let edge = Edge::start(&relay.endpoint, &["--prefix=a/", "--client-threads=1", "--upstream-timeout=30s"]).await;
+        let client = edge.client();
+        let mut stream = Stream::open(&client).await;
+        stream.created(key("b")).await;
+
+        // Reads that are cancelled while their responses are in flight.
+        let direct = cluster.client(0);
+        let mut applied = Stream::open(&direct).await;
+        applied.created(key("b")).await;
+        for _ in 0..6 {
+            relay.set(Mode::Mute);
+            let mut reads = JoinSet::new();
+            for mut kv in std::iter::repeat_n(client.kv(), 250) {
+                reads.spawn(async move { kv.range(pb::RangeRequest { serializable: true, ..get_request("b") }).await });
+            }
+            let mut kv = client.kv();
+            let write = tokio::spawn(async move { kv.put(put_request("b", "1")).await });
+            applied.events(1).await;
+            reads.shutdown().await;
+            read(&client, "eventual", "a/1").await.expect("a read that follows the cancellations");
+            relay.set(Mode::Open);
+            write.await.expect("a task").expect("a write beside cancelled reads");
+            stream.events(1).await;
+        }
+
+        // An error that quotes a long request, and headers that the gateway doubles.
+        let mut http = Http::connect(&edge.endpoint()).await;
+        let rule = json!({ "rule": "0".repeat(100_000) });
+        http.post("/v3/sinew/partitions/addrule", rule).await.assert_error(400, 3, "0 [...] 0");
+        let header = format!("Grpc-Metadata-Large: {}", "~".repeat(200_000));
+        let refused = http.post_with("/v3/kv/put", &[&header], json!({ "key": base64("b") })).await;
+        refused.assert_error(400, 3, "the metadata exceeds");
+        put(&client, "b", "2").await;
+        stream.events(1).await;
     });
 }
 

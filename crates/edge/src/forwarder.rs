@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use api_server::client_port::streaming;
 use base::Instant;
-use base::limits::REQUEST_HEADER_BYTES_MAX;
+use base::limits::{REQUEST_HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use bytes::Bytes;
 use connect::security::Target;
 use connect::transport::dial;
@@ -44,6 +44,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAM_WINDOW: u32 = 512 * 1024;
 /// No memory is allocated for it. Thousands of clients must stop reading before others are delayed.
 const CONNECTION_WINDOW: u32 = 1024 * 1024 * 1024;
+/// What HTTP/2 adds to the size of each header.
+const HEADER_OVERHEAD_BYTES: usize = 32;
 
 /// Headers that describe the client's connection or body, and not the call.
 const HOP_HEADERS: [&str; 10] = [
@@ -158,6 +160,7 @@ impl Forwarder {
             headers.insert(name, HeaderValue::from_static(value));
         }
         headers.append(&VIA, self.edge.via.clone());
+        check_size(path, &headers)?;
         let mut request = post(body);
         *request.headers_mut() = headers;
         // The second attempt is for a connection that had closed before the request was passed to it.
@@ -227,7 +230,10 @@ impl Connection {
             .keep_alive_timeout(PING_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_header_list_size(REQUEST_HEADER_BYTES_MAX / 16);
+            .max_header_list_size(REQUEST_HEADER_BYTES_MAX / 16)
+            // Many clients may cancel at once, and the responses to their calls still arrive.
+            .max_concurrent_reset_streams(STREAMS_PER_CONNECTION_MAX as usize)
+            .max_local_error_reset_streams(None);
         let (sender, driver) = builder.handshake(TokioIo::new(socket)).await.map_err(failed)?;
         tokio::spawn(async { driver.await.inspect_err(|error| debug!(%error, "a forwarding connection has ended")) });
         let mut connection = Self { sender, origin: target.url().into() };
@@ -252,6 +258,16 @@ pub(crate) fn messages<M: Message + Default + 'static>(response: Response<Body>)
     }
     let (decoder, status) = (ProstCodec::<(), M>::raw_decoder(BufferSettings::new(512, 0)), response.status());
     Ok(Streaming::new_response(decoder, response.into_body(), status, None, Some(usize::MAX)))
+}
+
+/// Refuses headers for which the upstream may close the connection that all clients share. They can exceed the limit
+/// of the edge's own port, because the gateway copies some.
+fn check_size(path: &str, headers: &HeaderMap) -> Result<(), Status> {
+    let sizes = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+    if path.len() + sizes.sum::<usize>() <= REQUEST_HEADER_BYTES_MAX as usize {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("sinew: the metadata exceeds {REQUEST_HEADER_BYTES_MAX} bytes; send less")).into())
 }
 
 fn post(body: Body) -> Request<Body> {

@@ -35,5 +35,6 @@ pub mod probes;
 pub mod service;
 mod slow_calls;
 pub mod standard_services;
+mod status_limit;
 pub mod streaming;
 pub mod unary;

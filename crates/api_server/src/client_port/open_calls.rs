@@ -17,6 +17,7 @@ use tonic::Status;
 use crate::client_port::body::AnswerBody;
 use crate::client_port::presence::Required;
 use crate::client_port::slow_calls::TimedCall;
+use crate::client_port::status_limit;
 
 /// The count of one client thread.
 #[derive(Debug, Default)]
@@ -38,8 +39,9 @@ impl OpenCalls {
 }
 
 impl OpenCall {
-    /// Keeps the call open until the end of `response`.
-    pub fn hold<B>(self, response: Response<B>, timed: Option<TimedCall>) -> Response<OpenBody<B>> {
+    /// Keeps the call open until the end of `response`, and limits the length of its status message.
+    pub fn hold<B>(self, mut response: Response<B>, timed: Option<TimedCall>) -> Response<OpenBody<B>> {
+        status_limit::apply(response.headers_mut());
         response.map(|inner| OpenBody { inner, _call: Some(self), _timed: timed, _required: None })
     }
 }
@@ -83,7 +85,12 @@ impl<B: Body + Unpin> Body for OpenBody<B> {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
-        Pin::new(&mut self.get_mut().inner).poll_frame(context)
+        Pin::new(&mut self.get_mut().inner).poll_frame(context).map_ok(|mut frame| {
+            if let Some(trailers) = frame.trailers_mut() {
+                status_limit::apply(trailers);
+            }
+            frame
+        })
     }
 
     fn is_end_stream(&self) -> bool {
