@@ -367,10 +367,14 @@ fn wrong_directories_flags_and_loops_are_reported() {
             ("--upstream=nowhere", "expected host:port"),
             ("--upstream=ftp://127.0.0.1:1", "the scheme must be"),
             ("--upstream-user=edge", "needs a password"),
+            ("--upstream=http://edge:secret@127.0.0.1:1", "use --upstream-user"),
+            ("--upstream=edge:secret,secret@127.0.0.1:1", "use --upstream-user"),
         ] {
             let mut command = edge.command(&edge.data_dir());
             command.arg(flag);
-            says(run_to_end(command), false, problem);
+            let ended = run_to_end(command);
+            assert!(!ended.output.contains("secret"), "{}", ended.output);
+            says(ended, false, problem);
         }
 
         let mut other = Edge::prepare(&edge.endpoint(), &[]);

@@ -203,6 +203,13 @@ fn upstreams(flags: &EdgeFlags, defaults: Settings) -> Result<(Settings, Vec<Tar
     if endpoints.is_empty() {
         return Err("--upstream is empty; use for example 10.0.0.1:2379".to_owned());
     }
+    // This comes first and quotes nothing, because a password with a comma is split over several endpoints.
+    let is_socket = |endpoint: &str| endpoint.starts_with("unix:") || endpoint.starts_with("unixs:");
+    if endpoints.iter().any(|endpoint| endpoint.contains('@') && !is_socket(endpoint)) {
+        return Err("--upstream: a URL must not contain a user or a password; use --upstream-user, and \
+                    SINEW_UPSTREAM_PASSWORD or --upstream-password"
+            .to_owned());
+    }
     let is_unknown = |(scheme, _): (&str, _)| !["http", "https", "unix", "unixs"].contains(&scheme);
     if let Some(url) = endpoints.iter().find(|endpoint| endpoint.split_once("://").is_some_and(is_unknown)) {
         return Err(format!("--upstream: '{url}': the scheme must be http, https, unix or unixs"));
