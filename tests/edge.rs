@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use api::etcdserverpb as pb;
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::request_op::Request as Operation;
+use fake_server::Reply;
+use prost::Message as _;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -348,6 +350,36 @@ fn an_edge_bounds_its_history_and_reloads_from_a_cluster_with_another_history() 
         edge.signal(Signal::CONT);
         assert!(stream.next().await.compact_revision > 0);
         assert_eq!(read(&client, "eventual", "k").await.expect("a read").value, "new cluster");
+    });
+}
+
+#[test]
+fn an_etcd_upstream_is_reported_once_as_unsupported() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (lists, mut count) = tokio::sync::watch::channel(0);
+        let header = Some(pb::ResponseHeader { revision: 1, ..Default::default() });
+        let range = pb::RangeResponse { header, ..Default::default() }.encode_to_vec();
+        let upstream = fake_server::start(move |_, path| match path {
+            "/etcdserverpb.Auth/AuthStatus" => Reply::Message(Vec::new()),
+            "/etcdserverpb.KV/Range" => Reply::Message(range.clone()),
+            _ => {
+                lists.send_modify(|count| *count += 1);
+                Reply::HeadersOnly("12", "unknown method RangeStream")
+            }
+        });
+        let mut edge = Edge::prepare(&upstream.await, &["--upstream-timeout=60s"]);
+        edge.restart();
+        count.wait_for(|count| *count >= 3).await.expect("the server runs");
+        assert!(edge.terminate().await.success());
+        let log = edge.output();
+        assert_eq!(
+            ["upstream is not supported", "loading a new copy"].map(|text| log.matches(text).count()),
+            [1, 0],
+            "{log}"
+        );
     });
 }
 

@@ -19,7 +19,7 @@ use member::convert;
 use member::shared::readiness::Readiness;
 use mvcc::{Engine as _, EventBudget, EventQuery, ImportBatcher, ImportChanges, KeyValue, ReadError, Span, View};
 use tokio::time::sleep;
-use tonic::Status;
+use tonic::{Code, Status, Streaming};
 use tracing::{info, warn};
 
 use crate::copy::{LocalCopy, Store};
@@ -115,6 +115,8 @@ impl Follower {
             self.set_auth(true)?;
             advice = "; authentication is enabled, so --upstream-user or --upstream-cert must name a user who may \
                       read the whole prefix";
+        } else if status.code() == Code::Unimplemented {
+            advice = "; this upstream is not supported: --upstream must name members or edges of Sinew, not etcd";
         }
         let reason = format!("{}{advice}", client.explain(status));
         let last = &mut self.warnings[self.failover.current];
@@ -161,14 +163,16 @@ impl Follower {
         upstream: &str,
         at: Confirmation,
     ) -> Result<Arc<LocalCopy>, Interruption> {
-        let reason = self.outdated.as_deref().unwrap_or("there is none");
-        info!(upstream, revision = %at.revision, reason, "loading a new copy");
         if self.outdated.is_some() {
             self.set_link(LinkState::Down);
         }
+        // An upstream that refuses the list is retried indefinitely, so nothing is logged or created before this.
+        let chunks = link.list(at.revision).await?;
+        let reason = self.outdated.as_deref().unwrap_or("there is none");
+        info!(upstream, revision = %at.revision, reason, "loading a new copy");
         let (config, name) = (&self.edge.config, self.directory.next_name(at.cluster));
         let store = Store::create(self.directory.path_of(name), at.revision, config.cache_bytes)?;
-        fill(&store, link, at.revision).await?;
+        fill(&store, chunks, at.revision).await?;
         store.record_confirmation(unix_ms_of(at.sent))?;
         store.finish_loading()?;
         // Kept first: the record may name the copy even if writing it fails.
@@ -271,8 +275,12 @@ fn last_change(view: &dyn View, cursor: Revision) -> Result<Option<KeyValue>, Re
 }
 
 /// Imports the pairs at `revision` into a new store.
-async fn fill(store: &Store, link: &Link<'_>, revision: Revision) -> Result<(), Interruption> {
-    let (mut chunks, mut batcher) = (link.list(revision).await?, ImportBatcher::new(store.cursor()));
+async fn fill(
+    store: &Store,
+    mut chunks: Streaming<pb::RangeStreamResponse>,
+    revision: Revision,
+) -> Result<(), Interruption> {
+    let mut batcher = ImportBatcher::new(store.cursor());
     let import = |changes: Option<ImportChanges>| {
         let Some(changes) = changes else { return Ok(()) };
         store.import(changes, false)?;
