@@ -93,6 +93,12 @@ fn invalid_and_oversized_json_is_refused_and_large_json_is_served() {
             http.post(path, body).await.assert_error(status, code, part);
         }
 
+        let oversized = json!({"create_request": get(&"a".repeat(9_000_000))});
+        http.post("/v3/watch", oversized).await.assert_error(429, 8, "its JSON exceeds");
+        let malformed = http.post_with("/v3/kv/put", &["Grpc-Timeout: 5s"], put("a", "1")).await;
+        malformed.assert_error(400, 3, "grpc-timeout");
+        http.post_with("/v3/kv/range", &["Trace: 1"; 110], get("a")).await.ok();
+
         let value: Vec<u8> = (0..190_000).map(|index| (index % 251) as u8).collect();
         for number in 0..7 {
             http.post("/v3/kv/put", put(&format!("large/{number}"), &value)).await.ok();

@@ -142,7 +142,10 @@ fn parse_timeout(timeout: &HeaderValue) -> Result<Duration, Status> {
             _ => None,
         }
     };
-    read().ok_or_else(|| Status::internal(format!("malformed grpc-timeout: {timeout:?}")))
+    // Not grpc-go's `Internal`, which would mean that a write may have been applied.
+    read().ok_or_else(|| {
+        Status::invalid_argument(format!("malformed grpc-timeout: {timeout:?}; use for example 5S, or 100m for 0.1 s"))
+    })
 }
 
 /// A streamed response that is terminated early if a condition of its call fails.
@@ -201,7 +204,7 @@ mod tests {
         // The largest possible timeout does not overflow.
         assert!(read("99999999H").is_ok_and(|longest| longest > Duration::from_secs(1 << 38)));
         for text in ["", "S", "5", "5s", "+5S", "-5S", "1.5S", "5 S", "123456789S"] {
-            assert_eq!(read(text), Err(Code::Internal), "{text:?}");
+            assert_eq!(read(text), Err(Code::InvalidArgument), "{text:?}");
         }
     }
 

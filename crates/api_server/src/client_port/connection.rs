@@ -21,6 +21,8 @@ pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// An HTTP/1 connection must send the headers of its next request in this time. It is far longer than the intervals of
 /// polling clients: one that reuses a connection just as it is closed cannot know whether its write was applied.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The number of headers in an HTTP/1 request. Proxies and tracing can exceed the default of 100.
+const HEADERS_MAX: usize = 1000;
 /// Bytes a client may send ahead on one call: a large value arrives without waiting for a window update.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 /// The flow control window for all calls of a connection together. No memory is allocated for it, but `h2` derives from
@@ -97,6 +99,7 @@ pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecut
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT)
+        .max_headers(HEADERS_MAX)
         .max_buf_size(REQUEST_HEADER_BYTES_MAX as usize)
         // A probe made of a shell and `nc` closes its sending side before it reads the response. See
         // `presence` for the requests that end when their client does so.

@@ -97,12 +97,17 @@ fn normalized<'a>(descriptor: &MessageDescriptor, json: &'a [u8]) -> serde_json:
     Ok(normalized)
 }
 
-/// Removes the escapes `\n` and `\r`, and fills the end of `text` with spaces.
+/// Removes the escapes of line feeds and carriage returns, and fills the end of `text` with spaces.
 fn remove_line_breaks(text: &mut [u8]) {
     let (mut read, mut written) = (0, 0);
     while read < text.len() {
-        let end = text.len().min(read + if text[read] == b'\\' { 2 } else { 1 });
-        if !matches!(&text[read..end], br"\n" | br"\r") {
+        let length = match text[read..] {
+            [b'\\', b'u', ..] => 6,
+            [b'\\', ..] => 2,
+            _ => 1,
+        };
+        let end = text.len().min(read + length);
+        if !matches!(&text[read..end], br"\n" | br"\r" | br"\u000a" | br"\u000A" | br"\u000d" | br"\u000D") {
             text.copy_within(read..end, written);
             written += end - read;
         }
@@ -262,6 +267,7 @@ mod tests {
             r#"{"key":"+/9rZXk=","result":"GREATER","target":"CREATE","create_revision":"0"}"#,
             r#"{"key":"-_9rZXk","result":1,"target":1,"createRevision":0,"rangeEnd":null}"#,
             r#"{"key":"+\/9r\r\nZXk=\n","result":1,"target":"CREATE","create_revision":0}"#,
+            r#"{"key":"\u002b/9r\u000D\u000aZXk=","result":1,"target":1,"create_revision":0}"#,
             r#"{"retry":{"result":"x"},"key":"+/9rZXk=","result":"GREATER","target":1,"create_revision":0.0}"#,
         ] {
             assert_eq!(txn(&format!(r#"{{"compare":[{compare}]}}"#)), Ok(expected.clone()), "{compare}");

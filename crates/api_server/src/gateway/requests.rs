@@ -80,6 +80,8 @@ impl Requests {
             }
             let is_complete = self.scan(&mut scanner, &mut json);
             if json.len() > self.bytes_max {
+                drop(json);
+                self.discard_request(scanner).await;
                 return Err(too_large(self.bytes_max));
             }
             if is_complete {
@@ -116,6 +118,22 @@ impl Requests {
             Status::invalid_argument(format!("sinew: invalid JSON in {request} at {invalid}"))
         };
         self.workers.run(json.len(), move || decode::message(&descriptor, &json).map_err(refuse)).await
+    }
+
+    /// Discards the rest of one request of a stream, and no more: its client may be waiting for the response.
+    async fn discard_request(&mut self, mut scanner: Scanner) {
+        let (mut discarded, mut scanned) = (0, Vec::new());
+        while scanner.depth > 0 && discarded < DISCARDED_BYTES_MAX {
+            if self.unscanned.is_empty() {
+                let Some(Ok(data)) = self.input.next().await else { return };
+                self.unscanned = data;
+            }
+            let before = self.unscanned.len();
+            self.scan(&mut scanner, &mut scanned);
+            scanned.clear();
+            discarded += before - self.unscanned.len();
+            tokio::task::yield_now().await;
+        }
     }
 
     async fn discard(&mut self) {
