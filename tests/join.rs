@@ -132,6 +132,25 @@ fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
 }
 
 #[test]
+fn the_data_of_another_cluster_does_not_join() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (mut cluster, mut other) = tokio::join!(Cluster::start(1), Cluster::start(1));
+        other.kill(0);
+        let address = peer_url(&cluster, 0);
+        let new = cluster.prepare_node(&["--join", &address, "--join-token", &token(&cluster, 0).await]);
+        std::fs::rename(&other.nodes[0].data_dir, &cluster.nodes[new].data_dir).expect("a data directory");
+        is_refused(&mut cluster, new, &format!("--join names {address}, a member of cluster")).await;
+        // Without a response, this is an ordinary restart.
+        cluster.kill(0);
+        cluster.restart(new);
+        cluster.wait_ready().await;
+    });
+}
+
+#[test]
 fn a_verified_certificate_replaces_the_token() {
     if is_reference() {
         return;

@@ -21,6 +21,8 @@ use storage::disk::SyncMode;
 use storage::{DataDir, FirstMembers, Identity, KnownPeers, OsDisk};
 use tracing::{info, warn};
 
+use crate::conflicts;
+
 /// Which member this node is, and of which cluster.
 pub(crate) struct MemberIdentity {
     pub(crate) member_list: Arc<MemberList>,
@@ -58,6 +60,7 @@ pub fn first_peer_url(data_dir: &Path) -> Result<Option<String>, StartError> {
 /// Determines which member this node is.
 pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<MemberIdentity, StartError> {
     if let Some(identity) = DataDir::identity_of(&config.data_dir)? {
+        conflicts::refuse_other_cluster(config, certificates, &identity)?;
         return identify_from_data_dir(config, &identity);
     }
     if !config.join.is_empty() {

@@ -1,9 +1,10 @@
 //! The Sinew server: starts a member from its configuration, and stops it.
 //!
-//! This crate determines the member's identity (`bootstrap`, `identity`), opens its data (`open_data`), and connects
-//! the threads of the crates `member` and `api_server`. ARCHITECTURE.md describes those threads.
+//! This crate determines the member's identity (`bootstrap`, `identity`, `conflicts`), opens its data (`open_data`),
+//! and connects the threads of the crates `member` and `api_server`. ARCHITECTURE.md describes those threads.
 
 mod bootstrap;
+mod conflicts;
 mod identity;
 mod open_data;
 mod shutdown;

@@ -26,6 +26,16 @@ pub fn runtime(name: &'static str, blocking_threads: usize) -> tokio::runtime::B
     runtime
 }
 
+/// Runs requests to other nodes before this one has its threads.
+pub fn block_on<T>(requests: impl Future<Output = T>) -> Result<T, StartError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| StartError::Thread("bootstrap", error))?;
+    let result = runtime.block_on(requests);
+    // A name lookup that has timed out must not delay the start.
+    runtime.shutdown_background();
+    Ok(result)
+}
+
 /// Parses the partitioning from another member or from the data directory; `None` is the default.
 pub fn parse_partitioning(agreement: Option<&str>) -> Result<Partitioning, String> {
     agreement

@@ -18,7 +18,7 @@ use member::clock::random;
 use member::config::{ClusterState, Config, InitialMember};
 use member::peer::survey::{self, Request, Response, Standing};
 use member::shared::certificates::Certificates;
-use member::startup::{StartError, sockets};
+use member::startup::{StartError, block_on, sockets};
 use storage::{DataDir, Identity};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -32,12 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Completes the configuration. A node without data blocks until it can create or join a cluster.
 pub(crate) fn resolve(mut config: Config, certificates: &Certificates) -> Result<Config, StartError> {
     let ClusterState::Auto { instance } = config.initial_cluster_state.clone() else { return Ok(config) };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| StartError::Thread("bootstrap", error))?;
-    let token = runtime.block_on(prepare(&config, certificates, instance.as_deref()));
-    // A name lookup that has timed out must not delay the start.
-    runtime.shutdown_background();
-    if let Some(token) = token? {
+    if let Some(token) = block_on(prepare(&config, certificates, instance.as_deref()))?? {
         config.initial_cluster_token = token;
     } else {
         config.join = others(&config).flat_map(|member| member.peer_urls.clone()).collect();

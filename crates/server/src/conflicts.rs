@@ -1,0 +1,50 @@
+//! Compares this node's identity with what running nodes report, before it takes part in any cluster.
+//!
+//! Invariant: only a response prevents a start. A member starts even if no other node responds.
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use member::config::Config;
+use member::peer::survey::{self, Request, Response};
+use member::shared::certificates::Certificates;
+use member::startup::{StartError, block_on};
+use storage::Identity;
+
+/// Refuses a data directory of another cluster than that of `--join`, where the node would acknowledge writes that the
+/// intended cluster never has. If one address leads to the directory's cluster, the others are only out of date.
+pub(crate) fn refuse_other_cluster(
+    config: &Config,
+    certificates: &Certificates,
+    identity: &Identity,
+) -> Result<(), StartError> {
+    // With `auto`, the addresses come from `--initial-cluster`, which a member with data ignores.
+    if config.join.is_empty() || config.initial_cluster_state.is_auto() {
+        return Ok(());
+    }
+    let request = &request_of(identity);
+    let other = block_on(async {
+        let query = |urls| async move { (urls, survey::query(certificates, urls, request).await) };
+        let mut responses: FuturesUnordered<_> = config.join.chunks(1).map(query).collect();
+        let mut other = None;
+        while let Some((urls, response)) = responses.next().await {
+            match response {
+                Ok(Response::Member { cluster, .. }) if cluster == identity.cluster => return None,
+                Ok(Response::Member { cluster, .. }) => other = Some((urls.join(","), cluster)),
+                Ok(Response::Empty { .. }) | Err(_) => {}
+            }
+        }
+        other
+    })?;
+    let Some((url, cluster)) = other else { return Ok(()) };
+    Err(StartError::Config(format!(
+        "data directory {} belongs to cluster {:x}, but --join names {url}, a member of cluster {:x}: to join that \
+         cluster, start with an empty data directory; to continue with this data, correct or omit --join",
+        config.data_dir.display(),
+        identity.cluster.0,
+        cluster.0
+    )))
+}
+
+fn request_of(identity: &Identity) -> Request {
+    Request { incarnation: identity.incarnation, node: identity.node, name: identity.name.clone() }
+}
