@@ -88,13 +88,24 @@ fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
             set(&mut cluster.nodes[new].flags, "--name", name);
             is_refused(&mut cluster, new, expected).await;
         }
+        set(&mut cluster.nodes[new].flags, "--name", "n3");
+        let nowhere = unused_url();
+        for (flag, expected) in [
+            ("--consensus=raft", "the cluster to join runs multi-paxos"),
+            ("--partitions=2", "omit both flags"),
+            (&format!("--initial-advertise-peer-urls={nowhere}"), &format!("the joining node at {nowhere}")),
+        ] {
+            cluster.nodes[new].flags.push(flag.to_owned());
+            is_refused(&mut cluster, new, expected).await;
+            cluster.nodes[new].flags.pop();
+        }
         let before = list(&cluster, 1).await;
         assert!(!before.settings.expect("settings").managed, "tokens and refusals change no placement");
         assert_eq!((before.nodes.len(), before.partitions.len(), before.settled), (3, 4, true));
 
         // The node is admitted, and stops before it has created its data directory.
-        set(&mut cluster.nodes[new].flags, "--name", "n3");
-        cluster.nodes[new].flags.push("--consensus=raft".to_owned());
+        let occupied = format!("--wal-dir={}", cluster.nodes[0].data_dir.display());
+        cluster.nodes[new].flags.push(occupied);
         is_refused(&mut cluster, new, "has set the replication factor to 3").await;
         logs(&cluster, 1, "has set the replication factor to 3").await;
         let admitted = list(&cluster, 1).await.nodes.pop().expect("nodes");
@@ -147,6 +158,33 @@ fn the_data_of_another_cluster_does_not_join() {
         cluster.kill(0);
         cluster.restart(new);
         cluster.wait_ready().await;
+    });
+}
+
+#[test]
+fn an_added_member_gets_no_replica_until_its_address_leads_to_it() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start_with(1, &["--partitions=2", "--replication-factor=1"]).await;
+        let (client, nowhere) = (cluster.client(0), unused_url());
+        let new = cluster.prepare_node(&["--initial-cluster", "", "--initial-cluster-state", ""]);
+        let added = client.add(&nowhere, false).await.expect("a member");
+        renew(&mut cluster, new, &added);
+        set(&mut cluster.nodes[new].flags, "--initial-advertise-peer-urls", &nowhere);
+        cluster.restart(new);
+        // The planner records that a node has started together with its first orders.
+        let has_started = |list: &ListNodesResponse| list.nodes.iter().all(|node| node.state() == State::Serving);
+        eventually("the node has started", || async {
+            has_started(&list(&cluster, 0).await).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        let started = list(&cluster, 0).await;
+        assert_eq!(started.nodes.iter().map(|node| node.replicas).collect::<Vec<_>>(), [2, 0]);
+
+        client.update(added.member.expect("a member").id, &peer_url(&cluster, new)).await.expect("an update");
+        cluster.wait_placement("the node has a replica", |list| list.nodes.iter().all(|node| node.replicas > 0)).await;
     });
 }
 

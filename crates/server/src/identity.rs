@@ -11,11 +11,12 @@ use std::sync::Arc;
 use kernel::{Protocol, Recovered};
 use member::clock::random;
 use member::config::{ClusterState, Config, INITIAL_CLUSTER_TOKEN, TlsMode};
+use member::peer::preflight::Description;
 use member::peer::{enrolment, join};
 use member::shared::certificates::Certificates;
 use member::shared::member_list::{Member, MemberList, founders};
 use member::shared::peer_url;
-use member::startup::{StartError, parse_partitioning};
+use member::startup::{StartError, has_grown, parse_partitioning};
 use placement::{Factor, Partitioning, Topology};
 use storage::disk::SyncMode;
 use storage::{DataDir, FirstMembers, Identity, KnownPeers, OsDisk};
@@ -58,14 +59,14 @@ pub fn first_peer_url(data_dir: &Path) -> Result<Option<String>, StartError> {
 }
 
 /// Determines which member this node is.
-pub(crate) fn identify(config: &Config, certificates: &Certificates) -> Result<MemberIdentity, StartError> {
+pub(crate) fn identify(config: &Arc<Config>, certificates: &Arc<Certificates>) -> Result<MemberIdentity, StartError> {
     if let Some(identity) = DataDir::identity_of(&config.data_dir)? {
         conflicts::refuse_other_cluster(config, certificates, &identity)?;
         return identify_from_data_dir(config, &identity);
     }
     if !config.join.is_empty() {
         let incarnation = DataDir::reserve_incarnation(&config.data_dir, random())?;
-        let joined = enrolment::enrol(config, certificates, incarnation).map_err(StartError::Config)?;
+        let joined = enrolment::enrol(config, certificates, incarnation, check_flags)?;
         return identify_from_cluster(config, incarnation, joined);
     }
     let incarnation = match config.initial_cluster_state {
@@ -100,9 +101,12 @@ fn identify_from_cluster(
     let partitioning = parse_partitioning(joined.partitioning.as_deref()).map_err(StartError::Config)?;
     let topology = joined.managed.map(|managed| managed.topology);
     // A refusal must come before the data directory is created.
-    if !topology.as_ref().is_some_and(has_grown) {
-        refuse_other_partitions(config, &partitioning)?;
-    }
+    let description = Description {
+        protocol: joined.protocol.into(),
+        partitioning: joined.partitioning,
+        has_grown: topology.as_ref().is_some_and(has_grown),
+    };
+    check_flags(config, &description).map_err(StartError::Config)?;
     Ok(MemberIdentity {
         unwritten: Some(FirstMembers { token: None, members: member_list.records() }),
         member_list: Arc::new(member_list),
@@ -113,9 +117,16 @@ fn identify_from_cluster(
     })
 }
 
-/// Whether the cluster has, or may by now have, other partitions than it was founded with.
-fn has_grown(topology: &Topology) -> bool {
-    topology.attempts > 0 || topology.growth.is_some()
+/// Rejects the flags of a new node that contradict its cluster.
+fn check_flags(config: &Config, cluster: &Description) -> Result<(), String> {
+    let protocol = u8::try_from(cluster.protocol).ok().and_then(Protocol::from_id);
+    if let Some((wanted, theirs)) = config.consensus.zip(protocol).filter(|(wanted, theirs)| wanted != theirs) {
+        return Err(format!("--consensus {wanted} was given, but the cluster to join runs {theirs}: omit the flag"));
+    }
+    if cluster.has_grown {
+        return Ok(());
+    }
+    refuse_other_partitions(config, &parse_partitioning(cluster.partitioning.as_deref())?)
 }
 
 /// Checks the partition flags. Once a cluster grows, they can describe any of its stages, even one that this member
@@ -126,7 +137,7 @@ pub(crate) fn compare_partitions(
     topology: &Topology,
 ) -> Result<(), StartError> {
     if !has_grown(topology) {
-        return refuse_other_partitions(config, founded);
+        return refuse_other_partitions(config, founded).map_err(StartError::Config);
     }
     if config.partitioning.is_some() {
         info!("--partitions and --partition-rule are ignored: the cluster has grown; see `sinew partition list`");
@@ -135,7 +146,7 @@ pub(crate) fn compare_partitions(
 }
 
 /// Rejects partition flags that contradict the cluster's partitioning.
-fn refuse_other_partitions(config: &Config, actual: &Partitioning) -> Result<(), StartError> {
+fn refuse_other_partitions(config: &Config, actual: &Partitioning) -> Result<(), String> {
     // `--partitions` alone does not specify rules, which a restored cluster may have from its snapshot.
     let names_count_only = |configured: &Partitioning| {
         configured.map.founding_count() == actual.map.founding_count() && configured.map.rules().count() == 0
@@ -146,13 +157,13 @@ fn refuse_other_partitions(config: &Config, actual: &Partitioning) -> Result<(),
         .filter(|configured| configured.map != actual.map && !names_count_only(configured))
     {
         None => Ok(()),
-        Some(configured) => Err(StartError::Config(format!(
+        Some(configured) => Err(format!(
             "--partitions and --partition-rule specify {}, but the cluster was created with {}: omit both flags; rules \
              that were added later are kept. If the cluster was just restored from a snapshot, restore it again with \
              these flags instead",
             configured.describe(),
             actual.describe()
-        ))),
+        )),
     }
 }
 

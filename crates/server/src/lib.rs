@@ -91,7 +91,7 @@ impl Server {
         let listen = |addresses, tls, who| listen(addresses, tls, config.socket_mode, who);
         // Bound first, so that a node with a busy port is not admitted to a cluster.
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
-        // Other joining nodes may try this port meanwhile. They must be refused at once, not wait for a response.
+        // Other starting nodes may try this port meanwhile. They must be refused at once, not wait for a response.
         drop(listen(&config.listen_peer, peer_tls, "peers")?);
         let listen_http = |addresses, who| sockets::listen_if_possible(addresses, client_tls, config.socket_mode, who);
         let mut http_listeners = listen_http(&config.listen_http, "health and metrics")?;

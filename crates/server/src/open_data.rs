@@ -29,14 +29,9 @@ pub(crate) fn open(
 ) -> Result<Opened, StartError> {
     let member_list = &member.member_list;
     let me = member_list.me();
-    let protocol = match (config.consensus, member.protocol) {
-        (Some(wanted), Some(theirs)) if wanted != theirs => {
-            let advice =
-                format!("--consensus {wanted} was given, but the cluster to join runs {theirs}: omit the flag");
-            return Err(StartError::Config(advice));
-        }
-        (Some(protocol), _) | (None, Some(protocol)) => protocol,
-        (None, None) => DataDir::protocol_of(&config.data_dir, GroupId::META)?.unwrap_or(Protocol::Raft),
+    let protocol = match member.protocol.or(config.consensus) {
+        Some(protocol) => protocol,
+        None => DataDir::protocol_of(&config.data_dir, GroupId::META)?.unwrap_or(Protocol::Raft),
     };
     let (held, first_topology) = first_replicas(config, member)?;
     let expected = Identity {

@@ -17,12 +17,13 @@ use tonic::{Code, Status};
 use crate::errors::Error;
 use crate::peer::context::Shared;
 use crate::peer::frame;
+use crate::peer::preflight::{self, DESCRIBE};
 use crate::peer::socket::{self, read_frame};
 use crate::shared::certificates::Certificates;
 
 /// The prefix of every request: "SINEWC" and the format version.
 const MAGIC: &[u8; 7] = b"SINEWC\x01";
-/// The call with which a node requests admission. It is the only one that needs no cluster ID.
+/// The call with which a node requests admission. It needs no cluster ID.
 pub const ADMIT: &str = "/sinew.v1.Members/Admit";
 /// The maximum number of received requests that wait to be served: a few from each member.
 pub const QUESTIONS_MAX: usize = 4 * placement::admin::NODES_MAX;
@@ -166,10 +167,12 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
             Ok(question) => question,
             Err(error) => return error.to_string(),
         };
-        let answer = if question.cluster == shared.member_list.cluster() || question.method == ADMIT {
-            answer(&shared.questions, question, has_certificate).await
-        } else {
-            Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
+        let answer = match question.method.as_str() {
+            DESCRIBE => Ok(preflight::describe(shared)),
+            method if method != ADMIT && question.cluster != shared.member_list.cluster() => {
+                Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
+            }
+            _ => answer(&shared.questions, question, has_certificate).await,
         };
         let mut out = Vec::new();
         frame::put(&mut out, |out| encode_answer(&answer, out));

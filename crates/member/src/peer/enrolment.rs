@@ -1,14 +1,17 @@
 //! The joining node's side of `--join`: it requests admission from any member, and then fetches its identity from that
 //! member with an ordinary join request. See docs/formats/join.md; `request::enrolment` is the member's side.
+//! Meanwhile the node responds to surveys, with which the member verifies the advertised address.
 //!
 //! Invariant: every request carries the incarnation that the node has stored, and the cluster admits an incarnation
 //! only once. So each step can be repeated after a timeout or a crash, and a single member's response is enough.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::sinew::v1::{AdmitRequest, AdmitResponse};
 use base::{ClusterId, ClusterVersion, NodeId};
+use bytes::Bytes;
 use prost::Message as _;
 use tonic::Code;
 use tracing::warn;
@@ -16,12 +19,18 @@ use tracing::warn;
 use crate::config::Config;
 use crate::peer::call::{self, ADMIT, Question};
 use crate::peer::join::{self, JoinAnswer, JoinRequest, Joined};
+use crate::peer::preflight::{DESCRIBE, Description};
+use crate::peer::survey::{self, Response};
 use crate::shared::certificates::Certificates;
+use crate::startup::{StartError, block_on};
 
 /// How long a cluster that is unreachable or has no leader is retried.
 const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a member may take to decide. Without a leader, it responds after its request timeout.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the cluster may fail to connect to this node, whose name or route may be new. With
+/// `--initial-cluster-state auto`, name servers may take the whole [`ENROLMENT_TIMEOUT`] to learn of a new pod.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Why an attempt failed.
@@ -29,15 +38,41 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 enum Failure {
     /// Another attempt may succeed.
     Transient(String),
+    /// The member cannot connect to the advertised address.
+    Unreachable(String),
     /// The operator must act first.
     Final(String),
 }
+
+/// Checks the flags of this node against the cluster, before it requests admission.
+pub type Check = fn(&Config, &Description) -> Result<(), String>;
 
 /// Joins the cluster at the addresses of `--join`.
 ///
 /// # Errors
 /// A message for the operator that says how to proceed.
-pub fn enrol(config: &Config, certificates: &Certificates, incarnation: u64) -> Result<Joined, String> {
+pub fn enrol(
+    config: &Arc<Config>,
+    certificates: &Arc<Certificates>,
+    incarnation: u64,
+    check: Check,
+) -> Result<Joined, StartError> {
+    block_on(async {
+        let mut responders = survey::spawn_responders(config, certificates, Response::Empty { incarnation, plan: 0 })?;
+        let (config, certificates) = (Arc::clone(config), Arc::clone(certificates));
+        let joined = tokio::task::spawn_blocking(move || request_admission(&config, &certificates, incarnation, check));
+        let joined = joined.await.map_err(|error| StartError::Thread("join", error.into()))?;
+        responders.shutdown().await;
+        joined.map_err(StartError::Config)
+    })?
+}
+
+fn request_admission(
+    config: &Config,
+    certificates: &Certificates,
+    incarnation: u64,
+    check: Check,
+) -> Result<Joined, String> {
     let request = AdmitRequest {
         incarnation,
         name: config.name.clone(),
@@ -53,17 +88,25 @@ pub fn enrol(config: &Config, certificates: &Certificates, incarnation: u64) -> 
         return Err(String::from("--join names only this node itself: use the peer address of a running member"));
     }
     let deadline = Instant::now() + ENROLMENT_TIMEOUT;
-    let mut failures = BTreeMap::new();
+    let address_timeout = if config.initial_cluster_state.is_auto() { ENROLMENT_TIMEOUT } else { ADDRESS_TIMEOUT };
+    let (mut failures, mut unreachable_since) = (BTreeMap::new(), None);
     while Instant::now() < deadline {
         for url in &urls {
-            match attempt(certificates, url, &request) {
+            let checked = describe(certificates, url)
+                .and_then(|cluster| cluster.map_or(Ok(()), |cluster| check(config, &cluster)).map_err(Failure::Final));
+            let (reason, is_final) = match checked.and_then(|()| attempt(certificates, url, &request)) {
                 Ok(joined) => return Ok(joined),
-                Err(Failure::Final(reason)) => return Err(format!("cannot join the cluster at {url}: {reason}")),
-                Err(Failure::Transient(reason)) => {
-                    if failures.insert(url, reason.clone()).as_ref() != Some(&reason) {
-                        warn!(%url, %reason, "cannot join the cluster yet; retrying");
-                    }
+                Err(Failure::Transient(reason)) => (reason, false),
+                Err(Failure::Unreachable(reason)) => {
+                    (reason, unreachable_since.get_or_insert_with(Instant::now).elapsed() >= address_timeout)
                 }
+                Err(Failure::Final(reason)) => (reason, true),
+            };
+            if is_final {
+                return Err(format!("cannot join the cluster at {url}: {reason}"));
+            }
+            if failures.insert(url, reason.clone()).as_ref() != Some(&reason) {
+                warn!(%url, %reason, "cannot join the cluster yet; retrying");
             }
         }
         std::thread::sleep(RETRY_BACKOFF);
@@ -74,6 +117,17 @@ pub fn enrol(config: &Config, certificates: &Certificates, incarnation: u64) -> 
          member, not its client port, and start this node again",
         failures.join("; ")
     ))
+}
+
+/// The description of the cluster; `None` from a member of an older release, which rejects the missing cluster ID.
+fn describe(certificates: &Certificates, url: &str) -> Result<Option<Description>, Failure> {
+    let question = Question { cluster: ClusterId(0), method: DESCRIBE.to_owned(), message: Bytes::new() };
+    let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| question.encode(out));
+    match call::decode_answer(body.map_err(Failure::Transient)?).map_err(malformed)? {
+        Ok(message) => Description::decode(message).map(Some).map_err(malformed),
+        Err(status) if status.code() == Code::FailedPrecondition => Ok(None),
+        Err(status) => Err(Failure::Transient(status.message().to_owned())),
+    }
 }
 
 fn attempt(certificates: &Certificates, url: &str, request: &AdmitRequest) -> Result<Joined, Failure> {
@@ -99,10 +153,9 @@ fn question(request: &AdmitRequest) -> Question {
 }
 
 /// Decodes the response to a request for admission.
-fn decision(body: bytes::Bytes) -> Result<AdmitResponse, Failure> {
-    let malformed = |error: &dyn std::fmt::Display| Failure::Transient(format!("{}: {error}", join::NOT_A_PEER));
-    match call::decode_answer(body).map_err(|error| malformed(&error))? {
-        Ok(message) => match AdmitResponse::decode(message).map_err(|error| malformed(&error))? {
+fn decision(body: Bytes) -> Result<AdmitResponse, Failure> {
+    match call::decode_answer(body).map_err(malformed)? {
+        Ok(message) => match AdmitResponse::decode(message).map_err(malformed)? {
             AdmitResponse { member_id: 0, refusal, .. } => Err(Failure::Final(refusal)),
             admitted => Ok(admitted),
         },
@@ -110,14 +163,17 @@ fn decision(body: bytes::Bytes) -> Result<AdmitResponse, Failure> {
         Err(status) if status.code() == Code::FailedPrecondition => Err(Failure::Final(String::from(
             "that member runs a release without --join: upgrade all members first, or use `sinew member add`",
         ))),
+        Err(status) if status.code() == Code::NotFound => Err(Failure::Unreachable(status.message().to_owned())),
         Err(status) => Err(Failure::Transient(status.message().to_owned())),
     }
 }
 
+fn malformed(error: impl std::fmt::Display) -> Failure {
+    Failure::Transient(format!("{}: {error}", join::NOT_A_PEER))
+}
+
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     #[test]
@@ -145,6 +201,7 @@ mod tests {
         let failure = |body: &'static [u8]| decision(Bytes::from_static(body)).expect_err("not admitted");
         assert_eq!(failure(b"\x01\x04\x12\x02no"), Failure::Final("no".into()));
         assert_eq!(failure(b"\x03\x0e\x09no leader"), Failure::Transient("no leader".into()));
+        assert_eq!(failure(b"\x03\x05\x02no"), Failure::Unreachable("no".into()));
         let older = failure(b"\x03\x09\x1fetcdserver: cluster ID mismatch");
         assert!(matches!(&older, Failure::Final(reason) if reason.contains("upgrade all members")), "{older:?}");
         assert!(matches!(failure(b"HTTP/1.1"), Failure::Transient(_)));

@@ -15,6 +15,7 @@ pub(crate) mod introduction;
 pub mod join;
 pub(crate) mod link_meter;
 mod outgoing;
+pub mod preflight;
 pub mod remote;
 mod renewal;
 pub mod socket;

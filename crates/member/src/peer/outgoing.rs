@@ -35,8 +35,10 @@ pub(crate) struct Outgoing {
     /// The number of the connection that sends from the queue; 0 if there is none.
     sender: Cell<u64>,
     senders: Cell<u64>,
-    /// The last attempt to connect failed.
-    is_unreachable: Cell<bool>,
+    /// When the last attempt to connect ended, if it failed.
+    failed_at: Cell<Option<Instant>>,
+    /// The peer has accepted a connection from this process.
+    was_reached: Cell<bool>,
     /// The sending connection has something to send, or another one has taken over.
     ready: Notify,
     /// A connection that the peer made may be needed now.
@@ -58,7 +60,8 @@ impl Outgoing {
             queue: RefCell::default(),
             sender: Cell::default(),
             senders: Cell::default(),
-            is_unreachable: Cell::default(),
+            failed_at: Cell::default(),
+            was_reached: Cell::default(),
             ready: Notify::new(),
             needed: Notify::new(),
         }
@@ -95,13 +98,20 @@ impl Outgoing {
 
     /// The peer cannot be reached at its known address.
     pub(crate) fn mark_unreachable(&self) {
-        self.is_unreachable.set(true);
+        self.failed_at.set(Some(Instant::now()));
         self.needed.notify_waiters();
+    }
+
+    /// Whether the known address leads to the peer, which has been running since `since`. An earlier failure may only
+    /// show that it was restarting.
+    pub(crate) fn is_at_its_address(&self, since: Instant) -> bool {
+        self.was_reached.get() && self.failed_at.get().is_none_or(|failed_at| failed_at < since)
     }
 
     /// This node has connected to the peer. The new connection takes over, also from one that the peer made.
     pub(crate) fn reached(&self) -> SendPermit<'_> {
-        self.is_unreachable.set(false);
+        self.failed_at.set(None);
+        self.was_reached.set(true);
         self.take()
     }
 
@@ -109,7 +119,7 @@ impl Outgoing {
     pub(crate) async fn needed(&self) -> SendPermit<'_> {
         loop {
             let woken = self.needed.notified();
-            if self.is_unreachable.get() && self.sender.get() == 0 && !self.gone.get() {
+            if self.failed_at.get().is_some() && self.sender.get() == 0 && !self.gone.get() {
                 return self.take();
             }
             woken.await;
@@ -213,5 +223,16 @@ mod tests {
         assert_eq!(drain_events(), [true, true], "a connection that was replaced is not lost");
         drop(own);
         assert_eq!(drain_events(), [false]);
+    }
+
+    #[test]
+    fn an_address_counts_from_its_first_use_until_it_fails_while_the_peer_runs() {
+        let (outgoing, started) = (Outgoing::new(NodeId(2), Rc::default()), Instant::now());
+        assert!(!outgoing.is_at_its_address(started));
+        drop(outgoing.reached());
+        assert!(outgoing.is_at_its_address(started));
+        outgoing.mark_unreachable();
+        assert!(!outgoing.is_at_its_address(started));
+        assert!(outgoing.is_at_its_address(Instant::now() + Duration::from_secs(1)), "it has restarted");
     }
 }

@@ -1,5 +1,6 @@
 //! The survey: a node with `--initial-cluster-state auto` requests the state of the other nodes before it starts.
-//! `start::bootstrap` draws the conclusions. See docs/formats/join.md.
+//! `server::bootstrap` draws the conclusions. The incarnation in a response also shows which data directory is behind
+//! an address. See docs/formats/join.md.
 //!
 //! Invariant: a survey changes nothing, and only a node without data responds that it is empty.
 
@@ -16,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
+use crate::config::Config;
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::join::NOT_A_PEER;
@@ -23,6 +25,7 @@ use crate::peer::socket::{self, PEERS, read_one_frame};
 use crate::shared::certificates::Certificates;
 use crate::shared::listening::Acceptor;
 use crate::shared::port::Port;
+use crate::startup::{StartError, sockets};
 
 /// Every request begins with this: "SINEWS" and the version of the format.
 const MAGIC: &[u8; 7] = b"SINEWS\x01";
@@ -45,7 +48,7 @@ pub struct Request {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Response {
-    /// It has no data. `plan` is a hash of the flags with which it would create a cluster.
+    /// It has no data. `plan` is a hash of the flags with which it would create a cluster; 0 if it is joining one.
     Empty { incarnation: u64, plan: u64 },
     /// It is a member of a cluster.
     Member { incarnation: u64, cluster: ClusterId, sender: Standing },
@@ -159,8 +162,27 @@ pub(crate) async fn respond_as_member(shared: &Shared, mut stream: Socket, body:
     sent.err().unwrap_or_else(|| String::from("responded to a survey"))
 }
 
-/// Serves the peer port of a node that has not started. Connections for anything but a survey are closed.
-pub async fn respond_while_waiting(listener: Acceptor, port: Arc<Port>, response: Response) -> Infallible {
+/// Checks that these URLs lead to the node with this incarnation.
+pub async fn verify_address(certificates: &Certificates, urls: &[String], incarnation: u64) -> Result<(), String> {
+    let request = Request { incarnation, node: NodeId(0), name: String::new() };
+    let (Response::Empty { incarnation: found, .. } | Response::Member { incarnation: found, .. }) =
+        query(certificates, urls, &request).await?;
+    if found == incarnation { Ok(()) } else { Err(String::from("another node responds there")) }
+}
+
+/// Serves the peer ports of a node that has not started, until the returned tasks are shut down.
+pub fn spawn_responders(
+    config: &Config,
+    certificates: &Certificates,
+    response: Response,
+) -> Result<JoinSet<Infallible>, StartError> {
+    let listeners = sockets::listen(&config.listen_peer, certificates.peer.as_ref(), config.socket_mode, "peers")?;
+    let listeners = sockets::to_async(listeners)?.into_iter();
+    Ok(listeners.map(|(listener, port)| respond_while_waiting(listener, port, response)).collect())
+}
+
+/// Connections for anything but a survey are closed.
+async fn respond_while_waiting(listener: Acceptor, port: Arc<Port>, response: Response) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
         let (stream, address) = match listener.accept().await {

@@ -406,7 +406,7 @@ async fn receive_messages(
 ) -> Ended {
     let mut decoder = Decoder::default();
     let mut version = shared.member_list.version();
-    let mut frame_deadline = None;
+    let (mut frame_deadline, connected_at) = (None, tokio::time::Instant::now());
     let link = shared.metrics.traffic.with(id);
     loop {
         if version != shared.member_list.version() {
@@ -434,13 +434,18 @@ async fn receive_messages(
                     }
                 }
                 Ok(_) if decoder.is_incomplete() => return String::from("incomplete list of starts").into(),
-                Ok(message) => {
+                Ok(mut message) => {
                     frame_deadline = None;
                     if !support_window::may_receive(shared, (id, name), decoder.has_starts(), &message) {
                         continue;
                     }
                     if let Some(can_send) = can_send.filter(|_| matches!(message, PeerMessage::Understands(_))) {
                         can_send.notify_one();
+                    }
+                    if let PeerMessage::Report(report) = &mut message {
+                        // A node that accepts no connection serves no remote call, so it must get no replica.
+                        let peers = shared.peers.borrow();
+                        report.is_healthy &= peers.get(&id).is_some_and(|peer| peer.is_at_its_address(connected_at));
                     }
                     shared.inbox.push(Event::Peer(id, message));
                 }

@@ -18,6 +18,8 @@ use crate::access::join_token;
 use crate::clock::{random, unix_ms};
 use crate::config::Config;
 use crate::errors::Error;
+use crate::peer::survey;
+use crate::shared::certificates::Certificates;
 use crate::shared::member_list::MemberList;
 use crate::shared::peer_url;
 use crate::state::MemberState;
@@ -26,11 +28,15 @@ use crate::state::MemberState;
 const NAME_BYTES_MAX: usize = 255;
 /// The most peer URLs of a joining node.
 const PEER_URLS_MAX: usize = 16;
+/// A joining node of an older release does not listen at its peer URLs before it is admitted.
+const LISTENS_WHILE_JOINING: ClusterVersion = ClusterVersion(4);
 
 /// Why a node is not admitted.
 enum NotAdmitted {
     /// The operator must act first.
     Refused(String),
+    /// Its peer URLs do not lead to it, which may change if they are new.
+    Unreachable(String),
     /// The node may repeat its request.
     Failed(Error),
 }
@@ -46,6 +52,7 @@ pub struct Enrolment {
     editor: Arc<TopologyEditor>,
     writer: Arc<Writer>,
     member_list: Arc<MemberList>,
+    certificates: Arc<Certificates>,
     /// Whether a peer's certificate was verified against `--peer-trusted-ca-file`, not against the system's CAs.
     verifies_peers: bool,
     /// The hash of the token that all nodes share with `--initial-cluster-state auto`. It does not expire.
@@ -64,6 +71,7 @@ impl Enrolment {
             editor: Arc::clone(editor),
             writer: Arc::clone(writer),
             member_list: Arc::clone(&state.member_list),
+            certificates: Arc::clone(&state.certificates),
             verifies_peers: config.peer_tls.as_ref().is_some_and(|settings| settings.trusted.is_some()),
             shared_token: shared_token.map(join_token::hash),
         }
@@ -77,6 +85,7 @@ impl Enrolment {
                 warn!(reason = %refusal, "join request refused");
                 Ok(AdmitResponse { refusal, ..AdmitResponse::default() })
             }
+            Err(NotAdmitted::Unreachable(reason)) => Err(Error::not_found(reason)),
             Err(NotAdmitted::Failed(error)) => Err(Error::unavailable(error.to_string())),
         }
     }
@@ -89,11 +98,16 @@ impl Enrolment {
             .map_err(NotAdmitted::Refused)?;
         let topology = self.editor.current();
         if let Some(id) = admin::node_of(&topology, request.incarnation) {
-            return self.readmit(&topology, id, peer_urls).await;
+            return self.readmit(&topology, id, request, peer_urls).await;
         }
         authenticate(&topology, self.shared_token, &request.token, is_verified).map_err(NotAdmitted::Refused)?;
         let id = self.member_list.new_id(&peer_urls, random());
         let record = MemberRecord { id, name: request.name.clone(), peer_urls, promotes: true, removed: false };
+        if let Err(unreachable) = self.verify_address(request, &record.peer_urls).await {
+            // The address of another member is the more useful explanation.
+            self.refuse_duplicate(&record).map_err(NotAdmitted::Refused)?;
+            return Err(unreachable);
+        }
         let decide = |cluster: &Cluster| self.decide(cluster, request, &record);
         let (before, admitted) = self.editor.change(&Context::MEMBER, Reports::new(), decide).await?;
         info!(name = %record.name, id = %format_args!("{:x}", id.0), urls = ?record.peer_urls, "node admitted");
@@ -122,18 +136,40 @@ impl Enrolment {
 
     /// Responds to a node that was admitted, but stopped before it had created its data directory. Its token may have
     /// expired since, and it may have chosen another port.
-    async fn readmit(&self, topology: &Topology, id: NodeId, urls: Vec<String>) -> Result<AdmitResponse, NotAdmitted> {
+    async fn readmit(
+        &self,
+        topology: &Topology,
+        id: NodeId,
+        request: &AdmitRequest,
+        urls: Vec<String>,
+    ) -> Result<AdmitResponse, NotAdmitted> {
         if topology.nodes.get(&id).is_some_and(|node| node.has_started) {
             return Err(NotAdmitted::Refused(format!(
                 "this data directory is an incomplete copy of that of member {:x}: start with an empty directory",
                 id.0
             )));
         }
+        self.verify_address(request, &urls).await?;
         if self.member_list.member(id).is_some_and(|member| member.peer_urls != urls) {
             let change = MemberChange { founders: self.member_list.records(), step: MemberStep::Update(id, urls) };
             self.writer.write(&Context::MEMBER, &Command::Member(change)).await?;
         }
         Ok(AdmitResponse { member_id: id.0, ..AdmitResponse::default() })
+    }
+
+    /// Connects to the node as every member will. It could otherwise hold replicas that serve no remote call.
+    async fn verify_address(&self, request: &AdmitRequest, urls: &[String]) -> Result<(), NotAdmitted> {
+        if ClusterVersion(request.cluster_version) < LISTENS_WHILE_JOINING {
+            return Ok(());
+        }
+        survey::verify_address(&self.certificates, urls, request.incarnation).await.map_err(|reason| {
+            NotAdmitted::Unreachable(format!(
+                "member {} cannot connect to the joining node at {} ({reason}): check --initial-advertise-peer-urls, \
+                 --listen-peer-urls, the peer certificates and the firewall",
+                self.member_list.me().name,
+                urls.join(",")
+            ))
+        })
     }
 
     fn refuse_duplicate(&self, new: &MemberRecord) -> Result<(), String> {

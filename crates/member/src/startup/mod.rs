@@ -5,7 +5,7 @@ pub mod sockets;
 
 use base::{NodeId, ReplicaId};
 use kernel::{Member, Membership};
-use placement::{BadPartitioning, Partitioning};
+use placement::{BadPartitioning, Partitioning, Topology};
 
 use crate::shared::member_list::MemberList;
 
@@ -40,6 +40,11 @@ pub fn block_on<T>(requests: impl Future<Output = T>) -> Result<T, StartError> {
 pub fn parse_partitioning(agreement: Option<&str>) -> Result<Partitioning, String> {
     agreement
         .map_or(Ok(Partitioning::default()), |text| text.parse().map_err(|error: BadPartitioning| error.to_string()))
+}
+
+/// Whether the cluster has, or may by now have, other partitions than it was founded with.
+pub fn has_grown(topology: &Topology) -> bool {
+    topology.attempts > 0 || topology.growth.is_some()
 }
 
 /// The membership of a new group in which all these members vote.

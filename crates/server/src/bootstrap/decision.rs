@@ -71,6 +71,7 @@ impl<'a> Plan<'a> {
         for (other, response) in responses {
             match response {
                 Err(reason) => return Err(format!("{other} does not respond ({reason})")),
+                Ok(Response::Empty { plan: 0, .. }) => return Err(format!("{other} is joining a cluster")),
                 Ok(Response::Empty { plan, .. }) if *plan != self.hash => {
                     return Err(format!(
                         "{other} has another --initial-cluster, --initial-cluster-token or --replication-factor"

@@ -18,9 +18,8 @@ use member::clock::random;
 use member::config::{ClusterState, Config, InitialMember};
 use member::peer::survey::{self, Request, Response, Standing};
 use member::shared::certificates::Certificates;
-use member::startup::{StartError, block_on, sockets};
+use member::startup::{StartError, block_on};
 use storage::{DataDir, Identity};
-use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use decision::{Decision, Plan, Responses};
@@ -78,11 +77,7 @@ async fn wait_for_decision(
     let plan = Plan::new(&config.initial_cluster, &config.initial_cluster_token, config.replication_factor);
     let plan = plan.map_err(StartError::Config)?;
     let own = Response::Empty { incarnation, plan: plan.hash() };
-    let listeners = sockets::listen(&config.listen_peer, certificates.peer.as_ref(), config.socket_mode, "peers")?;
-    let mut responders = JoinSet::new();
-    for (listener, port) in sockets::to_async(listeners)? {
-        responders.spawn(survey::respond_while_waiting(listener, port, own));
-    }
+    let mut responders = survey::spawn_responders(config, certificates, own)?;
     let request = Request { incarnation, node: NodeId(0), name: config.name.clone() };
     let mut logged = String::new();
     let token = loop {
