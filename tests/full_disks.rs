@@ -10,6 +10,7 @@ use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use crate::client::{prefix_request, revision};
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::disk::SmallDisk;
+use crate::joining::listed;
 use crate::{eventually, http, run};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -141,6 +142,46 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
         takes_large_writes_again(&cluster).await;
         assert_serves_reads(&mut cluster, "two", acknowledged).await;
         drop(ballast);
+    });
+}
+
+#[test]
+fn a_node_with_a_full_disk_gives_up_its_replicas_and_its_alarm_leaves_with_it() {
+    if is_reference() {
+        return; // It has one partition.
+    }
+    run(async {
+        let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
+        let Some(disk) = SmallDisk::mount(&cluster.nodes[1].data_dir) else {
+            return crate::skip("mounting a tmpfs is not permitted here, so no disk can be filled");
+        };
+        (0..2).for_each(|at| cluster.restart(at));
+        cluster.wait_ready().await;
+        // This leaves half of the space at which the alarm is raised.
+        let ballast = fs::OpenOptions::new().write(true).open(disk.fill()).expect("the ballast");
+        ballast.set_len(ballast.metadata().expect("a size").len() - (32 << 20)).expect("less ballast");
+        cluster.wait_placement("n1 has no replica", |list| list.settled && listed(list, 1).replicas == 0).await;
+        eventually("status reports a full node in an available cluster", || async {
+            let status = cluster.command(0, &["status"]).await;
+            let parts = ["n1 has a disk that is nearly full", "waiting: node n1 has too little disk space"];
+            let is_expected = status.code == Some(0) && parts.iter().all(|part| status.out.contains(part));
+            if is_expected { Ok(()) } else { Err(status.out) }
+        })
+        .await;
+        for (at, expected) in [(0, 200), (1, 503)] {
+            eventually("the health of a node", || async {
+                let (code, body) = http::get(cluster.nodes[at].client_port, "/health").expect("a response");
+                if code == expected { Ok(()) } else { Err(body) }
+            })
+            .await;
+        }
+
+        cluster.succeeds(0, &["node", "remove", "n1"]).await;
+        eventually("the alarm is cleared", || async {
+            let errors = cluster.client(0).status().await.map_err(|status| status.to_string())?.errors;
+            if errors.is_empty() { Ok(()) } else { Err(errors.join(", ")) }
+        })
+        .await;
     });
 }
 

@@ -105,6 +105,7 @@ fn identify_from_cluster(
         protocol: joined.protocol.into(),
         partitioning: joined.partitioning,
         has_grown: topology.as_ref().is_some_and(has_grown),
+        single_partition_bytes: None,
     };
     check_flags(config, &description).map_err(StartError::Config)?;
     Ok(MemberIdentity {
@@ -123,6 +124,7 @@ fn check_flags(config: &Config, cluster: &Description) -> Result<(), String> {
     if let Some((wanted, theirs)) = config.consensus.zip(protocol).filter(|(wanted, theirs)| wanted != theirs) {
         return Err(format!("--consensus {wanted} was given, but the cluster to join runs {theirs}: omit the flag"));
     }
+    cluster.check_disk(&config.data_dir)?;
     if cluster.has_grown {
         return Ok(());
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Consistency;
+use base::{Consistency, NodeId};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
@@ -59,6 +59,7 @@ impl Check {
 
 /// Runs health checks.
 pub(crate) struct Health {
+    me: NodeId,
     node: Arc<NodeClient>,
     reader: Arc<Reader>,
     stores: Arc<Stores>,
@@ -72,6 +73,7 @@ pub(crate) struct Health {
 impl Health {
     pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
+            me: state.member_list.me().id,
             node: Arc::clone(&path.node),
             reader: Arc::clone(&path.reader),
             stores: Arc::clone(&state.stores),
@@ -137,7 +139,7 @@ impl Health {
                 }
             }
         }
-        if !failed && checks == READYZ && self.quota.is_alarmed_in(&self.topology.get(), &self.stores.held()) {
+        if !failed && checks == READYZ && self.has_full_partition() {
             // Stay ready: load balancers must keep sending reads here.
             lines.push_str("[+]reads only: alarm NOSPACE is active, and writes that need space are refused\n");
         }
@@ -157,6 +159,7 @@ impl Health {
         let excluded = |name: &str| query.all("exclude").any(|excluded| excluded == name);
         for alarm in self.quota.alarms() {
             let name = match alarm.kind {
+                AlarmKind::NoSpace if alarm.member != self.me && !self.has_full_partition() => continue,
                 AlarmKind::NoSpace => "NOSPACE",
                 AlarmKind::Corrupt => "CORRUPT",
             };
@@ -170,6 +173,11 @@ impl Health {
         }
         let check = if serializable { Check::SerializableRead } else { Check::LinearizableRead };
         health_response(self.run(check).await.map_err(|reason| format!("RANGE ERROR:{reason}")))
+    }
+
+    /// Whether a partition that this member holds refuses writes for lack of space.
+    fn has_full_partition(&self) -> bool {
+        self.quota.is_alarmed_in(&self.topology.get(), &self.stores.held())
     }
 
     async fn run(&self, check: Check) -> Result<(), String> {

@@ -90,7 +90,13 @@ impl<'a> Assessment<'a> {
 
     /// Whether writes that need space are refused.
     pub fn refuses_writes(&self) -> bool {
-        self.alarms().iter().any(|alarm| matches!(alarm, Alarm::NoSpace(_)))
+        let partitions = self.managed().map(|placement| placement.partitions.as_slice()).unwrap_or_default();
+        // Number 0 is the only partition, which every member holds.
+        let holds_data = |id: &u64| {
+            partitions.is_empty()
+                || partitions.iter().any(|it| it.number == 0 || it.voters.contains(id) || it.learners.contains(id))
+        };
+        self.alarms().iter().any(|alarm| matches!(alarm, Alarm::NoSpace(id) if holds_data(id)))
     }
 
     /// The voters of group 0.

@@ -571,6 +571,17 @@ Trouble         none
     }
 
     #[test]
+    fn a_full_node_stops_writes_only_if_it_has_a_replica() {
+        for (full, expected) in [(3, "FOR READS ONLY"), (7, "yes")] {
+            let mut report = managed(0, &[&[1, 2, 3]]);
+            let alarm = format!("memberID:{full} alarm:NOSPACE ");
+            report.members[0].status.as_mut().expect("it responds").errors.push(alarm);
+            assert!(report.availability().starts_with(expected), "{}", report.availability());
+            assert!(report.problems()[0].contains("nearly full"));
+        }
+    }
+
+    #[test]
     fn report_of_an_unavailable_cluster() {
         let report = report(vec![member(1, Some(9), false), member(2, None, false), member(3, None, false)], false);
         assert!(report.text().contains("Available       NO, 1 of 3 voters answer; etcdserver: no leader\n"));

@@ -20,6 +20,7 @@ use tracing::{debug, info, warn};
 use crate::host::maintenance::Maintenance;
 use crate::request::{Context, RequestPath, Writer};
 use crate::shared::disk_space::{DiskSpace, SpaceLevel};
+use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
@@ -89,6 +90,7 @@ fn step_of_quota(taken: u64, quota: u64, is_raised: bool, warned: bool) -> Alarm
 /// The task that maintains this member's `NOSPACE` alarm.
 pub(super) struct QuotaAlarm {
     me: NodeId,
+    member_list: Arc<MemberList>,
     writer: Arc<Writer>,
     quota: Arc<StorageQuota>,
     disk: Arc<DiskSpace>,
@@ -100,6 +102,7 @@ impl QuotaAlarm {
     pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
         Self {
             me: state.member_list.me().id,
+            member_list: Arc::clone(&state.member_list),
             writer: Arc::clone(&path.writer),
             quota: Arc::clone(&state.quota),
             disk: Arc::clone(&state.disk),
@@ -144,6 +147,19 @@ impl QuotaAlarm {
                 }
             }
             maybe_reclaim_space(maintenance, is_raised, &mut state);
+            self.clear_for_removed_members().await;
+        }
+    }
+
+    /// Each member clears its own alarm, so the leader must do it for one that has left.
+    async fn clear_for_removed_members(&self) {
+        if !self.quota.is_out_of_space() || self.node_status.look(|status| status.leader != Some(self.me)) {
+            return;
+        }
+        for alarm in self.quota.alarms() {
+            if alarm.kind == AlarmKind::NoSpace && self.member_list.was_removed(alarm.member) {
+                self.change(alarm, false, SpaceLevel::Ample).await;
+            }
         }
     }
 

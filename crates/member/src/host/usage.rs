@@ -115,6 +115,8 @@ impl UsageMeter {
         let quota_bytes = self.quota.quota_bytes.unwrap_or(0);
         // The disk thread logs a failure of the same call.
         let free_bytes = FreeSpace::at(self.stores.engine().root()).ok().flatten().map(usable_bytes);
+        // The alarm outlasts its threshold, and may be due to the disk of the log.
+        let free_bytes = if self.quota.is_disk_full() { Some(0) } else { free_bytes };
         let usage = Usage { quota_bytes, used_bytes: self.quota.sizes.taken(), free_bytes, replica_bytes };
         if usage != self.reported {
             self.reported = usage.clone();

@@ -168,6 +168,11 @@ impl StorageQuota {
         self.no_space.load(Ordering::Relaxed)
     }
 
+    /// Whether one of this member's disks is full enough for the alarm.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.disk.room() != SpaceLevel::Ample
+    }
+
     /// Whether a `NOSPACE` alarm concerns one of these groups. Once the partitions have rows, that is a partition of
     /// which the member of the alarm has a replica, and never group 0.
     pub fn is_alarmed_in(&self, topology: &Topology, groups: &[GroupId]) -> bool {

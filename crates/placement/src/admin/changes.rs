@@ -228,8 +228,14 @@ impl Cluster {
 
     /// Refuses `next` if it leaves a replica without a place that has one now.
     fn check_quotas(&self, next: &Topology, observed: &Observed) -> Result<(), Refusal> {
-        let before = self.predict(&self.topology, observed).over_quota;
-        match self.predict(next, observed).over_quota.into_iter().find(|partition| !before.contains(partition)) {
+        let before = self.predict(&self.topology, observed).shortages.partitions;
+        match self
+            .predict(next, observed)
+            .shortages
+            .partitions
+            .into_iter()
+            .find(|partition| !before.contains(partition))
+        {
             Some(partition) => Err(Refusal::QuotaExceeded { partition, bytes: observed.bytes(partition) }),
             None => Ok(()),
         }

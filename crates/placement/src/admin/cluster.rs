@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Index, NodeId};
 
-use crate::layout::{Observed, retarget, voters_of};
+use crate::layout::{Observed, Shortages, retarget, voters_of};
 use crate::report::Report;
 use crate::topology::{Intent, NodeRecord, Replica, Role, Row, Topology};
 
@@ -25,8 +25,7 @@ pub struct Cluster {
 pub(super) struct Prediction {
     /// The topology with the targets that the planner will choose.
     pub(super) topology: Topology,
-    /// The partitions that lack a replica because it fits into no node's quota.
-    pub(super) over_quota: Vec<GroupId>,
+    pub(super) shortages: Shortages,
 }
 
 impl Cluster {
@@ -75,7 +74,7 @@ impl Cluster {
 
     pub(super) fn predict(&self, topology: &Topology, observed: &Observed) -> Prediction {
         let mut topology = self.completed(topology, observed);
-        let over_quota = retarget(&mut topology, observed);
-        Prediction { topology, over_quota }
+        let shortages = retarget(&mut topology, observed);
+        Prediction { topology, shortages }
     }
 }

@@ -69,6 +69,8 @@ pub enum Waiting {
     NotStarted(NodeId),
     /// No node can take a replica of this partition.
     NoCapacity(GroupId),
+    /// A node has too little disk space for its share of the replicas.
+    NoDiskSpace(NodeId),
     /// The next split of a growth cannot start.
     Split(Obstacle),
 }
@@ -133,7 +135,7 @@ impl Cluster {
             return None;
         }
         let observed = self.observed();
-        let Prediction { topology, over_quota } = self.predict(&self.topology, &observed);
+        let Prediction { topology, shortages } = self.predict(&self.topology, &observed);
         // The attempt of a target that cannot work is aborted.
         let rows = || topology.rows.iter().filter(|(group, _)| topology.role(**group) != Role::Target);
         if let Some((partition, _)) = rows().find(|(_, row)| !observed.has_majority(row.voters())) {
@@ -166,11 +168,10 @@ impl Cluster {
                     .any(|node| is_draining(*node) || topology.nodes.get(node).is_some_and(|it| it.is_dead))
         };
         let stuck = rows().find(|(_, row)| is_stuck(row)).map(|(partition, _)| *partition);
-        (silent(true).map(Waiting::Silent)).or(silent(false).map(Waiting::NotStarted)).or(over_quota
-            .first()
-            .copied()
-            .or(stuck)
-            .map(Waiting::NoCapacity))
+        (silent(true).map(Waiting::Silent))
+            .or(silent(false).map(Waiting::NotStarted))
+            .or(shortages.partitions.first().copied().or(stuck).map(Waiting::NoCapacity))
+            .or(shortages.node.map(Waiting::NoDiskSpace))
     }
 }
 
@@ -190,6 +191,12 @@ impl fmt::Display for Waiting {
                 node.0
             ),
             Self::NotStarted(node) => write!(out, "node {:x} has never started: start it or remove it", node.0),
+            Self::NoDiskSpace(node) => write!(
+                out,
+                "node {:x} has too little disk space for its share of the replicas: free space, enlarge the disk, or \
+                 lower its --weight",
+                node.0
+            ),
             Self::Split(obstacle) => obstacle.fmt(out),
             Self::NoCapacity(partition) => {
                 write!(out, "no node can take a replica of partition {}: add a node or free disk space", partition.0)

@@ -18,7 +18,7 @@ mod recovery;
 mod refusal;
 mod tokens;
 
-pub use crate::layout::{Obstacle, is_drained};
+pub use crate::layout::{Obstacle, disk_bytes_needed, is_drained};
 pub use advice::{Advice, Finding, Remedy, Workload};
 pub use changes::{check_weight, check_zone, node_of};
 pub use cluster::Cluster;

@@ -113,8 +113,8 @@ pub enum Refusal {
     },
     /// A replica would fit on no node.
     #[error(
-        "a replica of partition {} ({bytes} bytes) would fit into no node's storage quota: add a node, raise \
-         --quota-backend-bytes or delete data", .partition.0
+        "a replica of partition {} ({bytes} bytes) would fit into no node's storage quota or disk: add a node, raise \
+         --quota-backend-bytes, free disk space or delete data", .partition.0
     )]
     QuotaExceeded {
         /// The partition.

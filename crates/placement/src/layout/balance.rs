@@ -5,15 +5,28 @@
 
 use std::cmp::Reverse;
 
+use base::limits::WAL_SEGMENT_BYTES;
 use base::{GroupId, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::marginal_cost;
 
-/// No move for balance takes a node above this part of its quota.
-pub(super) const QUOTA_PERCENT_BALANCE: u8 = 70;
+/// How far a move for balance may fill a node.
+pub(super) const BALANCE: Limit = Limit { quota_percent: 70, spare_disk_bytes: 2 * WAL_SEGMENT_BYTES };
+/// How far a replica that must leave its place, or is missing, may fill a node.
+pub(super) const REPAIR: Limit = Limit { quota_percent: 90, spare_disk_bytes: WAL_SEGMENT_BYTES };
+/// A copy takes this many times its size on disk while it is written: once as it arrives, and once in the tables.
+pub(super) const DISK_BYTES_PER_BYTE: u64 = 2;
 /// A node above this part of its quota gives replicas away.
 const QUOTA_PERCENT_SHED: u8 = 80;
+
+/// How far a move may fill a node.
+#[derive(Clone, Copy)]
+pub(super) struct Limit {
+    pub(super) quota_percent: u8,
+    /// The disk space that must remain for the growth of the log, and for the write buffers, which no size includes.
+    spare_disk_bytes: u64,
+}
 
 /// The targets of all partitions. Nodes and partitions are identified by their positions.
 pub(super) struct Layout {
@@ -38,6 +51,10 @@ pub(super) struct Node {
     pub(super) quota_bytes: u64,
     /// What it will use once the targets are reached.
     pub(super) bytes: i128,
+    /// The disk space that it can take before it refuses writes, if that is known.
+    pub(super) free_bytes: Option<u64>,
+    /// The size of the replicas that it has yet to receive. Those that it gives up free their space only later.
+    pub(super) incoming_bytes: u64,
     /// The partitions whose targets name it, without retired ones: those are empty and idle.
     pub(super) partitions: Vec<usize>,
 }
@@ -54,7 +71,26 @@ pub(super) struct Partition {
     pub(super) listed: Vec<usize>,
 }
 
+impl Limit {
+    /// The free disk space that a node needs to receive this many bytes.
+    pub(super) const fn disk_bytes(self, incoming_bytes: u64) -> u64 {
+        incoming_bytes.saturating_mul(DISK_BYTES_PER_BYTE).saturating_add(self.spare_disk_bytes)
+    }
+}
+
+impl Partition {
+    /// What a node must receive to become a voter.
+    fn bytes_to_copy(&self, node: usize) -> u64 {
+        if self.voters.contains(&node) { 0 } else { self.bytes }
+    }
+}
+
 impl Node {
+    /// Whether it makes all its partitions refuse writes.
+    pub(super) fn has_full_disk(&self) -> bool {
+        self.free_bytes == Some(0)
+    }
+
     fn is_within(&self, more_bytes: u64, percent: u8) -> bool {
         let limit = i128::from(self.quota_bytes) * i128::from(percent);
         self.quota_bytes == 0 || (self.bytes + i128::from(more_bytes)) * 100 <= limit
@@ -76,12 +112,16 @@ impl Layout {
             self.nodes[node].partitions.push(partition);
         }
         self.nodes[node].bytes += i128::from(self.partitions[partition].bytes);
+        let Node { incoming_bytes, .. } = &mut self.nodes[node];
+        *incoming_bytes = incoming_bytes.saturating_add(self.partitions[partition].bytes_to_copy(node));
     }
 
     pub(super) fn remove(&mut self, partition: usize, node: usize) {
         self.partitions[partition].target.retain(|other| *other != node);
         self.nodes[node].partitions.retain(|other| *other != partition);
         self.nodes[node].bytes -= i128::from(self.partitions[partition].bytes);
+        let Node { incoming_bytes, .. } = &mut self.nodes[node];
+        *incoming_bytes = incoming_bytes.saturating_sub(self.partitions[partition].bytes_to_copy(node));
     }
 
     pub(super) fn transfer(&mut self, partition: usize, from: usize, to: usize) {
@@ -89,9 +129,30 @@ impl Layout {
         self.add(partition, to);
     }
 
-    /// Whether a node stays within `percent` of its quota with a replica of the partition.
-    pub(super) fn fits(&self, partition: usize, node: usize, percent: u8) -> bool {
-        self.nodes[node].is_within(self.partitions[partition].bytes, percent)
+    /// Whether a node stays within the limit with a replica of the partition.
+    pub(super) fn fits(&self, partition: usize, node: usize, limit: Limit) -> bool {
+        self.nodes[node].is_within(self.partitions[partition].bytes, limit.quota_percent)
+            && self.fits_on_disk(partition, node, limit)
+    }
+
+    fn fits_on_disk(&self, partition: usize, node: usize, limit: Limit) -> bool {
+        let Node { free_bytes, incoming_bytes, .. } = self.nodes[node];
+        let incoming_bytes = incoming_bytes.saturating_add(self.partitions[partition].bytes_to_copy(node));
+        free_bytes.is_none_or(|free_bytes| limit.disk_bytes(incoming_bytes) <= free_bytes)
+    }
+
+    /// A node that would get another replica for balance if it had the disk space.
+    pub(super) fn short_of_disk_space(&self) -> Option<NodeId> {
+        let waits = |to: &usize| {
+            let fuller =
+                self.nodes.iter().enumerate().filter(|(_, it)| self.nodes[*to].cost_of_next() < it.cost_of_last());
+            let mut held =
+                fuller.flat_map(|(from, node)| node.partitions.iter().map(move |partition| (*partition, from)));
+            held.any(|(partition, from)| {
+                !self.fits_on_disk(partition, *to, BALANCE) && self.is_allowed(partition, from, *to)
+            })
+        };
+        (0..self.nodes.len()).find(waits).map(|node| self.nodes[node].id)
     }
 
     /// How many nodes of the partition's target are in the zone of `node`.
@@ -135,13 +196,17 @@ impl Layout {
     }
 
     fn may_move(&self, partition: usize, from: usize, to: usize) -> bool {
+        self.is_allowed(partition, from, to) && self.fits(partition, to, BALANCE)
+    }
+
+    /// Whether a replica may move if there is space for it.
+    fn is_allowed(&self, partition: usize, from: usize, to: usize) -> bool {
         let Partition { target, has_majority, .. } = &self.partitions[partition];
         *has_majority
             && self.nodes[from].is_live
             && self.nodes[to].gains
             && !target.contains(&to)
             && self.has_zone_capacity(partition, Some(from), to)
-            && self.fits(partition, to, QUOTA_PERCENT_BALANCE)
     }
 
     /// By how much a move changes the number of copies that have yet to start.
@@ -152,10 +217,11 @@ impl Layout {
 
     /// Moves the largest replica that fits elsewhere from one node that is nearly full. Returns whether it did.
     fn shed(&mut self) -> bool {
-        let full = (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_within(0, QUOTA_PERCENT_SHED));
+        let is_full = |node: &Node| node.has_full_disk() || !node.is_within(0, QUOTA_PERCENT_SHED);
+        let full = (0..self.nodes.len()).filter(|node| is_full(&self.nodes[*node]));
         let held = full.flat_map(|from| self.nodes[from].partitions.iter().map(move |partition| (*partition, from)));
         let best = held
-            .filter(|(partition, _)| self.partitions[*partition].bytes > 0)
+            .filter(|(partition, from)| self.partitions[*partition].bytes > 0 || self.nodes[*from].has_full_disk())
             .flat_map(|(partition, from)| (0..self.nodes.len()).map(move |to| (partition, from, to)))
             .filter(|(partition, from, to)| self.may_move(*partition, *from, *to))
             .min_by_key(|(partition, _, to)| {

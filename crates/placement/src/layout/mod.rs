@@ -16,7 +16,8 @@ use crate::topology::{Intent, NodeRecord, Replica, Row, Topology};
 pub use new_partitions::Obstacle;
 pub(crate) use new_partitions::place_targets;
 pub(crate) use observed::{Leader, Observed, is_majority};
-pub(crate) use targets::retarget;
+pub use targets::disk_bytes_needed;
+pub(crate) use targets::{Shortages, retarget};
 pub(crate) use voters::choose_voters;
 
 /// What the `count`th item of a node adds to the sum of count² ÷ weight, in fixed point. An even spread minimizes that

@@ -6,14 +6,11 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, NodeId};
 
-use super::targets::QUOTA_PERCENT_REPAIR;
+use super::balance::{DISK_BYTES_PER_BYTE, REPAIR};
 use super::zones::Zones;
 use super::{Observed, is_serving, marginal_cost, replica_count};
 use crate::partition::PartitionId;
 use crate::topology::{NodeRecord, Topology};
-
-/// A copy takes this many times its size on disk while it is written: once in the log, and once in the tables.
-const DISK_BYTES_PER_BYTE: u64 = 2;
 
 /// Why a partition cannot be split now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -127,7 +124,7 @@ fn candidates(
 fn shortage(observed: &Observed, node: NodeId, partition: PartitionId) -> Option<Obstacle> {
     let (report, bytes) = (observed.report(node)?, observed.bytes(partition.group()));
     let available_bytes =
-        (report.quota_bytes / 100 * u64::from(QUOTA_PERCENT_REPAIR)).saturating_sub(report.used_bytes);
+        (report.quota_bytes / 100 * u64::from(REPAIR.quota_percent)).saturating_sub(report.used_bytes);
     if report.quota_bytes > 0 && available_bytes < bytes {
         return Some(Obstacle::Quota { node, partition, needed_bytes: bytes, available_bytes });
     }

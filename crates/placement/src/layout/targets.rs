@@ -7,30 +7,42 @@ use std::cmp::Reverse;
 
 use base::{GroupId, NodeId};
 
-use super::balance::{Layout, Node, Partition, QUOTA_PERCENT_BALANCE};
+use super::balance::{BALANCE, Layout, Node, Partition, REPAIR};
 use super::zones::Zones;
 use super::{Observed, is_serving, marginal_cost, replica_count};
 use crate::topology::{Intent, NodeRecord, Role, Topology};
 
-/// The part of its quota up to which a node takes replicas that must leave their place or are missing.
-pub(super) const QUOTA_PERCENT_REPAIR: u8 = 90;
+/// What the targets lack for want of space.
+pub(crate) struct Shortages {
+    /// The partitions that lack a replica because it fits into no node's quota and disk.
+    pub(crate) partitions: Vec<GroupId>,
+    /// A node that has less than its share of the replicas because of its disk.
+    pub(crate) node: Option<NodeId>,
+}
 
-/// Updates the target of every row. Returns the partitions that lack a replica because it fits into no node's quota.
-pub(crate) fn retarget(topology: &mut Topology, observed: &Observed) -> Vec<GroupId> {
+/// The free disk space that a node needs to receive a replica of this size.
+#[must_use]
+pub const fn disk_bytes_needed(replica_bytes: u64) -> u64 {
+    REPAIR.disk_bytes(replica_bytes)
+}
+
+/// Updates the target of every row.
+pub(crate) fn retarget(topology: &mut Topology, observed: &Observed) -> Shortages {
     let mut layout = read(topology, observed);
     let mut weakest_first: Vec<usize> = (0..layout.partitions.len()).collect();
     weakest_first.sort_by_key(|partition| layout.partitions[*partition].live_voters);
-    let mut over_quota = Vec::new();
+    let mut shortages = Shortages { partitions: Vec::new(), node: None };
     for partition in weakest_first {
         trim(&mut layout, partition);
         if !fill(&mut layout, partition) {
-            over_quota.push(layout.partitions[partition].id);
+            shortages.partitions.push(layout.partitions[partition].id);
         }
         spread_over_zones(&mut layout, partition);
     }
     // A split is about to change what is balanced.
     if topology.attempt().is_none() {
         layout.balance();
+        shortages.node = layout.short_of_disk_space();
     }
 
     for partition in &layout.partitions {
@@ -44,7 +56,7 @@ pub(crate) fn retarget(topology: &mut Topology, observed: &Observed) -> Vec<Grou
             row.target = target;
         }
     }
-    over_quota
+    shortages
 }
 
 /// The stored targets, without the nodes that must be replaced.
@@ -65,6 +77,8 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
         gains: is_serving(record) && observed.is_ready(*id, record),
         quota_bytes: observed.report(*id).map_or(0, |report| report.quota_bytes),
         bytes: other_bytes(topology, observed, *id),
+        free_bytes: observed.report(*id).and_then(|report| report.free_bytes),
+        incoming_bytes: 0,
         partitions: Vec::new(),
     };
     let nodes: Vec<Node> = topology.nodes.iter().filter(|(_, record)| may_vote(record)).map(node).collect();
@@ -80,6 +94,7 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
         // A live node that cannot gain replicas, for example because its disk is full, may never finish a copy.
         let stays = |node: &usize| {
             let Node { keeps, gains, is_live, .. } = layout.nodes[*node];
+            let gains = gains && !layout.nodes[*node].has_full_disk();
             keeps && (gains || voters.contains(node) || (!is_live && (listed.contains(node) || !is_urgent)))
         };
         let target: Vec<usize> = row.target.iter().copied().filter_map(position).filter(stays).collect();
@@ -123,9 +138,9 @@ fn trim(layout: &mut Layout, partition: usize) {
     }
 }
 
-/// Adds replicas up to the replication factor. Returns false if a quota prevents that.
+/// Adds replicas up to the replication factor. Returns false if a quota or a disk prevents that.
 fn fill(layout: &mut Layout, partition: usize) -> bool {
-    let mut is_within_quota = true;
+    let mut has_space = true;
     while layout.partitions[partition].target.len() < layout.replicas {
         let Partition { target, voters, .. } = &layout.partitions[partition];
         // A dead or draining voter stays if no node can replace it. A live one is better than a crowded zone.
@@ -136,13 +151,13 @@ fn fill(layout: &mut Layout, partition: usize) -> bool {
         let best = best_destination(layout, partition, None, is_allowed);
         if best.is_none() {
             let is_candidate = |node: usize| layout.nodes[node].gains && !target.contains(&node) && is_allowed(node);
-            let is_full = |node: usize| !layout.fits(partition, node, QUOTA_PERCENT_REPAIR);
-            is_within_quota &= !(0..layout.nodes.len()).any(|node| is_candidate(node) && is_full(node));
+            let is_full = |node: usize| !layout.fits(partition, node, REPAIR);
+            has_space &= !(0..layout.nodes.len()).any(|node| is_candidate(node) && is_full(node));
         }
         let Some(node) = best.or(reserve) else { break };
         layout.add(partition, node);
     }
-    is_within_quota
+    has_space
 }
 
 /// Moves replicas out of the zones that hold too many.
@@ -176,7 +191,7 @@ fn best_destination(
     let Partition { target, voters, listed, .. } = &layout.partitions[partition];
     let can_hold = |node: usize| {
         let has_data = layout.nodes[node].keeps && voters.contains(&node);
-        has_data || (layout.nodes[node].gains && layout.fits(partition, node, QUOTA_PERCENT_REPAIR))
+        has_data || (layout.nodes[node].gains && layout.fits(partition, node, REPAIR))
     };
     let weights: u64 = layout.nodes.iter().filter(|node| node.keeps).map(|node| u64::from(node.weight)).sum();
     let replicas = (layout.partitions.iter().filter(|it| !it.is_retired).count() * layout.replicas) as u64;
@@ -186,7 +201,7 @@ fn best_destination(
         (
             !layout.has_zone_capacity(partition, from, *node),
             !listed.contains(node),
-            !layout.fits(partition, *node, QUOTA_PERCENT_BALANCE),
+            !layout.fits(partition, *node, BALANCE),
             has_share(&layout.nodes[*node]),
             layout.distance(partition, *node),
         )

@@ -20,6 +20,8 @@ pub(crate) struct Node {
     pub(crate) weight: u32,
     pub(crate) quota_bytes: u64,
     pub(crate) free_bytes: Option<u64>,
+    /// If present, the free space is what the replicas leave of this.
+    pub(crate) disk_bytes: Option<u64>,
     pub(crate) is_up: bool,
     pub(crate) is_healthy: bool,
     /// Whether its reports reach the planner.
@@ -59,7 +61,16 @@ pub(crate) struct Fake {
 
 impl Node {
     const fn new(zone: &'static str, weight: u32) -> Self {
-        Self { zone, weight, quota_bytes: 0, free_bytes: None, is_up: true, is_healthy: true, is_reporting: true }
+        Self {
+            zone,
+            weight,
+            quota_bytes: 0,
+            free_bytes: None,
+            disk_bytes: None,
+            is_up: true,
+            is_healthy: true,
+            is_reporting: true,
+        }
     }
 }
 
@@ -291,15 +302,16 @@ impl Fake {
             let only = ReplicaReport { partition: GroupId::META, id, bytes: 0, last: (1, Index(1)), leadership };
             replicas.insert(0, only);
         }
-        let Node { zone, weight, quota_bytes, free_bytes, is_healthy, .. } = self.nodes[&node];
+        let Node { zone, weight, quota_bytes, free_bytes, disk_bytes, is_healthy, .. } = self.nodes[&node];
+        let used_bytes = replicas.iter().map(|replica| replica.bytes).sum();
         Report {
             zone: zone.to_owned(),
             weight,
             is_healthy,
             topology_version: self.topology.version,
             quota_bytes,
-            free_bytes,
-            used_bytes: replicas.iter().map(|replica| replica.bytes).sum(),
+            free_bytes: disk_bytes.map(|bytes| bytes.saturating_sub(used_bytes)).or(free_bytes),
+            used_bytes,
             replicas,
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use base::{GroupId, Index, NodeId, Prng, ReplicaId};
+use placement::admin::{Refusal, Waiting};
 use placement::{Factor, Intent, PartitionCount, Planner, Replica, Row, Topology, WEIGHT};
 
 use crate::fake::{Fake, MIB, TIMING, spread};
@@ -185,6 +186,33 @@ fn a_node_takes_at_most_70_percent_of_its_quota_and_sheds_above_80() {
     fake.groups.get_mut(&grown).unwrap().bytes = 25 * MIB;
     fake.settle();
     assert_eq!((fake.topology.rows[&grown].replica_on(node), fake.used_bytes(node)), (None, 70 * MIB));
+}
+
+#[test]
+fn no_move_fills_a_disk() {
+    let mut fake = Fake::settled(&[""; 3], 32, Factor::Three);
+    fake.set_bytes(10 * MIB);
+    let node = fake.join("", WEIGHT);
+    for (disk_mib, replicas) in [(20, 0), (200, 6)] {
+        fake.node(4).disk_bytes = Some(disk_mib * MIB);
+        fake.settle();
+        assert_eq!((fake.counts()[3], fake.copies), (replicas, replicas));
+        assert_eq!(fake.cluster().waiting(), Some(Waiting::NoDiskSpace(node)));
+        assert!(matches!(fake.cluster().drain(NodeId(1)), Err(Refusal::QuotaExceeded { .. })));
+    }
+    fake.node(4).disk_bytes = Some(1000 * MIB);
+    fake.settle();
+    assert_eq!((fake.counts(), fake.cluster().waiting()), (vec![24; 4], None));
+}
+
+#[test]
+fn a_node_with_a_full_disk_gives_up_even_empty_replicas() {
+    let mut fake = Fake::settled(&[""; 4], 8, Factor::Three);
+    for (free_bytes, counts) in [(0, [8, 8, 8, 0]), (MIB, [8, 8, 8, 0]), (1000 * MIB, [6; 4])] {
+        fake.node(4).free_bytes = Some(free_bytes);
+        fake.settle();
+        assert_eq!(fake.counts(), counts);
+    }
 }
 
 #[test]
