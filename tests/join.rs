@@ -1,5 +1,6 @@
 //! Joining with `--join` and its refusals, and etcd's membership calls in a cluster that places its replicas itself.
 
+use std::error::Error as _;
 use std::os::unix::process::ExitStatusExt as _;
 
 use api::sinew::v1::node::{Role, State};
@@ -10,9 +11,11 @@ use api::sinew::v1::{
     RecoverPartitionRequest, RemoveNodeRequest,
 };
 use rustix::process::Signal;
+use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::client::Client;
 use crate::cluster::{Cluster, free_ports, is_reference, unused_url};
 use crate::members::{NOT_ENOUGH, listed, peer_url, renew, set, votes};
 use crate::tls::{Certificates, PEER_URLS, with_tls};
@@ -245,6 +248,35 @@ fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
         cluster.restart(absent);
         cluster.wait_ready().await;
         assert_eq!(cluster.client(absent).get("a").await.expect("a read").kvs.len(), 1);
+    });
+}
+
+#[test]
+fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
+        let leader = cluster.leader().await;
+        let follower = 1 - leader;
+        let write = |client: Client, key: String| async move {
+            loop {
+                // An error that the client has made itself has a source.
+                match client.put(&key, "v").await {
+                    Err(status) if status.source().is_some() => return status,
+                    Ok(_) | Err(_) => {}
+                }
+            }
+        };
+        let writers: JoinSet<_> = (0..8).map(|nth| write(cluster.client(follower), format!("d{nth}/key"))).collect();
+        cluster.succeeds(leader, &["node", "remove", &format!("n{follower}")]).await;
+        assert_eq!(cluster.wait_exit(follower).await.code(), Some(1));
+        for status in writers.join_all().await {
+            assert!(matches!(status.code(), Code::Unavailable | Code::Cancelled), "{status:?}");
+        }
+        let log = cluster.output(follower);
+        assert!(log.contains("was removed from the cluster") && !log.contains("still open at shutdown"), "{log}");
     });
 }
 

@@ -583,6 +583,12 @@ impl Node {
         Some(status)
     }
 
+    /// Whether the host should shut down gracefully, because the planner is about to take this node out of group 0.
+    #[must_use]
+    pub fn may_leave(&self) -> bool {
+        crate::elastic::may_leave(&self.turn)
+    }
+
     /// The newest topology that this node knows.
     #[must_use]
     pub const fn topology(&self) -> &Arc<Topology> {

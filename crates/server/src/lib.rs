@@ -244,6 +244,7 @@ impl Server {
     }
 
     /// Returns a function that blocks until the node stops: by a fault, which it returns, or by [`Server::shutdown`].
+    /// A removal from the cluster is returned as a fault too, but the node then runs until it is shut down.
     pub fn ended(&self) -> impl FnOnce() -> Result<(), Fault> + Send + use<> {
         let failure = Arc::clone(&self.failure);
         move || failure.wait()

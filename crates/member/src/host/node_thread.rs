@@ -246,14 +246,10 @@ impl NodeThread {
         let removed = status.removed.map(|_| *self.removed.get_or_insert(now));
         self.node_status.publish(status);
         if removed.is_some_and(|since| now.since(since) >= REMOVAL_GRACE_PERIOD) {
-            let advice = match self.node.topology().is_managed {
-                true => "start it with an empty data directory, --join and a token from `sinew node token`",
-                false => {
-                    "run `sinew member add`, then start it with an empty data directory and --initial-cluster-state \
-                     existing"
-                }
-            };
-            return Err(Fault::Refused(format!("this member was removed from the cluster; to rejoin, {advice}")));
+            return Err(self.transport.removal());
+        }
+        if self.node.may_leave() {
+            self.transport.leave();
         }
         Ok(())
     }

@@ -148,6 +148,16 @@ impl Transport {
         }
     }
 
+    /// Starts the graceful shutdown of this node, which is being removed.
+    pub(crate) fn leave(&self) {
+        self.shared.failure.removed(self.removal());
+    }
+
+    /// The reason with which this node stops after its removal.
+    pub(crate) fn removal(&self) -> Fault {
+        Fault::Refused(format!("this member was removed from the cluster; {}", vetting::rejoin_advice(&self.shared)))
+    }
+
     /// Ends the turn: wakes the connections that got something to send.
     pub(crate) fn flush(&mut self) {
         let peers = self.shared.peers.borrow();

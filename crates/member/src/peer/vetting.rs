@@ -52,19 +52,21 @@ pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
         return Err(Refusal::Unknown(reason));
     }
     if shared.member_list.was_removed(hello.node) {
-        let advice = match shared.topology.get().is_managed {
-            true => "start it with an empty data directory, --join and a token from `sinew node token`",
-            false => {
-                "run `sinew member add`, then start it with an empty data directory and \
-                 --initial-cluster-state existing"
-            }
-        };
-        let (id, name) = (hello.node.0, &hello.name);
-        return Err(Refusal::MustStop(format!(
-            "member {id:x} ({name}) was removed from the cluster; to rejoin, {advice}"
-        )));
+        let (id, name, advice) = (hello.node.0, &hello.name, rejoin_advice(shared));
+        return Err(Refusal::MustStop(format!("member {id:x} ({name}) was removed from the cluster; {advice}")));
     }
     check_incarnation(shared, hello).await
+}
+
+/// How a node whose member was removed becomes a member again.
+pub(crate) fn rejoin_advice(shared: &Shared) -> &'static str {
+    match shared.topology.get().is_managed {
+        true => "to rejoin, start it with an empty data directory, --join and a token from `sinew node token`",
+        false => {
+            "to rejoin, run `sinew member add`, then start it with an empty data directory and \
+             --initial-cluster-state existing"
+        }
+    }
 }
 
 fn is_unknown(shared: &Shared, id: NodeId) -> bool {

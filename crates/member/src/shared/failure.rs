@@ -64,6 +64,17 @@ impl Failure {
         self.announce();
     }
 
+    /// Reports that the node is leaving its cluster. Its threads continue until the caller of [`Self::wait`] has
+    /// shut it down, so that the requests in flight get their responses.
+    pub(crate) fn removed(&self, fault: Fault) {
+        let mut end = self.end.lock();
+        if *end == End::Running {
+            error!(%fault, "stopping the node");
+            *end = End::Failed(fault);
+            self.ended.notify_all();
+        }
+    }
+
     /// Runs `work` on a named thread; a fault, or a panic, stops the node.
     pub fn spawn(
         self: &Arc<Self>,
@@ -94,7 +105,7 @@ impl Failure {
         self.stop.send_replace(true);
     }
 
-    /// Changes to true when the node ends, for whatever reason.
+    /// Changes to true when the threads of the node must end, for whatever reason.
     pub fn watch(&self) -> watch::Receiver<bool> {
         self.stop.subscribe()
     }
@@ -125,5 +136,14 @@ mod tests {
         failure.stopped();
         assert_eq!(failure.wait(), Err(first));
         assert!(*failure.watch().borrow());
+    }
+
+    #[test]
+    fn a_removed_node_runs_until_it_is_shut_down() {
+        let (failure, removed) = (Failure::new(), Fault::Refused("removed".into()));
+        failure.removed(removed.clone());
+        assert_eq!((failure.wait(), *failure.watch().borrow()), (Err(removed.clone()), false));
+        failure.stopped();
+        assert_eq!((failure.wait(), *failure.watch().borrow()), (Err(removed), true));
     }
 }

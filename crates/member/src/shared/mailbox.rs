@@ -99,8 +99,12 @@ impl Mailbox {
 
     /// Hands the queued requests to the node. Once the node is gone, all requests that wait end without a response.
     pub async fn hand_over(self: Arc<Self>, node: mpsc::UnboundedSender<Vec<Event>>) {
+        let mut has_node = true;
         loop {
-            self.any_queued.notified().await;
+            tokio::select! {
+                () = self.any_queued.notified() => {}
+                () = node.closed(), if has_node => has_node = false,
+            }
             // Let all handlers that are ready queue their requests first.
             tokio::task::yield_now().await;
             let queued = std::mem::take(&mut *self.queued.lock());
@@ -229,5 +233,15 @@ mod tests {
         for handler in handlers {
             assert!(handler.await.expect("no panic").is_none());
         }
+    }
+
+    #[tokio::test]
+    async fn a_request_that_the_node_has_taken_ends_when_the_node_stops() {
+        let (mailbox, (node, mut events)) = (Mailbox::new(0), mpsc::unbounded_channel());
+        tokio::spawn(Arc::clone(&mailbox).hand_over(node));
+        let open = mailbox.ask(Request::Read { group: GroupId::META });
+        events.recv().await.expect("the request");
+        drop(events);
+        assert!(matches!(tokio::time::timeout(Duration::from_secs(60), open.answer()).await, Ok(None)));
     }
 }

@@ -12,8 +12,10 @@ mod reports;
 
 use base::{GroupId, NodeId, ReplicaId};
 use kernel::Status;
+use placement::admin::is_drained;
 use placement::{Intent, Report, Topology};
 
+use crate::moves;
 use crate::partitioned::Partitioned;
 use crate::protocol::{Condition, PeerMessage, Usage};
 use crate::turn::Turn;
@@ -80,6 +82,15 @@ impl Elastic {
     pub(crate) fn report(&self, turn: &Turn) -> Report {
         self.reporter.report(turn)
     }
+}
+
+/// Whether this node is being removed, which is irreversible, and no group needs it any more.
+pub(crate) fn may_leave(turn: &Turn) -> bool {
+    let (topology, me) = (&turn.config.topology, turn.config.id);
+    let membership = || turn.groups.get(GroupId::META).and_then(planning::settled_membership);
+    topology.nodes.get(&me).is_some_and(|record| record.intent == Intent::Remove)
+        && turn.groups.partitions().next().is_none()
+        && membership().is_some_and(|members| is_drained(topology, &moves::replicas(members), me))
 }
 
 /// Replaces the roles in the status of group 0 by those that clients see. They avoid learners, so a node is shown as

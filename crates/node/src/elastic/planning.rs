@@ -62,7 +62,7 @@ impl Planning {
 }
 
 /// The membership of a group, unless it is changing.
-fn settled_membership(group: &Group) -> Option<&Membership> {
+pub(super) fn settled_membership(group: &Group) -> Option<&Membership> {
     Some(group.replica.membership()).filter(|members| !members.is_joint() && members.index <= group.applied)
 }
 

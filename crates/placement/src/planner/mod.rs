@@ -33,6 +33,8 @@ use orders::Orders;
 const SILENCE_MIN: Duration = Duration::from_secs(3);
 /// How often targets and leaders are chosen again while only sizes and loads change.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a running node stays in group 0 once it could be taken out. It finishes its clients' requests meanwhile.
+const DEPARTURE_DELAY: Duration = Duration::from_secs(1);
 
 /// The durations that the planner takes from its node.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +57,8 @@ pub struct Planner {
     load: Load,
     /// When the targets and leaders were last found to need no change, and under which conditions.
     reviewed: Option<(Instant, Conditions)>,
+    /// Since when a running node could have been taken out of group 0.
+    departure: Option<Instant>,
 }
 
 /// What the targets and the preferred leaders depend on, apart from sizes and loads.
@@ -86,6 +90,7 @@ impl Planner {
             attempts: Attempts::default(),
             load: Load::new(now),
             reviewed: None,
+            departure: None,
         }
     }
 
@@ -136,7 +141,13 @@ impl Planner {
         }
         members::add_learners(topology, members).or_else(|| {
             let observed = self.inbox.is_complete(now, topology).then(|| self.inbox.observe(now))?;
-            members::remove_learners(topology, members, &observed)
+            let remaining = members::remove_learners(topology, members, &observed);
+            let has_departure = remaining.as_ref().is_some_and(|remaining| {
+                members.iter().any(|member| !remaining.contains(member) && observed.is_live(member.node))
+            });
+            self.departure = has_departure.then(|| self.departure.unwrap_or(now));
+            remaining
+                .filter(|_| self.departure.is_none_or(|since| now.since(since) >= DEPARTURE_DELAY))
                 .or_else(|| members::change_voters(topology, members, &observed, self.leader))
         })
     }

@@ -103,6 +103,8 @@ fn a_removal_drains_first_even_the_leader_of_group_0() {
             fake.step();
         }
         assert!(is_drained(&fake.topology, &fake.members, NodeId(1)));
+        (0..5).for_each(|_| fake.step());
+        assert_eq!(fake.members.len(), 4, "the node is still serving its last requests");
         fake.settle();
         assert_eq!((fake.topology.nodes.len(), fake.voters()), (3, [2, 3, 4].map(NodeId).to_vec()));
     }

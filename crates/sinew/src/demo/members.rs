@@ -155,7 +155,7 @@ impl Members {
     /// Releases the ports and files of a member that has stopped by itself.
     pub(super) fn on_fault(&mut self, name: &str) {
         let slots = self.slots.values_mut().filter(|slot| slot.config.name == name);
-        slots.filter_map(|slot| slot.running.take()).for_each(Member::kill);
+        slots.filter_map(|slot| slot.running.take()).for_each(Member::stop);
     }
 
     /// Shuts all members down. None can be started afterwards.
