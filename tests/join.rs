@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 use crate::client::Client;
 use crate::cluster::{Cluster, free_ports, is_reference, unused_url};
 use crate::members::{NOT_ENOUGH, listed, peer_url, renew, set, votes};
+use crate::recovery::copy;
 use crate::tls::{Certificates, PEER_URLS, with_tls};
 use crate::{eventually, run};
 
@@ -248,6 +249,14 @@ fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
         cluster.restart(absent);
         cluster.wait_ready().await;
         assert_eq!(cluster.client(absent).get("a").await.expect("a read").kvs.len(), 1);
+
+        // A copy of a running node is no new node.
+        let clone = cluster.prepare_node(&["--join", &address]);
+        cluster.pause(absent);
+        copy(&cluster.nodes[absent].data_dir, &cluster.nodes[clone].data_dir);
+        cluster.resume(absent);
+        let expected = format!("(n1), which is running at {}", peer_url(&cluster, absent));
+        is_refused(&mut cluster, clone, &expected).await;
     });
 }
 

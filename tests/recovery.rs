@@ -157,7 +157,7 @@ fn a_directory_without_data_is_not_recovered() {
 }
 
 /// Copies a whole data directory; `cp` keeps holes and links.
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp");
     assert!(copied.success());
 }

@@ -7,8 +7,9 @@ use futures_util::stream::FuturesUnordered;
 use member::config::Config;
 use member::peer::survey::{self, Request, Response};
 use member::shared::certificates::Certificates;
+use member::shared::member_list::{Member, MemberList};
 use member::startup::{StartError, block_on};
-use storage::Identity;
+use storage::{DataDir, Identity, KnownPeers};
 
 /// Refuses a data directory of another cluster than that of `--join`, where the node would acknowledge writes that the
 /// intended cluster never has. If one address leads to the directory's cluster, the others are only out of date.
@@ -42,6 +43,32 @@ pub(crate) fn refuse_other_cluster(
         config.data_dir.display(),
         identity.cluster.0,
         cluster.0
+    )))
+}
+
+/// Refuses a copy of the data directory while its original responds at the member's registered address. The others
+/// would take the copy for a restart, and the original for an old copy. This node must not listen for peers yet.
+pub(crate) fn refuse_clone(
+    config: &Config,
+    certificates: &Certificates,
+    member_list: &MemberList,
+    data: &DataDir,
+) -> Result<(), StartError> {
+    let identity = data.identity();
+    let Some(Member { id, peer_urls, .. }) = member_list.member(identity.node) else { return Ok(()) };
+    // The copy of a member that has never had a peer is a cluster of its own.
+    if KnownPeers::open(data.disk())?.noted().is_empty()
+        || block_on(survey::verify_address(certificates, &peer_urls, identity.incarnation))?.is_err()
+    {
+        return Ok(());
+    }
+    Err(StartError::Config(format!(
+        "data directory {} is a copy of that of member {:x} ({}), which is running at {}: to add a node, start it with \
+         an empty data directory; to move the member, stop it before you copy its directory",
+        config.data_dir.display(),
+        id.0,
+        identity.name,
+        peer_urls.join(",")
     )))
 }
 

@@ -97,13 +97,14 @@ impl Server {
         let mut http_listeners = listen_http(&config.listen_http, "health and metrics")?;
         let gateway_listeners = listen_http(&config.listen_client_http, "HTTP clients")?;
         let member = identify(&config, &certificates)?;
-        let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         let member_list = Arc::clone(&member.member_list);
         let client_addresses = local_addresses(&client_listeners);
         let client_urls = with_ports(&config.advertise_client_urls, &config.listen_client, &client_addresses);
         member_list.heard_from(member_list.me().id, config.name.clone(), client_urls);
         let http_addresses = [local_addresses(&http_listeners), local_addresses(&gateway_listeners)].concat();
         let opened = open_data::open(&config, &certificates, &member)?;
+        conflicts::refuse_clone(&config, &certificates, &member_list, &opened.data)?;
+        let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         if config.initial_cluster_state.is_auto() {
             bootstrap::delete_drained(&config.data_dir);
         }
