@@ -179,6 +179,19 @@ fn a_member_that_moved_without_a_word_still_counts() {
         cluster.wait_ready().await;
         // Without the moved one there is no majority now.
         cluster.kill(other);
+        let mut stranger = Cluster::prepare(1, &[]);
+        stranger.nodes[0].client_port = cluster.nodes[other].client_port;
+        set(&mut stranger.nodes[0].flags, "--listen-client-urls", &format!("http://{}", cluster.endpoints()[other]));
+        stranger.restart(0);
+        eventually("status does not count a member of another cluster", || async {
+            let status = cluster.command(leader, &["status"]).await.out;
+            if status.contains("AT RISK, 2 of 3") && status.contains("of another cluster") {
+                Ok(())
+            } else {
+                Err(status)
+            }
+        })
+        .await;
         let (client, late) = (cluster.client(leader), cluster.client(moved));
         let put = |key: &'static str| {
             eventually(key, || async { client.put(key, "v").await.map_err(|status| status.to_string()) })

@@ -69,6 +69,21 @@ struct MemberStatus {
     status: Result<StatusResponse, AttemptError>,
 }
 
+impl MemberStatus {
+    /// Counts a response only if it comes from this member of this cluster.
+    fn verified(cluster: u64, member: Member, url: String, status: Result<StatusResponse, AttemptError>) -> Self {
+        let status = status.and_then(|status| match status.header {
+            Some(header) if (header.cluster_id, header.member_id) != (cluster, member.id) => {
+                let which = if header.cluster_id == cluster { "this" } else { "another" };
+                let (url, id) = (printable(&url), header.member_id);
+                Err(AttemptError::Unreachable(format!("{url} leads to member {id:x} of {which} cluster")))
+            }
+            _ => Ok(status),
+        });
+        Self { member, url, status }
+    }
+}
+
 impl Report {
     async fn gather(settings: &Settings) -> Result<Self, Failure> {
         let client = Client::new(settings);
@@ -102,20 +117,14 @@ impl Report {
         let (statuses, read, placement, import_cursor, advice) =
             tokio::join!(statuses, read, Listing::fetch_availability(&client), import_cursor(&client), advice(&client));
         let placement = placement.map_err(Failure::reason);
+        let cluster = known.header.map_or(0, |header| header.cluster_id);
         let members = members
             .into_iter()
             .zip(urls)
             .zip(statuses)
-            .map(|((member, url), status)| MemberStatus { member, url, status })
+            .map(|((member, url), status)| MemberStatus::verified(cluster, member, url, status))
             .collect();
-        Ok(Self {
-            cluster: known.header.map_or(0, |header| header.cluster_id),
-            members,
-            placement,
-            import_cursor,
-            advice,
-            read,
-        })
+        Ok(Self { cluster, members, placement, import_cursor, advice, read })
     }
 
     /// Whether requests succeed, writes included. For a standby, these are the writes of its import.
@@ -547,6 +556,22 @@ Trouble         none
             let refusing = MemberStatus { status: Err(error), ..member(2, None, false) };
             let reported = report(vec![member(1, Some(9), false), refusing], true).problems();
             assert_eq!(reported, [format!("m2 runs, and does not tell how it is: {reason}")]);
+        }
+    }
+
+    #[test]
+    fn another_server_at_the_address_of_a_member_does_not_count() {
+        for (cluster_id, member_id, availability, problem) in [
+            (0xc, 3, "yes, 3 of 3", ""),
+            (0xd, 3, "AT RISK, 2 of 3", "m3 does not answer: http://127.0.0.1:3 leads to member 3 of another cluster"),
+            (0xc, 1, "AT RISK, 2 of 3", "m3 does not answer: http://127.0.0.1:3 leads to member 1 of this cluster"),
+        ] {
+            let MemberStatus { member: listed, url, status } = member(3, Some(9), false);
+            let header = Some(ResponseHeader { cluster_id, member_id, ..ResponseHeader::default() });
+            let third = MemberStatus::verified(0xc, listed, url, status.map(|it| StatusResponse { header, ..it }));
+            let report = report(vec![member(1, Some(9), false), member(2, Some(9), false), third], true);
+            assert!(report.availability().starts_with(availability), "{}", report.availability());
+            assert_eq!(report.problems().concat().split(';').next(), Some(problem));
         }
     }
 
