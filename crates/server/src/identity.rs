@@ -64,6 +64,8 @@ pub(crate) fn identify(config: &Arc<Config>, certificates: &Arc<Certificates>) -
         conflicts::refuse_other_cluster(config, certificates, &identity)?;
         return identify_from_data_dir(config, &identity);
     }
+    // This comes first, because the peers of a directory of etcd would only time out.
+    DataDir::check_usable(&config.data_dir)?;
     if !config.join.is_empty() {
         let incarnation = DataDir::reserve_incarnation(&config.data_dir, random())?;
         let joined = enrolment::enrol(config, certificates, incarnation, check_flags)?;

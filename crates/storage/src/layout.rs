@@ -167,6 +167,17 @@ impl DataDir {
         Ok(Self { path, stored: Mutex::new((identity, format)), finished, disk, _lock: lock })
     }
 
+    /// Checks that `path` is a data directory or can become one, and changes nothing.
+    ///
+    /// # Errors
+    /// [`Fault::Refused`] if it holds other files; [`Fault::Io`].
+    pub fn check_usable(path: &Path) -> Result<(), Fault> {
+        if !path.is_dir() || path.join(IDENTITY).exists() {
+            return Ok(());
+        }
+        refuse_foreign(path, &OsDisk::new(path, SyncMode::Durable))
+    }
+
     /// Locks the directory `path` and does nothing else; for work on a whole directory. Released when dropped.
     ///
     /// # Errors
@@ -312,6 +323,14 @@ fn empty(directory: &Path) -> io::Result<()> {
 /// Only an empty directory is taken over; what an interrupted creation leaves behind counts as empty, and so do
 /// certificates, and hidden names, which belong to the file system or its tools (`.snapshot`, `.nfs…`).
 pub(crate) fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
+    if ["member/snap/db", "snap/db"].iter().any(|database| path.join(database).exists()) {
+        return Err(Fault::Refused(format!(
+            "{0} is a data directory of etcd, which Sinew cannot run on. Stop etcd, and convert its data into a new \
+             directory: `sinew snapshot restore {0} --data-dir NEW`, with this member's --name, --initial-cluster and \
+             --initial-advertise-peer-urls. Restore all members from the same directory or snapshot",
+            path.display()
+        )));
+    }
     // A disk for the log may be mounted here already.
     let is_place = |name: &str| DIRECTORIES.contains(&name) && is_bare(&path.join(name)).unwrap_or(false);
     let is_tool = |name: &str| {

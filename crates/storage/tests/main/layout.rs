@@ -78,6 +78,19 @@ fn an_interrupted_creation_binds_nobody() {
 }
 
 #[test]
+fn a_directory_of_etcd_is_recognized_and_left_alone() {
+    let root = tempfile::tempdir().expect("dir");
+    std::fs::create_dir_all(root.path().join("member/snap")).expect("create");
+    std::fs::write(root.path().join("member/snap/db"), "").expect("write");
+    for path in [root.path().to_owned(), root.path().join("member")] {
+        let text = refusal(&path, &identity());
+        assert!(text.contains("is a data directory of etcd") && text.contains("sinew snapshot restore"), "{text}");
+        assert_eq!(DataDir::check_usable(&path), Err(Fault::Refused(text)));
+        assert_eq!(std::fs::read_dir(&path).expect("list").count(), 1);
+    }
+}
+
+#[test]
 fn a_second_process_is_refused() {
     let root = tempfile::tempdir().expect("dir");
     let first = open(root.path(), &identity()).expect("create");
