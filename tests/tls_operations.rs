@@ -7,7 +7,7 @@ use crate::background::Background;
 use crate::client::get_request;
 use crate::cluster::{Cluster, binary, free_port, is_reference, run_to_end};
 use crate::members::set;
-use crate::tls::{CLIENT_URLS, Certificates, with_tls};
+use crate::tls::{CLIENT_URLS, Certificates, PEER_URLS, with_tls};
 use crate::{eventually, run};
 
 async fn logs(cluster: &Cluster, expected: &str) {
@@ -155,6 +155,46 @@ fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
         logs(&cluster, "in --initial-advertise-peer-urls and in --initial-cluster").await;
         assert!(!cluster.output(0).contains("--peer-urls=http://"), "{}", cluster.output(0));
     });
+}
+
+#[test]
+fn status_names_an_expired_certificate_and_a_wrong_address_instead_of_lost_partitions() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let certificates = Certificates::new();
+        let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
+        for at in 0..2 {
+            with_tls(&mut cluster.nodes[at].flags, &[PEER_URLS[0], PEER_URLS[1], "--initial-cluster"]);
+            cluster.nodes[at].flags.extend(certificates.flags("peer-"));
+            cluster.restart(at);
+        }
+        cluster.settled().await;
+        certificates.issue("server", -1);
+        reports_a_running_node(&cluster, "server.crt, used for members, expired on").await;
+
+        certificates.issue("server", 1);
+        let (id, url) = (cluster.client(1).id().await, format!("https://127.0.0.1:{}", free_port()));
+        cluster.kill(1);
+        PEER_URLS.iter().for_each(|flag| set(&mut cluster.nodes[1].flags, flag, &url));
+        cluster.restart(1);
+        reports_a_running_node(&cluster, &format!("run: sinew member update {id:x} --peer-urls={url}")).await;
+    });
+}
+
+/// Waits until `status` and `node list` report that the second node runs, and the former has this cause.
+async fn reports_a_running_node(cluster: &Cluster, cause: &str) {
+    eventually(cause, || async {
+        let (status, list) = tokio::join!(
+            cluster.command(0, &["status", "--command-timeout=3s"]),
+            cluster.command(0, &["node", "list"])
+        );
+        let output = status.out + &list.out;
+        let is_expected = output.contains(cause) && list.out.contains("node n1 runs") && !output.contains("recover");
+        if is_expected { Ok(()) } else { Err(output) }
+    })
+    .await;
 }
 
 #[test]

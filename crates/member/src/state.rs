@@ -43,6 +43,8 @@ pub struct MemberState {
     pub clients: Arc<Clients>,
     pub hot_prefixes: Arc<HotPrefixes>,
     pub certificates: Arc<Certificates>,
+    /// The random ID of the data directory.
+    pub incarnation: u64,
     /// The member's startup progress.
     pub readiness: watch::Sender<Readiness>,
 }

@@ -56,10 +56,18 @@ pub struct LeaderReport {
 }
 
 impl Report {
+    /// Whether this is the default report, which stands for a node that runs, but whose state is unknown.
+    #[must_use]
+    pub const fn is_placeholder(&self) -> bool {
+        self.weight == 0
+    }
+
     /// Updates the record of the node that sent this report.
     pub(crate) fn update(&self, record: &mut NodeRecord) {
-        record.zone.clone_from(&self.zone);
-        record.weight = self.weight.max(1);
+        if !self.is_placeholder() {
+            record.zone.clone_from(&self.zone);
+            record.weight = self.weight;
+        }
         record.is_dead = record.is_given_up();
     }
 

@@ -154,6 +154,7 @@ impl Server {
             hot_prefixes: Arc::default(),
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
+            incarnation: opened.data.identity().incarnation,
         });
         if config.spread_partitions || state.stores.routing().epoch() > 0 {
             state.publisher.enable_feed();

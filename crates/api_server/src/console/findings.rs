@@ -1,7 +1,7 @@
 //! What needs an operator's attention, as sentences. They reveal nothing that `sinew status` hides from a user.
 
 use api::sinew::v1::partition_placement::Health;
-use connect::assessment::{Assessment, LAG_ENTRIES_MAX, alarms};
+use connect::assessment::{Assessment, LAG_ENTRIES_MAX, alarms, lost_partition_remedy};
 use connect::server_error::ServerError;
 use serde::Serialize;
 
@@ -102,7 +102,7 @@ impl Findings<'_> {
             }
         };
         if let Some(subject) = partitions(Health::Unavailable) {
-            let advice = "start the missing nodes, or see `sinew partition recover`";
+            let advice = lost_partition_remedy(placement);
             self.add(Severity::Critical, &format!("{subject} without a majority; {advice}"));
         }
         if let Some(subject) = partitions(Health::UnderReplicated) {

@@ -156,9 +156,15 @@ impl Surveyor {
         let ids: Vec<NodeId> = self.member_list.members().iter().map(|member| member.id).collect();
         let queries: Vec<_> =
             ids.iter().map(|id| timeout(RESPONSE_TIMEOUT, self.query(*id, open.remove(id)))).collect();
+        let queries = ids.iter().zip(queries).map(|(id, query)| async move {
+            let responses = query.await;
+            let has_failed = !matches!(responses, Ok(Ok(_)));
+            (responses, if has_failed { self.editor.placeholder(*id).await } else { None })
+        });
         let (responses, quorum) = tokio::join!(join_all(queries), self.confirm_quorum());
         let (mut members, mut reports) = (BTreeMap::new(), Reports::new());
-        for (id, responses) in ids.into_iter().zip(responses) {
+        for (id, (responses, placeholder)) in ids.into_iter().zip(responses) {
+            reports.extend(placeholder.map(|placeholder| (id, placeholder)));
             let (status, calls) = match responses {
                 Ok(Ok(Responses { status, report, calls, connection })) => {
                     reports.insert(id, report);

@@ -11,6 +11,7 @@ use member::config::API_VERSION;
 use member::errors::{self, Error};
 use member::host::maintenance::Maintenance;
 use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, Writer};
+use member::shared::certificates::Certificates;
 use member::shared::node_status::{NodeStatus, votes};
 use member::shared::quota::StorageQuota;
 use member::state::MemberState;
@@ -77,6 +78,7 @@ pub(crate) struct MaintenanceService {
     quota: Arc<StorageQuota>,
     node_status: Arc<NodeStatus>,
     maintenance: Arc<Maintenance>,
+    certificates: Arc<Certificates>,
     headers: Headers,
 }
 
@@ -93,6 +95,7 @@ impl MaintenanceService {
             quota: Arc::clone(&state.quota),
             node_status: Arc::clone(&state.node_status),
             maintenance: Arc::clone(&state.maintenance),
+            certificates: Arc::clone(&state.certificates),
             headers: Headers::new(state),
         }
     }
@@ -142,7 +145,8 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = self.quota.alarms().into_iter().map(alarm_text);
         let problems = partition_problems(&self.node_status, &self.stores.groups(Reach::All), self.stores.holds_all());
-        let errors = no_leader.into_iter().chain(problems).chain(alarms).collect();
+        let settings = self.certificates.expired().into_iter().chain(self.node_status.address_problem());
+        let errors = no_leader.into_iter().chain(problems).chain(alarms).chain(settings).collect();
         let is_learner = self.node_status.is_learner();
         Ok(Response::new(self.node_status.look(|status| pb::StatusResponse {
             header,

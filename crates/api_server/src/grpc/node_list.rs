@@ -72,7 +72,7 @@ impl NodeList {
     ) -> pb::Node {
         let report = cluster.reports.get(&id);
         // The record lags behind the flags, and an unmanaged cluster has none. An older release reports no weight.
-        let (zone, weight) = match report.filter(|report| report.weight > 0) {
+        let (zone, weight) = match report.filter(|report| !report.is_placeholder()) {
             Some(report) => (report.zone.clone(), report.weight),
             None => (record.zone.clone(), record.weight),
         };
@@ -92,7 +92,7 @@ impl NodeList {
             zone,
             weight,
             state: state(cluster, id, record).into(),
-            reachable: report.is_some(),
+            reachable: report.is_some() && !cluster.is_unconnectable(id),
             role: role.into(),
             replicas: count(|partition, id| partition.voters.contains(&id) || partition.learners.contains(&id)),
             leaders: count(|partition, id| partition.leader == id),

@@ -59,6 +59,16 @@ pub enum Availability<'a> {
     Unavailable(&'a str),
 }
 
+/// What to do about partitions without a majority. A member that reaches no majority of group 0 may itself be cut off,
+/// and could not recover a partition anyway.
+pub fn lost_partition_remedy(placement: &ListNodesResponse) -> &'static str {
+    let voters = || placement.nodes.iter().filter(|node| matches!(node.role(), Role::Voter | Role::Leader));
+    match voters().filter(|node| node.reachable).count() > voters().count() / 2 {
+        true => "start the missing nodes, or see `sinew partition recover`",
+        false => "start the missing nodes; if they run, check the network and the peer certificates",
+    }
+}
+
 impl<'a> Assessment<'a> {
     /// Which requests succeed.
     pub fn availability(&self) -> Availability<'a> {
@@ -111,6 +121,13 @@ impl<'a> Assessment<'a> {
     /// The number of voters of group 0 that responded.
     pub fn voters_alive(&self) -> usize {
         self.count_alive(&self.voters())
+    }
+
+    /// The partitions that are reported to have no majority, although a majority of their voters responded.
+    pub fn disconnected_partitions(&self) -> Vec<u32> {
+        let partitions = self.managed().into_iter().flat_map(|placement| &placement.partitions);
+        let reported = partitions.filter(|partition| partition.health() == Health::Unavailable);
+        reported.filter(|it| self.count_alive(&it.voters) > it.voters.len() / 2).map(|it| it.number).collect()
     }
 
     /// The highest term of any member.

@@ -9,6 +9,7 @@ use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{
     AvailabilityRequest, ListNodesRequest, ListNodesResponse, Node, PartitionPlacement, PlacementSettings, ReplicaMove,
 };
+use connect::assessment::lost_partition_remedy;
 use connect::client::Kind;
 use connect::server_error::ServerError;
 use connect::{Client, Failure};
@@ -126,8 +127,7 @@ impl Listing {
             let numbers = self.partitions_with(health);
             (!numbers.is_empty()).then(|| format!("{}: {text}", describe_partitions(&numbers)))
         };
-        let lost =
-            "no majority of the replicas is reachable; start the missing nodes, or see `sinew partition recover`";
+        let lost = &format!("no majority of the replicas is reachable; {}", lost_partition_remedy(&self.response));
         let failure = self.response.growth.as_ref().and_then(growth::failure);
         let lines = [line(Health::Unavailable, lost), line(Health::UnderReplicated, "under-replicated"), failure];
         lines.into_iter().flatten().collect()

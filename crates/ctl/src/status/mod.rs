@@ -10,6 +10,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
+use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{AdviseRequest, AdviseResponse, ImportStatusRequest};
 use bytes::Bytes;
 use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
@@ -124,7 +125,18 @@ impl Report {
             .zip(statuses)
             .map(|((member, url), status)| MemberStatus::verified(cluster, member, url, status))
             .collect();
-        Ok(Self { cluster, members, placement, import_cursor, advice, read })
+        Ok(Self { cluster, members, placement, import_cursor, advice, read }.reconciled())
+    }
+
+    /// Corrects the view of a member that cannot connect to running nodes. Their partitions must not be recovered.
+    fn reconciled(mut self) -> Self {
+        let disconnected = self.assessment().disconnected_partitions();
+        if let (Ok(Some(listing)), false) = (&mut self.placement, disconnected.is_empty()) {
+            let partitions = listing.response.partitions.iter_mut().filter(|it| disconnected.contains(&it.number));
+            partitions.for_each(|partition| partition.set_health(Health::UnderReplicated));
+            listing.response.waiting.clear();
+        }
+        self
     }
 
     /// Whether requests succeed, writes included. For a standby, these are the writes of its import.
@@ -201,6 +213,13 @@ impl Report {
                     .push(format!("{name} does not answer: {reason}; {}", self.assessment().remedy(entry.member.id))),
                 Ok(status) => {
                     let (_, others) = alarms::sort(status.errors.iter());
+                    if self.managed().and_then(|it| it.node(entry.member.id)).is_some_and(|node| !node.reachable) {
+                        lines.push(format!(
+                            "{name} runs, but another member cannot connect to it at {}: check the peer certificates \
+                             and the firewall; if it has moved, see `sinew member update`",
+                            printable(&entry.member.peer_urls.join(","))
+                        ));
+                    }
                     lines.extend(others.iter().map(|error| match ServerError::parse(error) {
                         Some(ServerError::NoLeader) => {
                             format!("{name} knows no leader: see that a majority of the members runs and is reachable")
@@ -428,7 +447,6 @@ fn with_advice(failure: Failure) -> Failure {
 mod tests {
     use api::etcdserverpb::ResponseHeader;
     use api::sinew::v1::node::State;
-    use api::sinew::v1::partition_placement::Health;
 
     use super::*;
 
@@ -523,6 +541,17 @@ Trouble         none
             listing.response.partitions[partition].set_health(Health::Unavailable);
             assert!(report.availability().starts_with(expected) && !report.is_available(), "{}", report.availability());
         }
+    }
+
+    #[test]
+    fn a_partition_whose_nodes_respond_is_not_lost() {
+        let mut report = managed(0, &[&[1, 2, 3], &[3, 4, 5]]);
+        let listed = &mut report.placement.as_mut().ok().and_then(Option::as_mut).expect("a listing").response;
+        listed.nodes[3..5].iter_mut().for_each(|node| node.reachable = false);
+        listed.partitions[1].set_health(Health::Unavailable);
+        listed.waiting = "partition 2 has no live majority: run `sinew partition recover 2 --unsafe`".to_owned();
+        let text = report.reconciled().text();
+        assert!(text.contains("m5 runs, but another member cannot connect") && !text.contains("recover"), "{text}");
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod copiers;
 mod disk_full_handover;
 mod learners;
 mod member_comparison;
+mod peer_address;
 mod quota_advice;
 mod quota_alarm;
 mod readiness;
@@ -34,6 +35,7 @@ pub fn spawn_all(
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
     tokio::spawn(disk_full_handover::LeaderTransfer::new(state, path, mailbox).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));
+    tokio::spawn(peer_address::AddressCheck::new(config, state).run(stop.clone()));
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(stop.clone()));
     }

@@ -39,6 +39,8 @@ pub(crate) struct Outgoing {
     failed_at: Cell<Option<Instant>>,
     /// The peer has accepted a connection from this process.
     was_reached: Cell<bool>,
+    /// Why the last attempt to open a connection for remote calls failed.
+    call_error: RefCell<Option<String>>,
     /// The sending connection has something to send, or another one has taken over.
     ready: Notify,
     /// A connection that the peer made may be needed now.
@@ -62,6 +64,7 @@ impl Outgoing {
             senders: Cell::default(),
             failed_at: Cell::default(),
             was_reached: Cell::default(),
+            call_error: RefCell::default(),
             ready: Notify::new(),
             needed: Notify::new(),
         }
@@ -100,6 +103,13 @@ impl Outgoing {
     pub(crate) fn mark_unreachable(&self) {
         self.failed_at.set(Some(Instant::now()));
         self.needed.notify_waiters();
+    }
+
+    /// Records the result of opening a connection for remote calls. Returns whether it is a new failure that the
+    /// connection for messages does not show.
+    pub(crate) fn is_new_call_error(&self, error: Option<&String>) -> bool {
+        let error = error.filter(|_| self.sender.get() != 0 && self.failed_at.get().is_none());
+        self.call_error.replace(error.cloned()).as_ref() != error && error.is_some()
     }
 
     /// Whether the known address leads to the peer, which has been running since `since`. An earlier failure may only
@@ -234,5 +244,14 @@ mod tests {
         outgoing.mark_unreachable();
         assert!(!outgoing.is_at_its_address(started));
         assert!(outgoing.is_at_its_address(Instant::now() + Duration::from_secs(1)), "it has restarted");
+    }
+
+    #[test]
+    fn a_call_connection_reports_each_error_once_while_messages_flow() {
+        let (outgoing, error) = (Outgoing::new(NodeId(2), Rc::default()), String::from("expired"));
+        assert!(!outgoing.is_new_call_error(Some(&error)), "the connection for messages reports this");
+        let _permit = outgoing.reached();
+        let results = [Some(&error), Some(&error), None, Some(&error)];
+        assert_eq!(results.map(|error| outgoing.is_new_call_error(error)), [true, false, false, true]);
     }
 }

@@ -203,6 +203,10 @@ async fn dial_for_calls(shared: Rc<Shared>, mut dials: mpsc::Receiver<Dial>) {
                 Some(member) => dial(&shared, &member, Purpose::RemoteCalls).await,
                 None => Err(String::from("not a member")),
             };
+            let error = socket.as_ref().err();
+            if shared.peers.borrow().get(&to).is_some_and(|peer| peer.is_new_call_error(error)) {
+                warn!(id = %format_args!("{:x}", to.0), error, "cannot open a connection for remote calls");
+            }
             // The receiver is gone only while this member stops.
             drop(result.send(socket.map(Detached::new)));
         });
@@ -389,6 +393,7 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
         return reason;
     }
     shared.member_list.heard_from(hello.node, hello.name.clone(), hello.client_urls);
+    shared.node_status.dialled();
     match purpose {
         Purpose::RemoteCalls if input.is_empty() => {
             return shared.call_connections.hand_over(hello.node, stream).into();

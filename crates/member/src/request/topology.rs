@@ -18,6 +18,7 @@ use tracing::debug;
 
 use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, reaches_version};
 use crate::errors::{self, Error};
+use crate::metrics::Metrics;
 use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::topology::SharedTopology;
@@ -27,6 +28,10 @@ use crate::state::MemberState;
 pub const REPORT: &str = "/sinew.v1.Members/Report";
 /// A member that does not report within this time counts as silent.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How often the traffic of a member is sampled, and in how many samples it must have grown. A member that has just
+/// stopped may account for one or two.
+const TRAFFIC_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const TRAFFIC_SAMPLES_MIN: usize = 3;
 /// How long a change is retried while other changes come first. This also bounds the age of its reports.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -58,6 +63,7 @@ pub struct TopologyEditor {
     member_list: Arc<MemberList>,
     node_status: Arc<NodeStatus>,
     topology: Arc<SharedTopology>,
+    metrics: Arc<Metrics>,
 }
 
 impl TopologyEditor {
@@ -69,6 +75,7 @@ impl TopologyEditor {
             member_list: Arc::clone(&state.member_list),
             node_status: Arc::clone(&state.node_status),
             topology: Arc::clone(&state.topology),
+            metrics: Arc::clone(&state.metrics),
         }
     }
 
@@ -98,16 +105,39 @@ impl TopologyEditor {
         let mut calls = JoinSet::new();
         for member in self.member_list.members().into_iter().filter(|member| member.id != me) {
             let (peers, id) = (Arc::clone(&self.peers), member.id);
+            let placeholder = self.placeholder(id);
             calls.spawn(async move {
                 let fetch = async { fetch_report(&mut peers.connect(id).await?, id, has_older_members).await };
+                let placeholder = tokio::spawn(placeholder);
                 let fetched = tokio::time::timeout(REPORT_TIMEOUT, fetch).await;
                 let report = fetched.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
                 let log = |reason: &String| debug!(id = %format_args!("{:x}", id.0), %reason, "member sent no report");
-                Some((id, report.inspect_err(log).ok()?))
+                let Ok(report) = report.inspect_err(log) else { return Some((id, placeholder.await.ok()??)) };
+                placeholder.abort();
+                Some((id, report))
             });
         }
         let others = calls.join_all().await.into_iter().flatten();
         others.chain([(me, Report::clone(&self.node_status.report()))]).collect()
+    }
+
+    /// What stands for the report of a member that cannot be fetched, if that member keeps sending on an existing
+    /// connection. Its replicas then work, although its address or a certificate is wrong.
+    pub fn placeholder(&self, id: NodeId) -> impl Future<Output = Option<Report>> + Send + use<> {
+        let (metrics, is_managed) = (Arc::clone(&self.metrics), self.current().is_managed);
+        async move {
+            let (link, deadline) = (metrics.traffic.with(id), Instant::now() + REPORT_TIMEOUT);
+            let mut samples = 0;
+            while is_managed && metrics.traffic.is_connected(id) && Instant::now() < deadline {
+                if samples == TRAFFIC_SAMPLES_MIN {
+                    return Some(Report::default());
+                }
+                let before = link.received_bytes.get();
+                tokio::time::sleep(TRAFFIC_POLL_INTERVAL).await;
+                samples += usize::from(link.received_bytes.get() != before);
+            }
+            None
+        }
     }
 
     /// The cluster as this member knows it now.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tls::certificate::{Expiry, date, now};
 use tls::{LoadedCertificate, Refreshed, Settings, Tls};
 use tracing::{info, warn};
 
@@ -41,6 +42,16 @@ impl Certificates {
     /// All certificates that are read from files, with what they are used for.
     pub fn kept(&self) -> Vec<(&'static str, LoadedCertificate)> {
         self.all().flat_map(|(who, tls)| tls.kept().into_iter().map(move |kept| (who, kept))).collect()
+    }
+
+    /// A message for each file with an expired certificate.
+    pub fn expired(&self) -> Vec<String> {
+        let expired = self.kept().into_iter().filter(|(_, kept)| kept.facts.expiry(now()) == Expiry::Expired);
+        let describe = |(who, LoadedCertificate { file, facts }): (&str, _)| {
+            let (file, date) = (file.display(), date(facts.not_after));
+            format!("the certificate {file}, used for {who}, expired on {date}: replace the file")
+        };
+        expired.map(describe).collect()
     }
 
     fn all(&self) -> impl Iterator<Item = (&'static str, &Arc<Tls>)> {

@@ -32,6 +32,9 @@ pub struct NodeStatus {
     missing: Mutex<Vec<(GroupId, NodeId)>>,
     /// Transaction counts, if there are several partitions.
     transactions: Mutex<Option<TxnCounts>>,
+    /// Whether a peer has connected to this member since it started.
+    was_dialled: AtomicBool,
+    address_problem: Mutex<Option<String>>,
 }
 
 impl NodeStatus {
@@ -51,6 +54,8 @@ impl NodeStatus {
             leaders,
             missing: Mutex::default(),
             transactions,
+            was_dialled: AtomicBool::new(false),
+            address_problem: Mutex::default(),
         }
     }
 
@@ -142,6 +147,24 @@ impl NodeStatus {
     /// The counts of cross-partition transactions.
     pub fn transactions(&self) -> Option<TxnCounts> {
         *self.transactions.lock()
+    }
+
+    /// Records that a peer has connected to this member, so that its registered address works.
+    pub(crate) fn dialled(&self) {
+        self.was_dialled.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn was_dialled(&self) -> bool {
+        self.was_dialled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn publish_address_problem(&self, problem: Option<String>) {
+        *self.address_problem.lock() = problem;
+    }
+
+    /// The message for a member that is not at its registered address.
+    pub fn address_problem(&self) -> Option<String> {
+        self.address_problem.lock().clone().filter(|_| !self.was_dialled())
     }
 
     /// Whether this node is a learner.

@@ -17,7 +17,8 @@ pub struct Cluster {
     pub members: Vec<Replica>,
     /// The learners that are to be promoted once they have caught up. Only an unmanaged cluster has them.
     pub promoting: Vec<NodeId>,
-    /// The report of each node that responded. The other nodes are silent.
+    /// The report of each node that responded, and a placeholder for each that only sends messages. The other nodes
+    /// are silent.
     pub reports: BTreeMap<NodeId, Report>,
 }
 
@@ -33,6 +34,13 @@ impl Cluster {
     #[must_use]
     pub fn manage(&self) -> Topology {
         self.managed(self.topology.next())
+    }
+
+    /// Whether a node runs, but accepts no new connection.
+    #[must_use]
+    pub fn is_unconnectable(&self, node: NodeId) -> bool {
+        // In other clusters, a placeholder may stand for a release without reports.
+        self.topology.is_managed && self.reports.get(&node).is_some_and(Report::is_placeholder)
     }
 
     pub(super) fn managed(&self, mut topology: Topology) -> Topology {

@@ -6,7 +6,7 @@ use std::fmt;
 use base::{GroupId, NodeId};
 
 use super::cluster::{Cluster, Prediction};
-use super::refusal::NoMajority;
+use super::refusal::{NoMajority, Unconnectable};
 use crate::layout::{Observed, Obstacle, is_removed, permanent_learners, replica_count, voters_of};
 use crate::topology::{Intent, Role, Row, Topology};
 
@@ -61,6 +61,10 @@ pub enum Waiting {
         /// The number of all nodes.
         nodes: usize,
     },
+    /// This member reaches no majority of group 0, so it cannot tell which nodes run.
+    NoQuorum,
+    /// A node runs, but accepts no new connection.
+    Unconnectable(NodeId),
     /// A partition cannot change its members.
     NoMajority(GroupId),
     /// A node is silent, but not dead yet.
@@ -139,7 +143,11 @@ impl Cluster {
         // The attempt of a target that cannot work is aborted.
         let rows = || topology.rows.iter().filter(|(group, _)| topology.role(**group) != Role::Target);
         if let Some((partition, _)) = rows().find(|(_, row)| !observed.has_majority(row.voters())) {
-            return Some(Waiting::NoMajority(*partition));
+            let has_quorum = observed.has_majority(voters_of(&self.members));
+            return Some(if has_quorum { Waiting::NoMajority(*partition) } else { Waiting::NoQuorum });
+        }
+        if let Some(node) = topology.nodes.keys().find(|node| self.is_unconnectable(**node)) {
+            return Some(Waiting::Unconnectable(*node));
         }
         if let Some((silent, nodes)) = observed.mass_silence(&topology) {
             return Some(Waiting::TooManySilent { silent, nodes });
@@ -184,6 +192,11 @@ impl fmt::Display for Waiting {
                 "{silent} of {nodes} nodes do not respond, so none is replaced automatically: check the network, or \
                  remove the lost nodes with `sinew node remove`"
             ),
+            Self::NoQuorum => out.write_str(
+                "this member reaches no majority of group 0: start the nodes that are down; if they run, check the \
+                 network and the peer certificates",
+            ),
+            Self::Unconnectable(node) => Unconnectable(*node).fmt(out),
             Self::NoMajority(partition) => NoMajority(*partition).fmt(out),
             Self::Silent(node) => write!(
                 out,

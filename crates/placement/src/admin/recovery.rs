@@ -41,6 +41,10 @@ impl Cluster {
         let topology = &self.topology;
         let row = topology.rows.get(&partition).ok_or(Refusal::UnknownPartition(partition))?;
         let observed = self.observed();
+        // Its replica may be the best one, or even lead.
+        if let Some(replica) = row.listed().find(|replica| self.is_unconnectable(replica.node)) {
+            return Err(Refusal::Unconnectable(replica.node));
+        }
         if !is_lost(partition, row, &observed) {
             return Err(Refusal::HasMajority(partition));
         }

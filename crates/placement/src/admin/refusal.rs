@@ -142,6 +142,9 @@ pub enum Refusal {
         /// The silent node.
         node: NodeId,
     },
+    /// The state of a running node is unknown.
+    #[error("{}", Unconnectable(*.0))]
+    Unconnectable(NodeId),
     /// No node can take a recovered partition.
     #[error("no serving node can take the partition: start or add a node first")]
     NoLiveNode,
@@ -241,6 +244,7 @@ impl Refusal {
             | Self::QuotaExceeded { .. }
             | Self::HasMajority(_)
             | Self::NotRemoved { .. }
+            | Self::Unconnectable(_)
             | Self::NotMultiple { .. }
             | Self::TooManyPartitions(_)
             | Self::RuleWithoutGrowth(_)
@@ -289,6 +293,20 @@ impl fmt::Display for NoMajority {
             out,
             "partition {0} has no live majority: start its nodes, or remove them and run `sinew partition recover {0} \
              --unsafe`",
+            self.0.0
+        )
+    }
+}
+
+/// The message for a node that sends messages, but accepts no new connection.
+pub(super) struct Unconnectable(pub(super) NodeId);
+
+impl fmt::Display for Unconnectable {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "node {:x} runs, but new connections to its peer address fail: check that address, the peer certificates \
+             and the firewall",
             self.0.0
         )
     }

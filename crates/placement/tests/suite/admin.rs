@@ -6,7 +6,7 @@ use base::{GroupId, Index, NodeId, ReplicaId, Revision};
 use placement::admin::{
     Cluster, NODES_MAX, Refusal, TOKENS_MAX, Waiting, check_token, check_weight, check_zone, node_of,
 };
-use placement::{Factor, Intent, JoinToken, Replica, Topology, WEIGHT};
+use placement::{Factor, Intent, JoinToken, Replica, Report, Topology, WEIGHT};
 
 use crate::fake::{Fake, MIB};
 
@@ -176,4 +176,18 @@ fn a_recovery_takes_the_most_advanced_survivor_or_starts_empty() {
         let (_, loss) = cluster.recover_partition(partition, Revision(500)).unwrap();
         assert_eq!((loss.survivor, loss.discarded), (survivor, discarded));
     }
+}
+
+#[test]
+fn no_recovery_is_advised_or_made_while_the_nodes_may_run() {
+    let mut cluster = Fake::settled(&["a", "b", "c", "a", "b", "c"], 16, Factor::Three).cluster();
+    cluster.reports.extend([5, 6].map(|node| (NodeId(node), Report::default())));
+    assert_eq!(cluster.waiting(), Some(Waiting::Unconnectable(NodeId(5))));
+    assert!(cluster.topology.rows.keys().all(|partition| !cluster.health(*partition).is_under_replicated));
+    assert_eq!(cluster.forecast(&cluster.topology).moves, []);
+    let (partition, _) = cluster.topology.replicas_on(NodeId(5)).next().unwrap();
+    assert!(matches!(cluster.recover_partition(partition, Revision(500)), Err(Refusal::Unconnectable(_))));
+
+    cluster.reports.retain(|node, _| node.0 == 1);
+    assert_eq!(cluster.waiting(), Some(Waiting::NoQuorum));
 }

@@ -229,7 +229,7 @@ async fn run(to: NodeId, link: Arc<Link>, dials: mpsc::Sender<Dial>, ping_timeou
     let (sender, mut connection) = match connect(to, &dials).await {
         Ok(opened) => opened,
         Err(error) => {
-            // The connection for consensus messages reports an unreachable peer to the operator.
+            // The transport, which has dialled, reports this to the operator.
             debug!(%id, %error, "cannot open a call connection");
             link.state.send_replace(State::Failed(Instant::now()));
             return;

@@ -1,0 +1,102 @@
+//! Detects that this member runs at another address than the one that is registered for it.
+//!
+//! Invariant: flags that are only out of date cause no report, and neither does an address that only this machine
+//! cannot use. The check ends as soon as any peer has connected to this member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::config::{Address, Config, Listen, TlsMode};
+use crate::metrics::Metrics;
+use crate::peer::survey;
+use crate::shared::certificates::Certificates;
+use crate::shared::member_list::MemberList;
+use crate::shared::node_status::NodeStatus;
+use crate::shared::peer_url::overlap;
+use crate::state::MemberState;
+
+/// Peers retry their connections more often than this.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The task that publishes [`NodeStatus::address_problem`].
+pub(super) struct AddressCheck {
+    /// The URLs at which this member may be: those that it advertises, or else those on which it listens.
+    candidates: [Vec<String>; 2],
+    incarnation: u64,
+    member_list: Arc<MemberList>,
+    certificates: Arc<Certificates>,
+    node_status: Arc<NodeStatus>,
+    metrics: Arc<Metrics>,
+}
+
+impl AddressCheck {
+    pub(super) fn new(config: &Config, state: &MemberState) -> Self {
+        let listened = config.listen_peer.iter().filter_map(url_of).collect();
+        Self {
+            candidates: [config.initial_advertise_peer_urls.clone(), listened],
+            incarnation: state.incarnation,
+            member_list: Arc::clone(&state.member_list),
+            certificates: Arc::clone(&state.certificates),
+            node_status: Arc::clone(&state.node_status),
+            metrics: Arc::clone(&state.metrics),
+        }
+    }
+
+    /// Checks the address until a peer has used it, or `stop` changes.
+    pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                _ = stop.changed() => return,
+            }
+            if self.node_status.was_dialled() {
+                return;
+            }
+            self.node_status.publish_address_problem(self.problem().await);
+        }
+    }
+
+    async fn problem(&self) -> Option<String> {
+        let id = self.member_list.me().id;
+        let (mine, others): (Vec<_>, Vec<_>) = self.member_list.members().into_iter().partition(|it| it.id == id);
+        let registered = &mine.first()?.peer_urls;
+        if !others.iter().any(|other| self.metrics.traffic.is_connected(other.id)) || self.leads_here(registered).await
+        {
+            return None;
+        }
+        let actual = self.actual_urls().await;
+        let owner = others.iter().find(|other| actual.is_some_and(|urls| overlap(&other.peer_urls, urls)));
+        let first = owner.map_or_else(String::new, |owner| {
+            format!("first register {} at another address, if necessary a temporary one, and then ", owner.name)
+        });
+        Some(format!(
+            "this member is not reachable at its registered address {}; if it has moved, {first}run: sinew member \
+             update {:x} --peer-urls={}",
+            registered.join(","),
+            id.0,
+            actual.map_or_else(|| String::from("URL"), |urls| urls.join(","))
+        ))
+    }
+
+    async fn actual_urls(&self) -> Option<&[String]> {
+        for urls in &self.candidates {
+            if self.leads_here(urls).await {
+                return Some(urls);
+            }
+        }
+        None
+    }
+
+    async fn leads_here(&self, urls: &[String]) -> bool {
+        survey::verify_address(&self.certificates, urls, self.incarnation).await.is_ok()
+    }
+}
+
+/// The URL of a listener with a specific IP address.
+fn url_of(listen: &Listen) -> Option<String> {
+    let Address::Tcp(address) = &listen.address else { return None };
+    let scheme = if listen.tls_mode == TlsMode::Plain { "http" } else { "https" };
+    (!address.ip().is_unspecified()).then(|| format!("{scheme}://{address}"))
+}
