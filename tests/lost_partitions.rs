@@ -68,6 +68,8 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> BTreeMap<u32, String> {
     let lost: Vec<_> = lost.map(|partition| partition.number).collect();
     let refusal = check(1, &["partition", "recover", &lost[0].to_string(), "--unsafe", &endpoints]);
     assert!(refusal.contains("remove"), "{refusal}");
+    let warning = check(0, &["node", "remove", &cluster.nodes[dead[0]].name, "--unsafe", "--dry-run", &endpoints]);
+    assert!(warning.contains("would restore the majority of partition"), "{warning}");
     for at in dead {
         check(0, &["node", "remove", &cluster.nodes[*at].name, "--unsafe", &endpoints]);
     }

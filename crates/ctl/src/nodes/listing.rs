@@ -133,6 +133,25 @@ impl Listing {
         lines.into_iter().flatten().collect()
     }
 
+    /// The warning before the removal of the node with this name or ID, if its return would restore a majority.
+    pub(super) fn removal_warning(&self, selector: &str) -> Option<String> {
+        let id = u64::from_str_radix(selector, 16).ok();
+        let node = self.response.nodes.iter().find(|node| node.name == selector || Some(node.id) == id)?;
+        let is_restored = |partition: &&PartitionPlacement| {
+            let is_live = |id: &&u64| **id == node.id || self.node(**id).is_some_and(|voter| voter.reachable);
+            partition.health() == Health::Unavailable
+                && partition.voters.iter().filter(is_live).count() > partition.voters.len() / 2
+        };
+        let numbers: Vec<u32> = self.response.partitions.iter().filter(is_restored).map(|it| it.number).collect();
+        (!numbers.is_empty()).then(|| {
+            format!(
+                "starting {} would restore the majority of {} without losing data; a removed node cannot return",
+                self.name(node.id),
+                describe_partitions(&numbers)
+            )
+        })
+    }
+
     /// The source and the destination of a move.
     pub(crate) fn describe_route(&self, one: &ReplicaMove) -> String {
         match (one.from, one.to) {
@@ -380,5 +399,18 @@ partition 1: under-replicated
         let json = listing.json();
         assert_eq!(json["moves"][0]["from"]["name"], "a\n\u{1b}[2J\"");
         assert_eq!(json["nodes"][0]["zone"], "007");
+    }
+
+    #[test]
+    fn the_removal_of_a_node_that_could_restore_a_majority_has_a_warning() {
+        let mut listing = Listing::example(6, &[&[1, 2, 4], &[3, 4, 5], &[4, 5, 6]]);
+        listing.response.nodes[3..].iter_mut().for_each(|node| node.reachable = false);
+        listing.response.partitions[1..].iter_mut().for_each(|partition| partition.set_health(Health::Unavailable));
+        let warning = listing.removal_warning("m4").expect("a warning");
+        assert!(warning.starts_with("starting m4 would restore the majority of partition 2 without"), "{warning}");
+        assert_eq!(
+            ["4", "m3", "m6", "m7"].map(|node| listing.removal_warning(node)),
+            [Some(warning), None, None, None]
+        );
     }
 }

@@ -226,6 +226,9 @@ async fn remove(
     // This comes first, because the endpoint may be a node that is removed.
     let before = Listing::fetch(&client).await.map_err(advise)?;
     let client = if nodes.len() > 1 { client_of_all(&before, settings) } else { client };
+    for warning in nodes.iter().filter_map(|node| before.removal_warning(node)) {
+        writeln!(streams.err, "warning: {warning}")?;
+    }
     let mut recorded = Vec::new();
     for node in nodes {
         let request = RemoveNodeRequest { node, dry_run: flags.dry_run, r#unsafe: is_unsafe };
