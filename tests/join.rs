@@ -350,6 +350,14 @@ fn etcd_membership_calls_work_in_a_managed_cluster() {
             if refused.message() == NOT_ENOUGH { Ok(()) } else { Err(refused.to_string()) }
         })
         .await;
+
+        // A founder that has lost its data gets all steps in one message, and creates no directory.
+        std::fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("a data directory");
+        is_refused(&mut cluster, 2, "has lost its data").await;
+        assert!(!cluster.nodes[2].data_dir.exists());
+        let (log, address) = (cluster.output(2), peer_url(&cluster, 1));
+        let steps = ["sinew member remove", "sinew node token", &format!("--join {address} --join-token")];
+        assert!(steps.iter().all(|step| log.contains(step)), "{log}");
     });
 }
 

@@ -3,8 +3,10 @@
 //! Invariant: only a response prevents a start. A member starts even if no other node responds.
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use member::config::Config;
+use member::peer::preflight;
 use member::peer::survey::{self, Request, Response};
 use member::shared::certificates::Certificates;
 use member::shared::member_list::{Member, MemberList};
@@ -70,6 +72,15 @@ pub(crate) fn refuse_clone(
         identity.name,
         peer_urls.join(",")
     )))
+}
+
+/// Refuses to found a cluster as a member that the other founders have met or removed. They would reject the node
+/// anyway, but only after it has created a data directory, which would obstruct its replacement.
+pub(crate) fn refuse_former_founder(certificates: &Certificates, member_list: &MemberList) -> Result<(), StartError> {
+    let (me, members) = (member_list.me().id, member_list.members());
+    let others = members.iter().filter(|member| member.id != me);
+    let objections = block_on(join_all(others.map(|other| preflight::objection(certificates, member_list, other))))?;
+    objections.into_iter().flatten().next().map_or(Ok(()), |objection| Err(StartError::Config(objection)))
 }
 
 fn request_of(identity: &Identity) -> Request {

@@ -81,6 +81,7 @@ pub(crate) fn identify(config: &Arc<Config>, certificates: &Arc<Certificates>) -
         return identify_from_cluster(config, incarnation, joined);
     }
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;
+    conflicts::refuse_former_founder(certificates, &member_list)?;
     let token = Some(config.initial_cluster_token.clone());
     Ok(MemberIdentity {
         unwritten: Some(FirstMembers { token, members: member_list.records() }),

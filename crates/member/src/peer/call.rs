@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use crate::errors::Error;
 use crate::peer::context::Shared;
 use crate::peer::frame;
-use crate::peer::preflight::{self, DESCRIBE};
+use crate::peer::preflight::{self, CHECK_FOUNDER, DESCRIBE};
 use crate::peer::socket::{self, read_frame};
 use crate::shared::certificates::Certificates;
 
@@ -172,6 +172,7 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
             method if method != ADMIT && question.cluster != shared.member_list.cluster() => {
                 Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
             }
+            CHECK_FOUNDER => preflight::check_founder(shared, question.message),
             _ => answer(&shared.questions, question, has_certificate).await,
         };
         let mut out = Vec::new();

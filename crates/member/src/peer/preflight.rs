@@ -4,19 +4,45 @@
 //! Invariant: these calls change nothing. A member of release 0.3 lacks them, and the node then starts unchecked.
 
 use std::path::Path;
+use std::time::Duration;
 
-use base::GroupId;
+use base::{GroupId, NodeId};
 use bytes::Bytes;
 use placement::admin::disk_bytes_needed;
 use prost::Message as _;
 use storage::FreeSpace;
+use tonic::Status;
+use tracing::debug;
 
+use crate::peer::call::Line;
 use crate::peer::context::Shared;
+use crate::peer::vetting;
+use crate::shared::certificates::Certificates;
 use crate::shared::disk_space::low_bytes;
+use crate::shared::member_list::{Member, MemberList};
 use crate::startup::has_grown;
 
 /// The call with which a joining node fetches a [`Description`]. It needs no cluster ID.
 pub(super) const DESCRIBE: &str = "/sinew.v1.Members/Describe";
+/// The call with which a founding member without data checks that it has not run before.
+pub(super) const CHECK_FOUNDER: &str = "/sinew.v1.Members/CheckFounder";
+/// A founding member waits this long for another, which may not have started yet.
+const FOUNDER_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct FounderRequest {
+    #[prost(uint64, tag = "1")]
+    member_id: u64,
+    #[prost(string, tag = "2")]
+    name: String,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct FounderResponse {
+    /// Why the sender must not start; empty if nothing is known against it.
+    #[prost(string, tag = "1")]
+    refusal: String,
+}
 
 /// The properties of a cluster that a joining node must fit.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -54,6 +80,35 @@ impl Description {
     }
 }
 
+/// The reason why `other` would reject this node, which is about to found the cluster of `member_list`. The handshake
+/// has the last word, so a member that does not respond has no objection.
+pub async fn objection(certificates: &Certificates, member_list: &MemberList, other: &Member) -> Option<String> {
+    let me = member_list.me();
+    let request = FounderRequest { member_id: me.id.0, name: me.name.clone() };
+    let call = async {
+        let mut line = Line::open(certificates, member_list.cluster(), &other.peer_urls, FOUNDER_TIMEOUT).await?;
+        line.ask::<_, FounderResponse>(CHECK_FOUNDER, &request).await.map_err(|error| error.to_string())
+    };
+    let response = tokio::time::timeout(FOUNDER_TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
+    let log = |reason: &String| debug!(peer = %other.name, %reason, "a founding member did not check this node");
+    Some(response.inspect_err(log).ok()?.refusal).filter(|refusal| !refusal.is_empty())
+}
+
+/// The response to [`CHECK_FOUNDER`]. A node connects as a member only once its data directory is complete, so one
+/// that is on record has had another directory.
+pub(super) fn check_founder(shared: &Shared, message: Bytes) -> Result<Bytes, Status> {
+    let request = FounderRequest::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let id = NodeId(request.member_id);
+    let refusal = if shared.member_list.was_removed(id) {
+        vetting::removed(shared, id, &request.name)
+    } else if shared.noted.borrow().contains_key(&id) {
+        vetting::lost_data(shared, id, &request.name)
+    } else {
+        String::new()
+    };
+    Ok(FounderResponse { refusal }.encode_to_vec().into())
+}
+
 /// The response to [`DESCRIBE`].
 pub(super) fn describe(shared: &Shared) -> Bytes {
     let report = shared.node_status.report();
@@ -80,6 +135,8 @@ mod tests {
             single_partition_bytes: Some(9),
         };
         assert_eq!(description.encode_to_vec(), b"\x08\x01\x12\x034 1\x18\x01\x20\x09");
+        assert_eq!(FounderRequest { member_id: 7, name: "n".into() }.encode_to_vec(), b"\x08\x07\x12\x01n");
+        assert_eq!(FounderResponse { refusal: "no".into() }.encode_to_vec(), b"\x0a\x02no");
     }
 
     #[test]

@@ -155,7 +155,7 @@ impl Transport {
 
     /// The reason with which this node stops after its removal.
     pub(crate) fn removal(&self) -> Fault {
-        Fault::Refused(format!("this member was removed from the cluster; {}", vetting::rejoin_advice(&self.shared)))
+        Fault::Refused(vetting::removed(&self.shared, self.shared.me.id, &self.shared.me.name))
     }
 
     /// Ends the turn: wakes the connections that got something to send.

@@ -52,20 +52,42 @@ pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
         return Err(Refusal::Unknown(reason));
     }
     if shared.member_list.was_removed(hello.node) {
-        let (id, name, advice) = (hello.node.0, &hello.name, rejoin_advice(shared));
-        return Err(Refusal::MustStop(format!("member {id:x} ({name}) was removed from the cluster; {advice}")));
+        return Err(Refusal::MustStop(removed(shared, hello.node, &hello.name)));
     }
     check_incarnation(shared, hello).await
 }
 
-/// How a node whose member was removed becomes a member again.
-pub(crate) fn rejoin_advice(shared: &Shared) -> &'static str {
+/// The message for a node whose member was removed.
+pub(crate) fn removed(shared: &Shared, id: NodeId, name: &str) -> String {
+    format!("member {:x} ({name}) was removed from the cluster; to rejoin, {}", id.0, steps_to_join(shared, id))
+}
+
+/// The message for a node that claims a member's identity with another data directory.
+pub(crate) fn lost_data(shared: &Shared, id: NodeId, name: &str) -> String {
+    format!(
+        "member {id:x} ({name}) has lost its data: it has started before with a different data directory, which holds \
+         its votes and acknowledged writes. If that still exists, perhaps on an unmounted disk, start the member with \
+         it. Otherwise, if a majority of the other members is running, replace the member: run `sinew member remove \
+         {id:x}`, then {}",
+        steps_to_join(shared, id),
+        id = id.0
+    )
+}
+
+/// All that a node must do to become a new member, once its old member `id` is gone.
+fn steps_to_join(shared: &Shared, id: NodeId) -> String {
+    let urls = |id| shared.member_list.member(id).map_or_else(|| String::from("URL"), |it| it.peer_urls.join(","));
     match shared.topology.get().is_managed {
-        true => "to rejoin, start it with an empty data directory, --join and a token from `sinew node token`",
-        false => {
-            "to rejoin, run `sinew member add`, then start it with an empty data directory and \
-             --initial-cluster-state existing"
-        }
+        true => format!(
+            "run `sinew node token`, and start the node with an empty data directory and `--join {} --join-token \
+             TOKEN` instead of --initial-cluster and --initial-cluster-state",
+            urls(shared.me.id)
+        ),
+        false => format!(
+            "run `sinew member add NAME --peer-urls={}`, and start the node with an empty data directory and the \
+             settings that this prints, which include --initial-cluster-state existing",
+            urls(id)
+        ),
     }
 }
 
@@ -220,14 +242,7 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
         }
     };
     if member.id == shared.me.id || is_lost {
-        return JoinAnswer::Refused(format!(
-            "member {id:x} at {urls} has started before with a different data directory. It cannot rejoin without \
-             that data, which holds its votes and acknowledged writes. If the data still exists, perhaps on an \
-             unmounted disk, start the member with it. Otherwise, if a majority of the other members is running, \
-             replace the member: `sinew member remove {id:x}`, then \
-             `sinew member add NAME --peer-urls={urls}`",
-            id = member.id.0
-        ));
+        return JoinAnswer::Refused(lost_data(shared, member.id, &member.name));
     }
     let managed = topology.is_managed.then(|| {
         let membership = shared.node_status.meta_membership();
@@ -263,12 +278,7 @@ pub(crate) async fn check_incarnation(shared: &Shared, hello: &Hello) -> Result<
     if noted == incarnation {
         return Ok(());
     }
-    Err(Refusal::MustStop(format!(
-        "member {:x} ({}) has lost its data and cannot rejoin under its old identity, because its votes and \
-         acknowledged writes are gone. If the data still exists, perhaps on an unmounted disk, start the member with \
-         it; otherwise replace the member",
-        node.0, hello.name
-    )))
+    Err(Refusal::MustStop(lost_data(shared, node, &hello.name)))
 }
 
 /// Compares the peer's list of starts with the recorded one, and durably records the latest. Returns a start that the
