@@ -92,9 +92,10 @@ pub(crate) async fn run(
             writeln!(streams.out, "{rule} is in force")?;
         }
         PartitionCommand::Rule(RuleCommand::List) => {
-            let rules = client.partitions().await?.rules;
+            let listed = client.partitions().await?;
+            let rules = describe_rules(&listed);
             match is_json {
-                true => writeln!(streams.out, "{}", json!(rules))?,
+                true => writeln!(streams.out, "{}", json!(listed.rules))?,
                 false if rules.is_empty() => {
                     writeln!(streams.out, "no rules: keys with the same first part lie together")?;
                 }
@@ -136,9 +137,24 @@ fn list(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> String {
         row.extend(listing.into_iter().flat_map(|listing| placement_columns(partition, listing)));
         rows.push(row);
     }
-    let rules =
-        if listed.rules.is_empty() { "keys with the same first part".to_owned() } else { listed.rules.join(", ") };
+    let rules = if listed.rules.is_empty() {
+        "keys with the same first part".to_owned()
+    } else {
+        describe_rules(listed).join(", ")
+    };
     format!("{}together: {rules}\n", align(&rows))
+}
+
+/// The rules as text. One that applies only in some partitions is followed by their numbers.
+fn describe_rules(listed: &ListPartitionsResponse) -> Vec<String> {
+    let describe = |rule: &String| match listed.partial_rules.iter().find(|partial| partial.rule == *rule) {
+        Some(partial) => {
+            let numbers: Vec<_> = partial.partitions.iter().map(u32::to_string).collect();
+            format!("{rule} (only in partitions {})", numbers.join(", "))
+        }
+        None => rule.clone(),
+    };
+    listed.rules.iter().map(describe).collect()
 }
 
 /// The name of the leader, the names of the voters, and the moves.
@@ -239,6 +255,7 @@ mod tests {
             unreachable: number == 4,
         };
         let listed = ListPartitionsResponse {
+            partial_rules: Vec::new(),
             member_id: 1,
             rules: vec!["users/=keys".to_owned()],
             partitions: vec![
@@ -259,6 +276,10 @@ mod tests {
              together: users/=keys\n"
         );
         let listing = Listing::example(4, &[&[1, 2, 3]]).with_move(1, (3, 4), 1, 1).with_move(1, (2, 0), 0, 0);
+        let partial_rules = vec![api::sinew::v1::PartialRule { rule: "=keys".into(), partitions: vec![5, 6] }];
+        let cancelled =
+            ListPartitionsResponse { rules: vec!["a/=2".into(), "=keys".into()], partial_rules, ..listed.clone() };
+        assert_eq!(describe_rules(&cancelled), ["a/=2", "=keys (only in partitions 5, 6)"]);
         let first = ListPartitionsResponse { partitions: vec![partition(1, 2, vec![])], ..listed };
         assert_eq!(
             list(&first, Some(&listing)),

@@ -3751,7 +3751,6 @@ pub struct ListPartitionsResponse {
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
     /// The co-location rules, PREFIX=PARTS or PREFIX=keys. By default, keys with the same first segment are co-located.
-    /// A rule that a growth has applied only in part is followed by its partitions: "=keys (only in partitions 5, 6)".
     #[prost(string, repeated, tag = "2")]
     pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// In ascending order.
@@ -3760,6 +3759,19 @@ pub struct ListPartitionsResponse {
     /// The member that leads the revision oracle; 0 if there is none.
     #[prost(uint64, tag = "4")]
     pub clock: u64,
+    /// Those of the rules that an unfinished or cancelled growth has applied only in some partitions.
+    #[prost(message, repeated, tag = "5")]
+    pub partial_rules: ::prost::alloc::vec::Vec<PartialRule>,
+}
+/// A rule that applies only in some partitions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartialRule {
+    /// As in the list of all rules.
+    #[prost(string, tag = "1")]
+    pub rule: ::prost::alloc::string::String,
+    /// In ascending order.
+    #[prost(uint32, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<u32>,
 }
 /// One partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

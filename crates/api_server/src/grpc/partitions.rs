@@ -98,9 +98,11 @@ impl pb::partitions_server::Partitions for PartitionsService {
         if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(FORWARDED) {
             self.query_others(&mut partitions).await;
         }
+        let routing = self.stores.routing();
         Ok(Response::new(pb::ListPartitionsResponse {
             member_id: self.member_list.me().id.0,
-            rules: describe_rules(self.stores.routing().map()),
+            rules: routing.map().rules().map(ToString::to_string).collect(),
+            partial_rules: partial_rules(routing.map()),
             partitions,
             clock: leader(GroupId::META).0,
         }))
@@ -155,14 +157,13 @@ impl pb::partitions_server::Partitions for PartitionsService {
     }
 }
 
-/// The rules. One that a growth has not applied everywhere is followed by its partitions.
-fn describe_rules(map: &placement::PartitionMap) -> Vec<String> {
+/// The rules that a growth has not applied everywhere.
+fn partial_rules(map: &placement::PartitionMap) -> Vec<pb::PartialRule> {
     let describe = |rule: &placement::Rule| {
-        let Some(scope) = map.scope_of(rule) else { return rule.to_string() };
-        let numbers: Vec<_> = scope.iter().map(|partition| partition.0.to_string()).collect();
-        format!("{rule} (only in partitions {})", numbers.join(", "))
+        let partitions = map.scope_of(rule)?.iter().map(|partition| partition.0.into()).collect();
+        Some(pb::PartialRule { rule: rule.to_string(), partitions })
     };
-    map.rules().map(describe).collect()
+    map.rules().filter_map(describe).collect()
 }
 
 /// Adds what other members report. A partition that is not held here is described by its leader, or else by the most
