@@ -67,14 +67,15 @@ def lint() -> None:
     release = Release("sinew")
     same("a second rendering", release.objects, Release("sinew").objects)
     pods = release.spec["selector"]
-    policy, binding = (release.objects[f"ValidatingAdmissionPolicy{suffix}"] for suffix in ("", "Binding"))
+    guarded = Release("sinew", "updateGuard=true").objects
+    policy, binding = (guarded[f"ValidatingAdmissionPolicy{suffix}"] for suffix in ("", "Binding"))
     same("the pods that the update guard protects", pods, policy["spec"]["matchConstraints"]["objectSelector"])
     same("the pods that it waits for", pods, binding["spec"]["paramRef"]["selector"])
     same("the policy of its binding", policy["metadata"]["name"], binding["spec"]["policyName"])
-    for flag, expected in [("--set=updateGuard=null", 2), ("--set=updateGuard=false", 0), ("--kube-version=1.29", 0)]:
-        result = helm("template", "sinew", flag)
+    for flags in [[], ["--set=updateGuard=null"], ["--set=updateGuard=true", "--kube-version=1.29"]]:
+        result = helm("template", "sinew", *flags)
         count = result.stdout.count("kind: ValidatingAdmissionPolicy")
-        same(f"the objects of the guard with {flag}", (0, expected), (result.returncode, count))
+        same(f"the objects of the guard with {flags}", (0, 0), (result.returncode, count))
     version = subprocess.check_output([SINEW, "serve", "--version"], text=True).split()[-1]
     same("the image's tag", version, release.spec["template"]["spec"]["containers"][0]["image"].split(":")[-1])
 

@@ -43,8 +43,9 @@ tls:
 joinTokenSecret: ""
 # Let only the nodes of this release connect to the peer port.
 networkPolicy: true
-# Let rolling updates wait until all pods are ready. This installs a cluster-scoped ValidatingAdmissionPolicy.
-updateGuard: true
+# Let rolling updates wait until all pods are ready. Recommended, but it installs a cluster-scoped
+# ValidatingAdmissionPolicy, which not every user may create.
+updateGuard: false
 
 zones:
   # Spread the pods evenly over the zones, and the replicas too. Every Kubernetes node needs a zone label.

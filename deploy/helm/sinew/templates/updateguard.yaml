@@ -1,5 +1,4 @@
-{{- /* `updateGuard` is missing after an upgrade with --reuse-values from a chart without it. */}}
-{{- if and (ne (toString .Values.updateGuard) "false") (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
+{{- if and .Values.updateGuard (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
 {{- $name := printf "%s.%s" (include "sinew.name" .) .Release.Namespace -}}
 # With `podManagementPolicy: Parallel`, a rolling update waits only for pods with higher numbers, and ignores the
 # disruption budget. This policy refuses the controller's deletion of a ready pod while another one is not ready.
