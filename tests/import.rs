@@ -43,8 +43,8 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, par
     assert!(status.code() == code && status.message().contains(part), "{status:?}");
 }
 
-/// Checks the first revision after an import. With several partitions, a restart of the revision oracle skips those that
-/// were reserved, and a member that repeats its request to a slow oracle skips the revision of the first response.
+/// Checks the first revision after an import. With several partitions, a restart of the revision oracle skips those
+/// that were reserved, and a member that repeats its request to a slow oracle skips the revision of the first response.
 #[track_caller]
 fn assert_continues(written: i64, cursor: i64, is_partitioned: bool) {
     let step_max = if is_partitioned { 65_536 + 100 } else { 1 };

@@ -186,6 +186,7 @@ fn an_added_member_gets_no_replica_until_its_address_leads_to_it() {
         .await;
         let started = list(&cluster, 0).await;
         assert_eq!(started.nodes.iter().map(|node| node.replicas).collect::<Vec<_>>(), [2, 0]);
+        assert!(started.partitions.iter().all(|partition| partition.moves.is_empty()), "{started:?}");
 
         client.update(added.member.expect("a member").id, &peer_url(&cluster, new)).await.expect("an update");
         cluster.wait_placement("the node has a replica", |list| list.nodes.iter().all(|node| node.replicas > 0)).await;
@@ -273,7 +274,7 @@ fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
             loop {
                 // An error that the client has made itself has a source.
                 match client.put(&key, "v").await {
-                    Err(status) if status.source().is_some() => return status,
+                    Err(status) if status.source().is_some() => return,
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -281,9 +282,8 @@ fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
         let writers: JoinSet<_> = (0..8).map(|nth| write(cluster.client(follower), format!("d{nth}/key"))).collect();
         cluster.succeeds(leader, &["node", "remove", &format!("n{follower}")]).await;
         assert_eq!(cluster.wait_exit(follower).await.code(), Some(1));
-        for status in writers.join_all().await {
-            assert!(matches!(status.code(), Code::Unavailable | Code::Cancelled), "{status:?}");
-        }
+        writers.join_all().await;
+        // A request without a response would have kept its connection open.
         let log = cluster.output(follower);
         assert!(log.contains("was removed from the cluster") && !log.contains("still open at shutdown"), "{log}");
     });

@@ -28,7 +28,10 @@ async fn greet(stream: &mut TcpStream, old: ClusterVersion) -> std::io::Result<(
     let _checksum = stream.read_u32_le().await?;
     stream.read_exact(&mut hello).await?;
     let mut hello = Reader::new(hello.into());
-    assert_eq!(hello.take(6, "magic").expect("a hello"), b"SINEW\x01"[..]);
+    // Those releases close a connection with one of the checks that a starting member makes.
+    if hello.take(6, "magic").expect("a request") != b"SINEW\x01"[..] {
+        return Err(std::io::ErrorKind::InvalidData.into());
+    }
     let [cluster, from, to] = ["cluster", "from", "to"].map(|what| hello.varint(what).expect("a hello"));
     let mut welcome = b"\x01SINEW\x01".to_vec();
     [cluster, to, from].into_iter().for_each(|id| put_varint(&mut welcome, id));

@@ -52,7 +52,7 @@ impl Replica {
     }
 
     /// Handles entries that the host loaded for follower `to`: consecutive, starting at the requested index. The host
-    /// must respond to every request. An empty result means that the load failed; it is retried with the next heartbeat.
+    /// must respond to every request. An empty result means that the load failed; the next heartbeat retries it.
     pub fn loaded(&mut self, now: base::Instant, to: ReplicaId, entries: Vec<Entry>) {
         self.advance(now);
         let RoleState::Leader(leadership) = &mut self.role else { return };

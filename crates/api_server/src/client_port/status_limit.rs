@@ -6,7 +6,7 @@
 use http::{HeaderMap, HeaderName};
 use tonic::Status;
 
-static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+static MESSAGE: HeaderName = Status::GRPC_MESSAGE;
 /// Percent-encoding may triple this, and gRPC libraries accept 8 KiB of metadata by default.
 const MESSAGE_BYTES_MAX: usize = 2048;
 const OMISSION: &str = " [...] ";

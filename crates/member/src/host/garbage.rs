@@ -1,7 +1,7 @@
 //! Decides when the rows that the sweep has deleted are worth a full compaction of the engine.
 //!
-//! The sweep only writes tombstones, and the engine compacts only as it is written to. Without this, an idle member would
-//! keep the disk space of deleted history forever.
+//! The sweep only writes tombstones, and the engine compacts only as it is written to. Without this, an idle member
+//! would keep the disk space of deleted history forever.
 //!
 //! Invariant: the compactions requested for history rewrite at most [`STORED_PER_DELETED_MAX`] times what was deleted.
 

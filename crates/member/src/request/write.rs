@@ -165,7 +165,8 @@ impl Writer {
 /// Whether a transaction has failed its compares and has no other branch, like a write whose fence does not hold. The
 /// client must learn that, and no member has anything to confirm.
 fn executed_nothing(command: &Command, result: &OutcomeResult) -> bool {
-    matches!((command, result), (Command::Txn(txn), OutcomeResult::Txn(done)) if !done.succeeded && txn.failure.is_empty())
+    let (Command::Txn(txn), OutcomeResult::Txn(done)) = (command, result) else { return false };
+    !done.succeeded && txn.failure.is_empty()
 }
 
 /// Whether a command is needed to repair a corrupt cluster: to replace members and to clear alarms. For that root must

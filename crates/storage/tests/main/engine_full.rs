@@ -67,7 +67,6 @@ fn a_disk_full_of_blobs_breaks_nothing_and_is_emptied() {
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "a skipped test must say so")]
 fn flushes_without_space_for_compactions_leave_a_tree_that_opens_and_can_be_emptied() {
     let folder = tempfile::tempdir().expect("temporary directory");
     let Some(disk) = Mounted::at(&folder.path().join("disk")) else {
