@@ -229,6 +229,8 @@ defects! {
     KeysConfirmAll = "L6",
     /// A partition is missing from a merge: a remote read omits the partitions of a holder that fails.
     PartitionMissing = "V2",
+    /// A member that misses its pings keeps its calls and forwarded writes until they time out.
+    SilentPeerTrusted = "V3",
     /// The cluster version is raised although some members have not announced support for it.
     SilentMembersAgree = "U1",
     /// A new revision oracle issues revisions before its epoch start is applied.

@@ -81,7 +81,8 @@ impl<R> Forwards<R> {
         assert_eq!(self.bytes, self.open.values().map(|forwarded| forwarded.bytes).sum(), "forwarded bytes");
     }
 
-    fn take_where(&mut self, matches: impl Fn(&Forwarded<R>) -> bool) -> Vec<Forwarded<R>> {
+    /// Removes and returns the requests that match.
+    pub(crate) fn take_where(&mut self, matches: impl Fn(&Forwarded<R>) -> bool) -> Vec<Forwarded<R>> {
         let gone: Vec<_> =
             self.open.extract_if(.., |_, forwarded| matches(forwarded)).map(|(_, forwarded)| forwarded).collect();
         self.bytes -= gone.iter().map(|forwarded| forwarded.bytes).sum::<usize>();

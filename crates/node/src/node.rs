@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, ReplicaId, Synced};
+use base::{Ballot, Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, ReplicaId, Synced};
 use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
 use placement::{Report, Topology};
 
@@ -18,6 +18,7 @@ use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts, decisions};
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Event, KeyStatus, PeerMessage, ReplyTo, Request, Response, Ticket};
+use crate::remote::{Leader, Locator};
 use crate::replicas::Replicas;
 use crate::requests::{self, LeaseRequests, Writes, membership, reads};
 use crate::revision_oracle::{Allocator, WINDOW};
@@ -46,7 +47,7 @@ pub struct Node {
     /// Follows the log of group 0 until `partitioned` takes it over. By the time that a topology is applied, later
     /// entries may have been committed, with reservations and epoch starts that the oracle must not miss.
     early_allocator: Option<Allocator>,
-    /// How often the leader or the ballot of any group has changed.
+    /// How often the leader or the ballot of any group has changed, or the set of unresponsive members.
     leader_changes: u64,
     /// The number of the next batch for the log.
     next_lsn: Lsn,
@@ -384,7 +385,7 @@ impl Node {
     fn on_tick(&mut self) {
         let turn = &mut self.turn;
         match self.partitioned.as_deref_mut() {
-            Some(partitioned) => partitioned.tick(turn),
+            Some(partitioned) => self.leader_changes += u64::from(partitioned.tick(turn)),
             None => turn.groups.tick(turn.now, |_| {}),
         }
         if self.next_poll <= turn.now {
@@ -400,6 +401,7 @@ impl Node {
         self.leases.expire(&mut self.turn, self.partitioned.as_deref_mut());
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.expire(&mut self.turn);
+            self.writes.abandon(&mut self.turn, partitioned.pings.unresponsive());
         }
         self.retry_waiting();
         cluster_version::announce_to_leaders(&mut self.turn);
@@ -606,10 +608,22 @@ impl Node {
         self.turn.groups.iter().map(|group| (group.id, group.replica.leader()))
     }
 
-    /// A counter that changes whenever [`Node::leaders`] may have changed.
+    /// Passes on the leaders that this node knows, also of partitions that it lacks, and the unresponsive members.
+    pub fn update_locator(&self, locator: &mut Locator) {
+        for (group, leader) in self.leaders() {
+            locator.observe(group, leader, self.replica(group).map_or(Ballot::ZERO, Replica::ballot));
+        }
+        for (partition, ballot) in self.turn.hints.ballots() {
+            locator.raise_hint(partition, Leader { node: ballot.node, ballot });
+        }
+        let unresponsive = self.partitioned.as_ref().map(|partitioned| partitioned.pings.unresponsive().clone());
+        locator.set_unresponsive(unresponsive.unwrap_or_default());
+    }
+
+    /// A counter that changes whenever [`Node::leaders`] or the result of [`Node::update_locator`] may have changed.
     #[must_use]
     pub const fn leader_changes(&self) -> u64 {
-        self.leader_changes
+        self.leader_changes + self.turn.hints.changes()
     }
 
     /// The replicas that are unreachable or far behind, in the groups that this node leads. A node that is down is also

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::{Ballot, ClusterVersion};
-use kernel::Replica;
+use base::ClusterVersion;
 use node::Node;
 use node::remote::{Holders, Locator};
 use parking_lot::Mutex;
@@ -67,11 +66,8 @@ impl SharedLocator {
         with(locator)
     }
 
-    /// Records the leaders that the node's replicas know.
+    /// Records what the node knows of leaders and of unresponsive members.
     pub(crate) fn observe(&self, node: &Node) {
-        let (locator, _) = &mut *self.current.lock();
-        for (group, leader) in node.leaders() {
-            locator.observe(group, leader, node.replica(group).map_or(Ballot::ZERO, Replica::ballot));
-        }
+        node.update_locator(&mut self.current.lock().0);
     }
 }

@@ -29,10 +29,11 @@ struct Search {
     next_round: Instant,
 }
 
-/// The last known leader of each partition that another node leads. Only those of absent partitions are used.
+/// The last known leader of each partition that another node leads. The node uses only those of absent partitions.
 #[derive(Debug)]
 pub(crate) struct LeaderHints {
     hints: BTreeMap<GroupId, Hint>,
+    changes: u64,
     search: Option<Search>,
     /// How long a report shows that its partitions have a leader.
     validity: Duration,
@@ -40,12 +41,22 @@ pub(crate) struct LeaderHints {
 
 impl LeaderHints {
     pub(crate) fn new(election_timeout: Duration) -> Self {
-        Self { hints: BTreeMap::new(), search: None, validity: election_timeout.min(VALIDITY_MAX) }
+        Self { hints: BTreeMap::new(), changes: 0, search: None, validity: election_timeout.min(VALIDITY_MAX) }
     }
 
     /// The ballot of the last known leader of a partition.
     pub(crate) fn ballot(&self, partition: GroupId) -> Option<Ballot> {
         self.hints.get(&partition).map(|hint| hint.ballot)
+    }
+
+    /// The ballots of all known leaders.
+    pub(crate) fn ballots(&self) -> impl Iterator<Item = (GroupId, Ballot)> {
+        self.hints.iter().map(|(partition, hint)| (*partition, hint.ballot))
+    }
+
+    /// How often a partition has got a new leader.
+    pub(crate) const fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// Whether the leader of a partition has reported recently. This is meaningful only during a search.
@@ -60,7 +71,9 @@ impl LeaderHints {
         if known <= Some(ballot) {
             self.hints.insert(partition, Hint { ballot, reported_at: now });
         }
-        known < Some(ballot)
+        let is_new = known < Some(ballot);
+        self.changes += u64::from(is_new);
+        is_new
     }
 
     /// Starts or extends the search.

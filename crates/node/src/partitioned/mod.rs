@@ -49,7 +49,7 @@ pub(crate) struct Partitioned {
     pub(crate) transactions: Transactions,
     pub(crate) lease_copies: LeaseCopies,
     pub(crate) quiescence: Quiescence,
-    pings: Pings,
+    pub(crate) pings: Pings,
     pub(crate) colocation: Colocation,
     pub(crate) reports: Reports,
 }
@@ -105,10 +105,11 @@ impl Partitioned {
         self.lease_copies.remove_partition(turn, id);
     }
 
-    /// Ticks the groups that are due, and keeps up the contact with other nodes.
-    pub(crate) fn tick(&mut self, turn: &mut Turn) {
+    /// Ticks the groups that are due, and keeps up the contact with other nodes. Returns whether one has become
+    /// unresponsive or responsive.
+    pub(crate) fn tick(&mut self, turn: &mut Turn) -> bool {
         self.quiescence.tick_groups(turn, &self.colocation);
-        self.pings.tick(turn, &self.transactions, &self.colocation);
+        self.pings.tick(turn, &self.transactions, &self.colocation)
     }
 
     /// Advances revisions and transactions. Returns the client writes that this node cannot append.

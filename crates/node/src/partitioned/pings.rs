@@ -1,7 +1,8 @@
 //! Pings between the nodes that depend on each other while their partitions are quiesced.
 //!
 //! A node pings the followers of the partitions that it leads, and the coordinators of their open transactions. The
-//! ping shows the peer that this node is alive, and the pong shows that the link works in both directions.
+//! ping shows the peer that this node is alive, and the pong shows that the link works in both directions. With spread
+//! leaders or a placement table it monitors all members, and requests avoid those that are unresponsive.
 //!
 //! Invariant: a node sends each peer at most one ping per heartbeat interval, whatever the number of partitions. The
 //! leader of group 0 relies on that group's heartbeats, so a cluster with colocated leaders sends none.
@@ -9,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use base::planted::{Defect, planted};
 use base::time::micros;
 use base::{ClusterVersion, GroupId, Instant, NodeId};
 
@@ -23,15 +25,20 @@ pub(crate) struct Pings {
     next_round: Instant,
     /// Whether the next round may have a peer to monitor. If not, it waits for a tick that is due for other reasons.
     is_needed: bool,
+    /// Since when this node has monitored all members without a pause of its own.
+    monitoring_since: Option<Instant>,
+    /// The members that have not responded for an election timeout, as of the last round.
+    unresponsive: BTreeSet<NodeId>,
 }
 
 impl Pings {
-    /// Sends a round of pings, if it is due.
-    pub(crate) fn tick(&mut self, turn: &mut Turn, transactions: &Transactions, colocation: &Colocation) {
+    /// Sends a round of pings, if it is due. Returns whether [`Self::unresponsive`] has changed.
+    pub(crate) fn tick(&mut self, turn: &mut Turn, transactions: &Transactions, colocation: &Colocation) -> bool {
         let (now, interval) = (turn.now, turn.peers.heartbeat_interval);
         if now < self.next_round {
-            return;
+            return false;
         }
+        let unresponsive = self.find_unresponsive(turn, colocation);
         // Aligned with the heartbeats of partitions, so that the node wakes up once for both.
         self.next_round = now + interval - Duration::from_micros(now.0 % micros(interval).max(1));
         let mut peers = monitored(turn, transactions, colocation);
@@ -43,6 +50,22 @@ impl Pings {
                 turn.send(peer, PeerMessage::Ping);
             }
         }
+        std::mem::replace(&mut self.unresponsive, unresponsive) != self.unresponsive
+    }
+
+    pub(crate) const fn unresponsive(&self) -> &BTreeSet<NodeId> {
+        &self.unresponsive
+    }
+
+    /// Silence counts only while this node sends pings or heartbeats, so not while it is paused itself.
+    fn find_unresponsive(&mut self, turn: &Turn, colocation: &Colocation) -> BTreeSet<NodeId> {
+        let (now, timeout) = (turn.now, turn.peers.silence_max);
+        let since = self.monitoring_since.filter(|_| now < self.next_round + timeout / 2).unwrap_or(now);
+        self.monitoring_since = monitors_all(turn, colocation).then_some(since);
+        let is_conclusive = self.monitoring_since.is_some() && now >= since + timeout;
+        let meta = turn.groups.get(GroupId::META).filter(|_| is_conclusive && !planted(Defect::SilentPeerTrusted));
+        let members = meta.into_iter().flat_map(|meta| meta.replica.membership().nodes.values().copied());
+        members.filter(|node| *node != turn.config.id && turn.peers.is_unresponsive(now, *node, timeout)).collect()
     }
 
     /// The leader of a group has changed, so there may be new peers to monitor.
@@ -60,16 +83,20 @@ pub(super) fn has_pings(turn: &Turn) -> bool {
     turn.placement.is_some() || turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
 }
 
+/// With spread leaders, every node reports how many voters of group 0 it reaches. Under a placement table, any member
+/// may coordinate a transaction here without sharing a partition with this node.
+fn monitors_all(turn: &Turn, colocation: &Colocation) -> bool {
+    colocation.spreads(turn) || turn.placement.is_some()
+}
+
 /// The peers with which only pings keep up the contact.
 fn monitored(turn: &Turn, transactions: &Transactions, colocation: &Colocation) -> BTreeSet<NodeId> {
     let mut peers = BTreeSet::new();
     let Some(meta) = turn.groups.get(GroupId::META).filter(|meta| has_pings(turn) && !meta.leads()) else {
         return peers;
     };
-    // With spread leaders, every node reports how many voters of group 0 it reaches. Under a placement table, any of
-    // them may coordinate a transaction here without sharing a partition with this node.
-    let monitors_all = colocation.spreads(turn) || turn.placement.is_some();
-    let groups = turn.groups.partitions().filter(|group| group.leads()).chain(monitors_all.then_some(meta));
+    let meta = monitors_all(turn, colocation).then_some(meta);
+    let groups = turn.groups.partitions().filter(|group| group.leads()).chain(meta);
     peers.extend(groups.flat_map(|group| group.replica.membership().nodes.values()));
     peers.extend(transactions.open_coordinators());
     peers.remove(&turn.config.id);

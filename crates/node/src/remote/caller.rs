@@ -2,13 +2,18 @@
 //!
 //! Invariant: [`CallFailure::NotSent`] is reported only for a call that no other member can ever receive.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use base::{Instant, NodeId};
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 
 use super::envelope::{Call, HolderError, Reply, Service};
 use super::locator::Locator;
+
+/// How often a call that waits for its reply checks whether its holder has been replaced.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Why a call has no reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,7 +86,13 @@ pub trait Caller {
 /// # Errors
 /// If there is no reply, or the reply is an error.
 pub async fn call(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Bytes, CallError> {
-    let sent = caller.send(to, call).await;
+    let sent = match call.service {
+        Service::Write | Service::Read | Service::Procedure | Service::Feed => {
+            send_unless_replaced(caller, to, call).await
+        }
+        // These may be meant for one particular replica, and lose much work if they are abandoned.
+        Service::Inspect | Service::Snapshot | Service::Split => caller.send(to, call).await,
+    };
     if !matches!(sent, Err(CallFailure::NotSent)) {
         caller.locator(|locator| locator.on_call_ended(to, sent.is_ok()));
     }
@@ -90,4 +101,20 @@ pub async fn call(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Bytes
     let hints = leaders.into_iter().filter(|(partition, _)| call.partitions.contains(partition));
     caller.locator(|locator| hints.for_each(|(partition, leader)| locator.learn(partition, leader)));
     result.map_err(CallError::Holder)
+}
+
+/// Ends a call once its holder is unresponsive and has a successor, which is long before the connection times out.
+async fn send_unless_replaced(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
+    let is_replaced = || caller.locator(|locator| locator.is_replaced(to, &call.partitions));
+    if is_replaced() {
+        return Err(CallFailure::NotSent);
+    }
+    let mut sent = pin!(caller.send(to, call));
+    loop {
+        match select(sent.as_mut(), pin!(caller.pause(CHECK_INTERVAL))).await {
+            Either::Left((result, _)) => return result,
+            Either::Right(_) if is_replaced() => return Err(CallFailure::Lost),
+            Either::Right(_) => {}
+        }
+    }
 }

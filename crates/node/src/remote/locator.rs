@@ -61,17 +61,19 @@ pub struct Locator {
     hints: BTreeMap<GroupId, Hint>,
     /// The leader that each local replica follows or is.
     observed: BTreeMap<GroupId, NodeId>,
-    /// The members whose last call got no reply. Without a local replica, this is the only sign of a failed leader.
+    /// The members whose last call got no reply.
     silent: BTreeSet<NodeId>,
+    /// The members that have not responded to the local node for an election timeout.
+    unresponsive: BTreeSet<NodeId>,
 }
 
 impl Locator {
     /// A member that holds everything and knows no other, until [`Self::update`] is called.
     #[must_use]
     pub fn new(me: NodeId, is_spread: bool) -> Self {
-        let (hints, observed, silent) = Default::default();
+        let (hints, observed, silent, unresponsive) = Default::default();
         let (version, holders) = (ClusterVersion::FIRST, Holders::All(vec![me]));
-        Self { me, is_spread, version, holders, readable: None, hints, observed, silent }
+        Self { me, is_spread, version, holders, readable: None, hints, observed, silent, unresponsive }
     }
 
     pub(super) const fn me(&self) -> NodeId {
@@ -116,13 +118,33 @@ impl Locator {
 
     /// Records a leader that another member has reported. The highest ballot wins.
     pub fn learn(&mut self, partition: GroupId, leader: Leader) {
+        if self.raise_hint(partition, leader) == leader {
+            self.silent.remove(&leader.node);
+        }
+    }
+
+    /// Records a leader unless one with a higher ballot is known, and returns the one that counts.
+    pub(crate) fn raise_hint(&mut self, partition: GroupId, leader: Leader) -> Leader {
         let hint = self.hints.entry(partition).or_insert(Hint { leader, is_lost: false });
         if hint.leader.ballot < leader.ballot {
             *hint = Hint { leader, is_lost: false };
         }
-        if hint.leader == leader {
-            self.silent.remove(&leader.node);
-        }
+        hint.leader
+    }
+
+    pub(crate) fn set_unresponsive(&mut self, members: BTreeSet<NodeId>) {
+        self.unresponsive = members;
+    }
+
+    /// Whether a member is unresponsive while a responsive one leads one of these partitions. Without such a leader, a
+    /// call has no better chance elsewhere.
+    pub(super) fn is_replaced(&self, member: NodeId, partitions: &[GroupId]) -> bool {
+        let has_leader = |partition: &GroupId| {
+            self.hints
+                .get(partition)
+                .is_some_and(|hint| !hint.is_lost && !self.unresponsive.contains(&hint.leader.node))
+        };
+        self.unresponsive.contains(&member) && partitions.iter().any(has_leader)
     }
 
     /// Records whether a member replied to a call that was sent to it.
@@ -197,7 +219,7 @@ impl Locator {
         candidates.sort_by_key(|node| {
             let rank = match hint.filter(|hint| hint.leader.node == *node) {
                 _ if *node == self.me => 2,
-                _ if self.silent.contains(node) => 3,
+                _ if self.silent.contains(node) || self.unresponsive.contains(node) => 3,
                 Some(Hint { is_lost: false, .. }) => 0,
                 Some(Hint { is_lost: true, .. }) => 3,
                 None => 1,
@@ -305,6 +327,22 @@ mod tests {
         locator.on_call_ended(NodeId(1), false);
         locator.on_call_ended(NodeId(1), true);
         check(locator, &[1, 3]);
+    }
+
+    #[test]
+    fn an_unresponsive_holder_is_last_and_is_replaced_only_by_a_responsive_leader() {
+        let table = Table::from_iter([(PARTITION, vec![NodeId(1), NodeId(3)])]);
+        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        locator.learn(PARTITION, leader(1, 1));
+        locator.set_unresponsive([NodeId(1)].into());
+        check(locator, &[3, 1]);
+        assert!(!locator.is_replaced(NodeId(1), &[PARTITION]));
+        locator.raise_hint(PARTITION, leader(3, 2));
+        assert!(locator.is_replaced(NodeId(1), &[PARTITION]));
+        for unresponsive in [&[1, 3][..], &[]] {
+            locator.set_unresponsive(unresponsive.iter().copied().map(NodeId).collect());
+            assert!(!locator.is_replaced(NodeId(1), &[PARTITION]), "{unresponsive:?}");
+        }
     }
 
     #[test]

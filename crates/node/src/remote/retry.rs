@@ -2,7 +2,7 @@
 //!
 //! Attempts form rounds. In a round each holder fails at most once, and the next attempt starts at once. Between
 //! rounds there is a backoff. An attempt in progress is never abandoned at the deadline, because that would turn a
-//! write that is about to finish into an unknown outcome.
+//! write that is about to finish into an unknown outcome. It ends early only if its holder has been replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a write is proposed again only after proof that it is not in the log, so it is executed at most once.
 
+use std::collections::BTreeSet;
+
 use base::{GroupId, NodeId, limits};
 use kernel::Refusal;
 
@@ -126,6 +128,15 @@ impl Writes {
     pub(crate) fn on_peer_lost(&mut self, turn: &mut Turn, node: NodeId) {
         for forwarded in self.forwards.lost(node) {
             turn.reply(forwarded.request.ticket, Response::Unknown(Uncertainty::ConnectionLost));
+        }
+    }
+
+    /// Responds to the writes that were forwarded to an unresponsive node, once their group has another leader.
+    pub(crate) fn abandon(&mut self, turn: &mut Turn, unresponsive: &BTreeSet<NodeId>) {
+        let has_leader = |group| turn.groups.leader(group).is_some_and(|leader| !unresponsive.contains(&leader));
+        let abandoned = self.forwards.take_where(|write| unresponsive.contains(&write.node) && has_leader(write.group));
+        for forwarded in abandoned {
+            turn.reply(forwarded.request.ticket, Response::Unknown(Uncertainty::LeaderFailed));
         }
     }
 

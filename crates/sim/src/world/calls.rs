@@ -10,9 +10,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use base::{Ballot, GroupId, NodeId, Prng};
+use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
-use kernel::Replica;
 use node::procedure::{self, Failure};
 use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service};
 
@@ -120,9 +119,7 @@ impl World<'_> {
             let holders = process.topology.table().map_or_else(all, Holders::Table);
             locator.set_readable(process.freshness.readable());
             locator.update(process.groups[GroupId::META].state.level(), holders);
-            for (group, leader) in process.node.leaders() {
-                locator.observe(group, leader, process.node.replica(group).map_or(Ballot::ZERO, Replica::ballot));
-            }
+            process.node.update_locator(&mut locator);
         }
         shared
     }
