@@ -139,6 +139,8 @@ defects! {
     LiveRecordsDropped = "S11",
     /// A count at a past revision ignores what was written after a transaction that is still open.
     CountStopsAtPrepared = "M1",
+    /// No partition is compacted unless all are available.
+    CompactionNeedsAll = "M2",
     /// A watch that starts at the compaction floor does not get the floor's own events.
     WatchFloorLost = "W1",
     /// A watch that read history ahead of what its node has handed out gets the same events again.

@@ -106,10 +106,13 @@ fn a_compaction_through_holders_has_three_outcomes() {
     cluster.apply(PARTITIONS[1], Command::Compact(Compact { revision: Revision(3) }).encode());
     assert_eq!((compact(3), floors()), (rejected(Reject::Compacted), [2, 3]));
     cluster.mute.replace(SECOND_HOLDERS.into());
-    assert_eq!((compact(4), floors()), (Err(Error::NotApplied), [2, 3]));
+    assert_eq!((compact(4), floors()), (Err(Failure::Incomplete.into()), [4, 3]));
+    assert_eq!((compact(4), floors()), (rejected(Reject::Compacted), [4, 3]));
+    cluster.mute.borrow_mut().insert(2);
+    assert_eq!((compact(5), floors()), (Err(Error::NotApplied), [4, 3]));
     cluster.mute.take();
     cluster.loses_writes.set(true);
-    assert_eq!((compact(4), floors()), (Err(Error::Unknown), [4, 4]));
+    assert_eq!((compact(5), floors()), (Err(Error::Unknown), [5, 5]));
 }
 
 #[test]

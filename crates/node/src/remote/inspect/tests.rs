@@ -226,11 +226,13 @@ fn an_inspection_needs_one_holder_of_every_partition() {
     assert_eq!(run(hash(&member, Revision(0))).map(|found| found.hash), Ok(expected));
     assert_eq!(compare(&cluster), [(1, 2), (1, 1), (1, 1)]);
     cluster.down.borrow_mut().insert(NodeId(5));
-    let errors = [
-        run(hash(&member, Revision(0))).err(),
-        run(sample(&member, Vec::new())).err(),
-        run(revision_before_last(&member, 1)).err(),
-    ];
+    let mut errors = vec![run(hash(&member, Revision(0))).err(), run(sample(&member, Vec::new())).err()];
+    // The revisions of the other partitions are still counted, which retains more history.
+    let exact = mvcc::revision_before_last(&cluster.joined(), 20).unwrap();
+    let counted = run(revision_before_last(&member, 20)).unwrap();
+    assert!(counted.is_some() && counted <= exact, "{counted:?}, {exact:?}");
+    cluster.down.borrow_mut().extend([1, 2].map(NodeId));
+    errors.push(run(revision_before_last(&member, 1)).err());
     for error in errors {
         assert!(matches!(error, Some(Error::Call(CallError::Holder(HolderError::Unavailable(_))))), "{error:?}");
     }
