@@ -1,8 +1,9 @@
 //! Drives one transaction to completion, as its coordinator or as recovery for a failed one.
 //!
-//! Invariant: no node decides alone. An outcome either follows from the votes of all participants, or was accepted by a
-//! quorum of the decision records in one attempt. So any node may end any transaction at any time, concurrently with
-//! its coordinator and with other nodes, and all reach the same outcome. Timeouts decide only when recovery runs.
+//! Invariant: an outcome either follows from the votes of all participants, or was accepted by a quorum of the decision
+//! records in one attempt, or is the abort of a three-phase coordinator that has proposed nothing to them. So any node
+//! may end any transaction at any time, concurrently with its coordinator and with other nodes, and all reach the same
+//! outcome. Timeouts decide only when recovery runs.
 //!
 //! ```text
 //!  coordinator   prepare everywhere ─ all votes ─────────────────────────────► decided ─► finish everywhere ─► over
@@ -23,7 +24,7 @@ use bytes::Bytes;
 
 use crate::entry::{Answer, Entry, Message, Prepare, To};
 use crate::record::{Attempt, Outcome, Vote};
-use crate::transaction::{Txn, TxnId};
+use crate::transaction::{CommitProtocol, Txn, TxnId};
 
 /// Chooses the branch for [`Store::write`](crate::Store::write) from the votes of all participants, or `None` to abort.
 /// It must depend only on the votes, since recovery may evaluate it again.
@@ -122,6 +123,11 @@ impl Coordinator {
     /// Forces a decision if there is none yet, because the client has stopped waiting.
     pub fn end(&mut self, effects: &mut Vec<Effect>) {
         let above = match &self.phase {
+            // Only this coordinator can propose a commit, and it has not, so every recovery aborts too. The locks are
+            // released even if a quorum of the acceptors is lost.
+            Phase::Preparing(_) if self.txn.protocol() == CommitProtocol::ThreePhase => {
+                return self.decided(Outcome::Aborted, false, effects);
+            }
             Phase::Preparing(_) => Attempt::FIRST,
             Phase::Outbid(promised) => *promised,
             Phase::Finishing { outcome: None, .. } => Attempt::FIRST,
