@@ -213,6 +213,10 @@ defects! {
     RemovedTooSoon = "K9",
     /// A partition without a local replica counts as having ended a lease.
     AbsentPartitionEnded = "K10",
+    /// The end of a lease waits for the locks of a stalled transaction, and all later requests wait behind it.
+    EndWaitsForStalled = "K11",
+    /// The end of a lease that takes no locks deletes keys that an open transaction uses.
+    EndIgnoresLocks = "K12",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.

@@ -114,7 +114,8 @@ pub(crate) fn is_internal(payload: &Bytes) -> bool {
     }
 }
 
-/// Whether this part of a transaction ends leases.
+/// Whether this part of a transaction ends leases, or refuses to. Simulated runs have no users, whose parts could be
+/// refused too.
 pub(crate) fn is_end(operations: &Bytes) -> bool {
-    Part::decode(operations.clone()).is_ok_and(|part| !part.ends().is_empty())
+    Part::decode(operations.clone()).is_ok_and(|part| !part.ends().is_empty() || part == Part::unauthorized())
 }

@@ -555,6 +555,19 @@ impl<W> Participant<W> {
         left.collect()
     }
 
+    /// Removes and returns the waiting prepares that match. They are certainly not in the log.
+    pub fn take_prepares(&mut self, matches: impl Fn(&Prepare) -> bool) -> Vec<Prepare> {
+        let parts = self.waiting.values().filter_map(|waiting| match &waiting.work {
+            Work::Prepare(part) => Some(part),
+            Work::Write(..) => None,
+        });
+        let parts: Vec<Prepare> = parts.filter(|part| matches(part)).cloned().collect();
+        for part in &parts {
+            self.leave((part.txn.age, part.txn.id));
+        }
+        parts
+    }
+
     /// The transactions that have prepared here and not finished.
     pub fn open(&self) -> impl Iterator<Item = &Txn> {
         self.prepared.iter().map(|(_, id)| self.holders[id].txn())

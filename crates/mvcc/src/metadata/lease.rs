@@ -213,6 +213,20 @@ pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option
     Ok(Some(found))
 }
 
+/// Whether a key in one of these spans is attached to a lease.
+pub(crate) fn has_key_in(view: &dyn View, id: LeaseId, spans: &[txn::Span]) -> Result<bool, Fault> {
+    for span in spans {
+        let (txn::Span::Key(start) | txn::Span::Range(start, _)) = span;
+        let from = std::ops::Bound::Included(keys::attachment(id, start).into());
+        if let Some(row) = view.scan(from, keys::attachment_bounds(id).1).next()
+            && span.overlaps(&txn::Span::Key(keys::attached_key(&row?.0)))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// The leases from `first` on that keys are attached to, ascending, at most `count_max` of them.
 pub fn attached_leases(view: &dyn View, first: LeaseId, count_max: usize) -> Result<Vec<LeaseId>, Fault> {
     let scan = |first| view.scan(keys::attachment_bounds(first).0, keys::all_attachments().1);

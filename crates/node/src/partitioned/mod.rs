@@ -138,6 +138,7 @@ impl Partitioned {
     pub(crate) fn expire(&mut self, turn: &mut Turn) {
         self.oracle.expire(turn, &mut self.transactions);
         self.transactions.expire(turn);
+        self.transactions.detect_stalls(turn, &mut self.oracle);
     }
 
     /// The role, the leader or the ballot of a group has changed.

@@ -11,6 +11,7 @@ mod harness;
 mod moves;
 mod replicas;
 mod splits;
+mod stalls;
 mod transactions;
 mod world;
 

@@ -50,7 +50,8 @@ impl Part {
         Self { ends, ..Self::default() }
     }
 
-    /// Replaces a part whose client may have lost its permission: the transaction is rejected.
+    /// Replaces a part that its leader refuses, such as one whose client may have lost its permission. The transaction
+    /// is rejected with [`Reject::OldAuthRevision`](crate::Reject::OldAuthRevision).
     #[must_use]
     pub fn unauthorized() -> Self {
         Self { is_unauthorized: true, ..Self::default() }

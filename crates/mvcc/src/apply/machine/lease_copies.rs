@@ -4,7 +4,7 @@
 //! a higher one. Once all noted partitions have applied its end, a lease therefore has no keys and cannot get any.
 
 use base::planted::{Defect, planted};
-use base::{Fault, GroupId, limits};
+use base::{ClusterVersion, Fault, GroupId, limits};
 use bytes::Bytes;
 
 use super::Apply;
@@ -27,9 +27,7 @@ impl Apply<'_> {
             }
             LeaseStep::Copy(leases) => OutcomeResult::LeaseCheckpoint(self.copy_leases(leases)?),
             LeaseStep::Seal(copy) => OutcomeResult::LeaseSeal(self.seal_copy(copy)?),
-            LeaseStep::End(leases) => {
-                OutcomeResult::LeaseExpire(self.end_copies(leases, limits::LEASE_EXPIRE_KEYS_MAX)?)
-            }
+            LeaseStep::End(leases) => OutcomeResult::LeaseExpire(self.end_unused_copies(leases)?),
         })
     }
 
@@ -104,6 +102,21 @@ impl Apply<'_> {
             self.lease_changes.push(LeaseChange::Ended(ended));
         }
         Ok(made)
+    }
+
+    /// Ends the leases that no open transaction uses; the others are proposed again. The leader normally waits for all
+    /// transactions first, but not for one that is stalled.
+    fn end_unused_copies(&mut self, leases: &[LeaseInstance]) -> Result<u64, Fault> {
+        let mut unused = leases.to_vec();
+        if self.level() >= ClusterVersion::UNLOCKED_LEASE_ENDS && !planted(Defect::EndIgnoresLocks) {
+            let used = self.used_by_transactions(leases)?;
+            unused.retain(|end| !used.contains(&end.id));
+            if unused.is_empty() && !used.is_empty() {
+                // A report would make the proposer repeat the entry without a pause.
+                return Ok(0);
+            }
+        }
+        self.end_copies(&unused, limits::LEASE_EXPIRE_KEYS_MAX)
     }
 
     /// Stops after `keys_max` keys, as lease expiry does with one partition. Leases that it did not reach are not

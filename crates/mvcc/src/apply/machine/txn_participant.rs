@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use base::{DecodeError, Fault, Revision};
+use base::{DecodeError, Fault, LeaseId, Revision};
 use bytes::Bytes;
 use txn::{Decision, Entry, Progress, Record, Store, TxnId};
 
@@ -17,7 +17,8 @@ use super::txn_table::{Location, TxnTable, decoded};
 use crate::apply::cross_partition::batch::{self, BatchPart, Branches, is_batch};
 use crate::apply::cross_partition::{self, Chosen, Evaluation, Part};
 use crate::metadata::lease;
-use crate::model::command::Op;
+use crate::model::auth::Need;
+use crate::model::command::{LeaseInstance, Op};
 use crate::model::outcome::{Change, OutcomeResult};
 use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
@@ -128,6 +129,31 @@ impl Apply<'_> {
             self.place(self.state.newest());
         }
         Ok(OutcomeResult::Transaction)
+    }
+
+    /// Those of these leases to which an open transaction may attach a key, or of which it has locked one.
+    pub(super) fn used_by_transactions(&mut self, leases: &[LeaseInstance]) -> Result<BTreeSet<LeaseId>, Fault> {
+        let (mut attaching, mut locked) = (BTreeSet::new(), Vec::new());
+        for (_, id) in self.prepared.0.clone() {
+            let record = Records(self).record(id)?;
+            let Some(Progress::Open { footprint, operations }) = record.as_ref().map(|it| &it.progress) else {
+                continue;
+            };
+            locked.extend(footprint.shared.iter().chain(&footprint.exclusive).cloned());
+            let parts = match is_batch(operations) {
+                true => decoded(PREPARED, operations.clone(), decode_batch)?.1,
+                false => vec![(0, decoded(PREPARED, operations.clone(), Part::decode)?)],
+            };
+            let needs = parts.iter().flat_map(|(_, part)| part.needs());
+            attaching.extend(needs.filter_map(|need| if let Need::Attached(_, id) = need { Some(id) } else { None }));
+        }
+        let mut used = BTreeSet::new();
+        for LeaseInstance { id, .. } in leases {
+            if attaching.contains(id) || lease::has_key_in(&self.staged, *id, &locked)? {
+                used.insert(*id);
+            }
+        }
+        Ok(used)
     }
 
     /// Does something at `revision`. What it reads is the state of just before, whatever was written elsewhere since

@@ -13,12 +13,9 @@ use super::registry::Notes;
 use super::remote_ends::RemoteEnds;
 use crate::lease::{LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
-use crate::partitioned::transactions::Transactions;
+use crate::partitioned::transactions::{ELECTIONS_AWAITED, Transactions};
 use crate::protocol::{LeaseAsk, LeaseReply, NO_REPLY, PeerMessage, ReplyTo, Response};
 use crate::turn::Turn;
-
-/// For how many election timeouts the end of a lease waits for a partition without a leader.
-const ELECTIONS_AWAITED: u32 = 4;
 
 impl LeaseCopies {
     pub(crate) fn add_partition(&mut self, partition: GroupId) {
@@ -118,6 +115,7 @@ impl LeaseCopies {
     ) {
         confirmed.into_iter().for_each(|request| self.registry.arrive(request));
         self.follow_leadership(turn, leases);
+        self.propagation.on_stalled(&transactions.take_stalled());
         if self.is_busy() {
             self.serve_requests(turn, leases);
             self.propagate_ends(turn, transactions, oracle);

@@ -1,7 +1,8 @@
 //! Ends a lease with keys in several partitions by a transaction, which deletes all its keys at one revision.
 //!
 //! Invariant: the transaction is retried until it commits, however busy the partitions are. It is abandoned only if a
-//! partition stays without a leader, because the keys elsewhere, which may be locks, must not wait for that one.
+//! partition stays without a leader or has a stalled transaction, because the keys elsewhere, which may be locks, must
+//! not wait for that one. Neither do the other leases.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -25,6 +26,8 @@ pub(super) struct JointEnd {
 #[derive(Debug, Default)]
 pub(super) struct JointEnds {
     waiting: VecDeque<Lease>,
+    /// The leases that wait for a partition to get a leader.
+    deferred: Vec<Lease>,
     /// The leases of the current transaction.
     sent: Vec<Lease>,
     /// The start and the timeout of the last attempt.
@@ -34,7 +37,7 @@ pub(super) struct JointEnds {
 
 impl JointEnds {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.sent.is_empty()
+        self.waiting.is_empty() && self.deferred.is_empty() && self.sent.is_empty()
     }
 
     pub(super) fn push(&mut self, lease: Lease) {
@@ -67,32 +70,54 @@ impl JointEnds {
             return Vec::new();
         }
         let since = |partition| (partition, self.leaderless_since.get(&partition).copied().unwrap_or(now));
-        self.leaderless_since = leaderless.map(since).collect();
-        let is_lost = |since: &Instant| now >= *since + timeout;
-        if !self.leaderless_since.values().any(is_lost) {
-            return Vec::new();
+        let current: BTreeMap<GroupId, Instant> = leaderless.map(since).collect();
+        if self.leaderless_since.keys().any(|partition| !current.contains_key(partition)) {
+            self.waiting.extend(self.deferred.drain(..));
         }
-        let is_stranded = |lease: &Lease| {
-            copies(lease).any(|(partition, _)| self.leaderless_since.get(&partition).is_some_and(is_lost))
-        };
-        let (stranded, waiting) = self.waiting.drain(..).partition(is_stranded);
-        self.waiting = waiting;
-        self.sent.extract_if(.., |lease| is_stranded(lease)).chain(stranded).collect()
+        let lost = current.iter().filter(|(_, since)| now >= **since + timeout);
+        let lost: Vec<GroupId> = lost.map(|(partition, _)| *partition).collect();
+        self.leaderless_since = current;
+        self.take_with_keys_in(&lost)
     }
 
-    /// The next attempt, if the last one has timed out and all its partitions have leaders.
-    pub(super) fn due(&mut self, now: Instant) -> Option<JointEnd> {
-        if self.sent.is_empty() {
-            self.sent = self.waiting.drain(..Threshold::LeasesPerTransaction.cap(self.waiting.len())).collect();
+    /// Removes and returns the leases with keys in the partitions that have refused an attempt. The other leases of
+    /// that attempt are due again.
+    pub(super) fn take_refused(&mut self, partitions: &[GroupId]) -> Vec<Lease> {
+        if !partitions.is_empty() {
             self.last_attempt = None;
         }
-        let is_running = self.last_attempt.is_some_and(|(began, time)| now < began + time);
-        let all = || self.sent.iter().flat_map(copies);
-        if self.sent.is_empty() || is_running || all().any(|(at, _)| self.leaderless_since.contains_key(&at)) {
+        self.take_with_keys_in(partitions)
+    }
+
+    fn take_with_keys_in(&mut self, partitions: &[GroupId]) -> Vec<Lease> {
+        if partitions.is_empty() {
+            return Vec::new();
+        }
+        let has_keys = |lease: &Lease| copies(lease).any(|(partition, _)| partitions.contains(&partition));
+        let (mut taken, waiting): (Vec<_>, Vec<_>) = self.waiting.drain(..).partition(has_keys);
+        self.waiting = waiting.into();
+        taken.extend(self.deferred.extract_if(.., |lease| has_keys(lease)));
+        taken.extend(self.sent.extract_if(.., |lease| has_keys(lease)));
+        taken
+    }
+
+    /// The next attempt, if the last one has ended or timed out. All its partitions have leaders.
+    pub(super) fn due(&mut self, now: Instant) -> Option<JointEnd> {
+        if !self.sent.is_empty() && self.last_attempt.is_some_and(|(began, time)| now < began + time) {
             return None;
         }
+        let lacks_leader = |lease: &mut Lease| copies(lease).any(|(at, _)| self.leaderless_since.contains_key(&at));
+        self.deferred.extend(self.sent.extract_if(.., lacks_leader));
+        while self.sent.is_empty() {
+            self.sent = self.waiting.drain(..Threshold::LeasesPerTransaction.cap(self.waiting.len())).collect();
+            self.last_attempt = None;
+            if self.sent.is_empty() {
+                return None;
+            }
+            self.deferred.extend(self.sent.extract_if(.., lacks_leader));
+        }
         let mut ends: BTreeMap<GroupId, Vec<LeaseInstance>> = BTreeMap::new();
-        all().for_each(|(partition, copy)| ends.entry(partition).or_default().push(copy));
+        self.sent.iter().flat_map(copies).for_each(|(partition, copy)| ends.entry(partition).or_default().push(copy));
         let time = self.last_attempt.map_or(ATTEMPT_TIMEOUT, |(_, time)| (2 * time).min(ATTEMPT_TIMEOUT_MAX));
         self.last_attempt = Some((now, time));
         Some(JointEnd { ends, deadline: now + time })

@@ -94,6 +94,13 @@ impl Propagation {
         self.joint.due(now)
     }
 
+    /// These partitions have refused a joint end, because of a stalled transaction.
+    pub(super) fn on_stalled(&mut self, partitions: &[GroupId]) {
+        for lease in self.joint.take_refused(partitions) {
+            self.end_separately(&lease);
+        }
+    }
+
     /// Each partition ends it by itself.
     fn end_separately(&mut self, lease: &Lease) {
         for (partition, number) in &lease.noted {

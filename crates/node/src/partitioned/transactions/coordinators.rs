@@ -14,6 +14,7 @@ use txn::coordinator::Effect;
 use txn::{Answer, Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 
 use super::counts::TxnCounts;
+use super::stalls;
 use crate::protocol::{Response, Ticket, Transact, TxnCourse, Uncertainty};
 use crate::revision_oracle::split_authorized;
 
@@ -90,6 +91,8 @@ pub(super) enum Action {
     Reply(Requester, Response),
     /// Restart the transaction.
     Restart(Txn, Client),
+    /// These partitions have refused a joint end of leases.
+    Stalled(Vec<GroupId>),
 }
 
 /// The running coordinators, by transaction id.
@@ -268,6 +271,9 @@ impl Coordinators {
                         self.courses.insert(id, (running.coordinator.txn().clone(), client.course(now), revisions));
                         if self.courses.len() > COURSES_MAX {
                             self.courses.pop_first();
+                        }
+                        if matches!(client.requester, Requester::Node) {
+                            actions.push(Action::Stalled(stalls::refusing(running.coordinator.votes())));
                         }
                         let next = decided(now, &running.coordinator, client, verdict);
                         self.counts.count(&next);

@@ -41,7 +41,7 @@ impl TxnCounts {
             Action::Reply(_, Response::Committed { .. }) => self.committed += 1,
             Action::Reply(_, Response::Unknown(_)) => self.unknown += 1,
             Action::Reply(..) => self.aborted += 1,
-            Action::Send(..) => {}
+            Action::Send(..) | Action::Stalled(_) => {}
         }
     }
 }

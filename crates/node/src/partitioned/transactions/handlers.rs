@@ -8,12 +8,13 @@ use kernel::Refusal;
 use mvcc::cross_partition::{Part, footprint};
 use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
 use txn::participant::Effect as ParticipantEffect;
-use txn::{CommitProtocol, Entry, Message, Prepare, Role, To, Txn, Work};
+use txn::{CommitProtocol, Entry, Footprint, Message, Prepare, Role, To, Txn, Work};
 
 use super::Transactions;
 use super::coordinators::{Action, Client, Requester};
 use super::finish_batching::Finishes;
 use super::site::Site;
+use super::stalls;
 use super::unapplied::Unapplied;
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::protocol::{HolderMessage, PeerMessage, Response, Ticket, Transact, TxnPart};
@@ -77,7 +78,7 @@ impl Transactions {
     }
 
     /// Delivers a message, which may come from this node, to its coordinator or participant.
-    fn receive(&mut self, turn: &mut Turn, from: NodeId, message: Message) {
+    pub(super) fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: Message) {
         let group = match message {
             Message::Answer(group, id, txn::Answer::Prepared(_))
                 if id.node == self.me && !self.coordinators.has(id) =>
@@ -101,11 +102,14 @@ impl Transactions {
             Message::Propose(group, _) | Message::Inquire(group, _) => group,
         };
         let Some(site) = self.sites.get_mut(&group) else { return };
-        if let Message::Propose(_, Entry::Prepare(part)) = &message
+        if let Message::Propose(_, Entry::Prepare(part)) = &mut message
             && site.leads()
             && !site.is_finished(part.txn.id, part.txn.begin)
         {
             site.begin(turn.now, part.txn.id);
+            if site.stall().is_some() {
+                stalls::refuse_joint_end(part);
+            }
         }
         let mut effects = Vec::new();
         site.participant.receive(from, message, &site.known, &mut effects);
@@ -122,6 +126,7 @@ impl Transactions {
                     Action::Reply(Requester::Node, _) => {}
                     Action::Reply(Requester::Client(ticket), response) => turn.reply(ticket, response),
                     Action::Reply(Requester::Batch(number), response) => self.on_batch_decided(turn, number, &response),
+                    Action::Stalled(partitions) => self.stalled.extend(partitions),
                     Action::Restart(txn, client) => {
                         let restarted = txn.again(self.new_id(), self.newest);
                         self.coordinators.begin(turn.now, restarted, client, &mut actions);
@@ -138,6 +143,7 @@ impl Transactions {
         let Some(site) = self.sites.get_mut(&group).filter(|site| is_due(site)) else { return Vec::new() };
         site.role = role;
         site.requested.clear();
+        site.last_stall = None;
         site.unapplied = Unapplied::default();
         self.active.insert(group);
         site.participant.lead(role)
@@ -159,7 +165,13 @@ impl Transactions {
         let Some(command) = command.filter(Command::needs_revision) else { return oracle.write(now, group, write) };
         let age = self.new_age();
         let site = self.sites.get_mut(&group).expect("only a partition with a site has locks");
-        site.participant.write(age, footprint(&command), write);
+        let locks = match site.stall().filter(|_| stalls::is_end(&write)) {
+            None => footprint(&command),
+            Some(stall) if stall.allows_ends => Footprint::default(),
+            // The leader of group 0 resubmits it.
+            Some(_) => return oracle.release(&write),
+        };
+        site.participant.write(age, locks, write);
         self.active.insert(group);
     }
 

@@ -7,6 +7,7 @@
 //! - `delegation`, `batches`: under load, the leader of group 0 runs many small transactions as one.
 //! - `finish_batching`: appends outcomes together with the next prepares.
 //! - `recovery`: ends abandoned transactions.
+//! - `stalls`: keeps the ends of leases from waiting for those that cannot be ended.
 //! - `forgetting`: deletes the records of finished ones.
 //! - `unapplied`: keeps repeated requests out of the log.
 //! - `view`, `counts`: reports and metrics for operators.
@@ -29,6 +30,7 @@ mod planted;
 mod records;
 mod recovery;
 mod site;
+mod stalls;
 mod unapplied;
 mod view;
 
@@ -47,6 +49,7 @@ use delegation::Delegation;
 use finish_batching::Finishes;
 use forgetting::Expired;
 use site::Site;
+pub(super) use stalls::ELECTIONS_AWAITED;
 
 /// The coordinators and participants on a node.
 #[derive(Debug)]
@@ -69,6 +72,8 @@ pub(crate) struct Transactions {
     must_locate: bool,
     /// Transactions that acquired locks after their node had stopped coordinating them.
     orphans: BTreeMap<TxnId, Instant>,
+    /// The partitions that have refused a joint end of leases because of a stalled transaction.
+    stalled: Vec<GroupId>,
     outbox: VecDeque<(To, txn::Message)>,
     /// Effects of participants that are yet to be carried out, each with its partition.
     participant_effects: Vec<(GroupId, txn::participant::Effect<Write>)>,
@@ -107,6 +112,7 @@ impl Transactions {
             unlocated: Vec::new(),
             must_locate: false,
             orphans: BTreeMap::new(),
+            stalled: Vec::new(),
             outbox: VecDeque::new(),
             participant_effects: Vec::new(),
             finishes: Finishes::None,

@@ -12,6 +12,7 @@ use txn::{Lookup, Participant, Role, Status, TxnId};
 
 use super::coordinators::COURSES_MAX;
 use super::records::Records;
+use super::stalls::Stall;
 use super::unapplied::Unapplied;
 use crate::partitioned::oracle_driver::Write;
 use crate::protocol::TxnSteps;
@@ -30,6 +31,8 @@ pub(super) struct Site {
     pub(super) requested: BTreeMap<TxnId, Instant>,
     /// Since when older requests wait for them.
     pub(super) blocking: BTreeMap<TxnId, Instant>,
+    /// As of this leader's last check; see [`Site::stall`].
+    pub(super) last_stall: Option<Stall>,
     /// When a transaction took its steps here, while this node led the partition.
     pub(super) steps: BTreeMap<TxnId, (Instant, TxnSteps)>,
     /// The finished transactions in `steps`, oldest first.
@@ -49,6 +52,7 @@ impl Site {
             unapplied: Unapplied::default(),
             requested: BTreeMap::new(),
             blocking: BTreeMap::new(),
+            last_stall: None,
             steps: BTreeMap::new(),
             timed: VecDeque::new(),
             known,

@@ -1,0 +1,107 @@
+//! Keeps the ends of leases from waiting for a *stalled* transaction: one that stays open, usually because another of
+//! its partitions is lost.
+//!
+//! The end of a lease locks its whole partition, because the leader does not know the lease's keys. While it waits, so
+//! does every later write, and a joint end also holds the locks of its other partitions. So a partition with a stalled
+//! transaction refuses joint ends. The leader of group 0 then ends the lease in each partition separately, and here
+//! that takes no locks: the state machine skips the leases that open transactions use.
+//!
+//! Invariant: an end without locks is still ordered by revision with every transaction that uses its keys. One that
+//! prepares later has a higher revision and sees the end. One that has finished earlier committed below it, because no
+//! outcome is appended while revisions are in flight.
+
+use std::collections::BTreeMap;
+
+use base::planted::{Defect, planted};
+use base::{ClusterVersion, GroupId};
+use mvcc::cross_partition::{Evaluation, Part, choose_branches};
+use mvcc::{Command, LeaseStep, Reject};
+use txn::{Entry, Footprint, Message, Prepare, TxnId, Vote};
+
+use super::Transactions;
+use super::site::Site;
+use crate::partitioned::oracle_driver::{OracleDriver, Write};
+use crate::revision_oracle::split_authorized;
+use crate::turn::Turn;
+
+/// For how many election timeouts the end of a lease waits for a partition without a leader, or for a transaction.
+pub(crate) const ELECTIONS_AWAITED: u32 = 4;
+
+/// The stalled transaction of a partition.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stall {
+    txn: TxnId,
+    /// Whether all replicas can apply an end without locks. If not, ends are dropped until the transaction finishes.
+    pub(super) allows_ends: bool,
+}
+
+impl Site {
+    pub(super) fn stall(&self) -> Option<Stall> {
+        self.last_stall.filter(|stall| self.known.open.contains_key(&stall.txn))
+    }
+}
+
+impl Transactions {
+    /// Finds the stalled transactions of the partitions that this node leads, and admits the ends that wait for them
+    /// again.
+    pub(crate) fn detect_stalls(&mut self, turn: &mut Turn, oracle: &mut OracleDriver) {
+        let (now, timeout) = (turn.now, ELECTIONS_AWAITED * turn.peers.silence_max);
+        for group in self.active.clone() {
+            let Some(site) = self.sites.get_mut(&group).filter(|site| site.leads()) else { continue };
+            let was_stalled = site.stall().is_some();
+            let version = turn.groups.get(group).map(|group| group.version);
+            let allows_ends = version >= Some(ClusterVersion::UNLOCKED_LEASE_ENDS);
+            let old = site.known.open.iter().find(|(_, (since, _))| now >= *since + timeout);
+            let old = old.filter(|_| !planted(Defect::EndWaitsForStalled));
+            site.last_stall = old.map(|(txn, _)| Stall { txn: *txn, allows_ends });
+            if was_stalled || site.last_stall.is_none() {
+                continue;
+            }
+            let (writes, parts) = (site.participant.take_writes(is_end), site.participant.take_prepares(is_joint_end));
+            for write in writes {
+                oracle.release(&write);
+                self.admit_write(now, oracle, group, write);
+            }
+            for part in parts {
+                self.receive(turn, part.txn.id.node, Message::Propose(group, Entry::Prepare(part)));
+            }
+        }
+    }
+
+    /// Removes and returns the partitions that have refused a joint end of this node.
+    pub(crate) fn take_stalled(&mut self) -> Vec<GroupId> {
+        std::mem::take(&mut self.stalled)
+    }
+}
+
+/// Whether a write ends leases in one partition.
+pub(super) fn is_end(write: &Write) -> bool {
+    let payload = match write {
+        Write::Client(queued) => &queued.payload,
+        Write::Internal(payload) => payload,
+        Write::Prepare(_) => return false,
+    };
+    split_authorized(payload).0.is_none()
+        && matches!(Command::decode(payload.clone()), Ok(Command::LeaseStep(LeaseStep::End(_))))
+}
+
+/// Replaces the part of a joint end by one that locks nothing and votes against it.
+pub(super) fn refuse_joint_end(part: &mut Prepare) {
+    if is_joint_end(part) {
+        (part.footprint, part.operations) = (Footprint::default(), Part::unauthorized().encode());
+    }
+}
+
+/// The partitions whose votes come from [`refuse_joint_end`]. A joint end has no client that could lose a permission.
+pub(super) fn refusing(votes: &BTreeMap<GroupId, Vote>) -> Vec<GroupId> {
+    let is_refusal = |vote: &Vote| {
+        let evaluation = Evaluation::decode(vote.evaluation.clone());
+        evaluation.is_ok_and(|evaluation| choose_branches([&evaluation]) == Err(Reject::OldAuthRevision))
+    };
+    votes.iter().filter(|(_, vote)| is_refusal(vote)).map(|(group, _)| *group).collect()
+}
+
+fn is_joint_end(part: &Prepare) -> bool {
+    split_authorized(&part.operations).0.is_none()
+        && Part::decode(part.operations.clone()).is_ok_and(|part| !part.ends().is_empty())
+}

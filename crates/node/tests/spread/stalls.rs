@@ -1,0 +1,126 @@
+//! The ends of leases while partitions are lost. All nodes hold all five partitions, and node 1 leads group 0.
+
+use base::planted::{Defect, plant};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId};
+use kernel::Protocol;
+use mvcc::cross_partition::split;
+use mvcc::{Command, LeaseRevoke, OutcomeResult};
+use node::{PeerMessage, Request, Transact, TxnPart};
+use txn::CommitProtocol;
+
+use crate::harness::Setup;
+use crate::world::{Cluster, put};
+use crate::{LEASE, partition, seconds};
+
+const ON: NodeId = NodeId(1);
+const OTHER: LeaseId = LeaseId(8);
+
+fn cluster(level: ClusterVersion) -> Cluster {
+    let mut cluster = Cluster::start(Setup { level, ..Setup::new(Protocol::Raft, 5) }, 3);
+    cluster.leads_at(GroupId::META, ON);
+    (1..=5).for_each(|number| cluster.leads_at(partition(number), NodeId(1 + number % 3)));
+    cluster.run_for(seconds(7));
+    cluster
+}
+
+fn attach(cluster: &mut Cluster, lease: LeaseId, key: &str, partitions: &[u64]) {
+    assert!(matches!(cluster.grant(ON, lease, 600), OutcomeResult::LeaseGrant(_)));
+    partitions.iter().for_each(|number| cluster.put(ON, partition(*number), key, lease).unwrap());
+}
+
+fn start_revocation(cluster: &mut Cluster, id: LeaseId) {
+    cluster.propose(ON, GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id }));
+}
+
+/// Loses partition 1, and leaves this put prepared in partition 2.
+fn stall(cluster: &mut Cluster, key: &str, lease: LeaseId) {
+    cluster.deaf = Some(partition(1));
+    let parts = split(&put(key, lease), &|_, _| vec![partition(1), partition(2)]);
+    let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
+    cluster.request(ON, Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, parts })));
+    cluster.run_for(seconds(1) / 10);
+}
+
+#[track_caller]
+fn check_writable(cluster: &mut Cluster, number: u64) {
+    let start = cluster.now;
+    assert_eq!(cluster.put(ON, partition(number), "free", LeaseId(0)), Ok(()));
+    assert!(cluster.now.since(start) < seconds(1) / 10, "partition {number}");
+}
+
+fn recover(cluster: &mut Cluster) {
+    cluster.deaf = None;
+    cluster.run_until("the end of all leases", |cluster| cluster.leases(GroupId::META).is_empty());
+    cluster.agree();
+}
+
+#[test]
+fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
+    // The previous release cannot apply an end without locks.
+    for (level, left) in [(ClusterVersion::LATEST, &["free"][..]), (ClusterVersion::THIRD, &["free", "leased"])] {
+        let cluster = &mut cluster(level);
+        attach(cluster, LEASE, "leased", &[2, 3]);
+        attach(cluster, OTHER, "other", &[3, 4]);
+        stall(cluster, "locked", LeaseId(0));
+        start_revocation(cluster, LEASE);
+        cluster.run_for(seconds(1));
+        start_revocation(cluster, OTHER);
+        cluster.run_for(seconds(7) / 2);
+        [2, 3].into_iter().for_each(|number| check_writable(cluster, number));
+        assert_eq!(cluster.keys(partition(2)), left, "{level}");
+        assert_eq!(cluster.keys(partition(3)), ["free"], "{level}");
+        let deleted = cluster.deleted_at(partition(4));
+        assert!(deleted.len() == 1 && deleted.is_subset(&cluster.deleted_at(partition(3))), "{level}: {deleted:?}");
+        recover(cluster);
+        assert!(!cluster.all_keys().contains(&"leased".to_owned()), "{level}");
+    }
+}
+
+/// Whether partition 2 keeps a lease that is revoked while this put is stalled there.
+fn keeps_lease(key: &str, lease: LeaseId) -> bool {
+    let cluster = &mut cluster(ClusterVersion::LATEST);
+    attach(cluster, LEASE, "leased", &[1, 2]);
+    attach(cluster, OTHER, "other", &[2]);
+    stall(cluster, key, lease);
+    start_revocation(cluster, LEASE);
+    cluster.run_for(seconds(7));
+    assert_eq!(cluster.revoke(ON, OTHER), OutcomeResult::LeaseRevoke);
+    check_writable(cluster, 2);
+    if cluster.leases(partition(2)).is_empty() {
+        return false;
+    }
+    recover(cluster);
+    true
+}
+
+#[test]
+fn a_lease_outlasts_a_stalled_transaction_that_locks_one_of_its_keys_or_attaches_one() {
+    assert!(!keeps_lease("locked", LeaseId(0)));
+    for (key, lease) in [("leased", LeaseId(0)), ("locked", LEASE)] {
+        assert!(keeps_lease(key, lease), "{key}");
+        plant(Some(Defect::EndIgnoresLocks));
+        let is_kept = keeps_lease(key, lease);
+        plant(None);
+        assert!(!is_kept, "{} was not noticed", Defect::EndIgnoresLocks.id());
+    }
+}
+
+#[test]
+fn a_joint_end_that_loses_two_of_its_acceptors_releases_its_locks_and_delays_no_other() {
+    let cluster = &mut cluster(ClusterVersion::LATEST);
+    attach(cluster, LEASE, "leased", &[2, 3]);
+    attach(cluster, OTHER, "other", &[4, 5, 3]);
+    let lost = [1, 2].map(partition);
+    cluster.loses = Box::new(move |message| matches!(message, PeerMessage::Group(it) if lost.contains(&it.group)));
+    start_revocation(cluster, LEASE);
+    cluster.run_for(seconds(1) / 10);
+    assert_eq!(cluster.open_transactions(), 1);
+    start_revocation(cluster, OTHER);
+    cluster.run_for(seconds(7) / 2);
+    check_writable(cluster, 3);
+    assert_eq!(cluster.keys(partition(3)), ["free", "leased"]);
+    cluster.run_for(seconds(4));
+    assert_eq!(cluster.keys(partition(3)), ["free"]);
+    cluster.loses = Box::new(|_| false);
+    recover(cluster);
+}
