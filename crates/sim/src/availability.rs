@@ -3,12 +3,14 @@
 //! Invariant: a run is identical to the fault-free run until the fault starts, so the fault-free run shows which node
 //! is the leader at that time.
 
-use std::collections::BTreeSet;
+mod services;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 use base::time::micros;
-use base::{ClusterVersion, NodeId};
+use base::{ClusterVersion, GroupId, NodeId};
 use node::LeaderPolicy;
 
 use crate::compare::leader_at;
@@ -21,6 +23,7 @@ use crate::run::run;
 use crate::timeline::SpanKind;
 use crate::workload::{Intent, PlannedOperation, key_bytes};
 use crate::world::START_US;
+pub use services::{Services, Victim};
 
 /// When the fault begins, which is after the first election.
 const FAULT_US: u64 = 4_000_000;
@@ -110,6 +113,10 @@ pub struct Scenario {
     config: Config,
     plan: Plan,
     leader: NodeId,
+    /// The leaders of all groups when the fault begins.
+    leaders: BTreeMap<GroupId, NodeId>,
+    /// The voters of group 0.
+    voters: Vec<NodeId>,
     /// The time of the fault, from the start of the run.
     fault: Range<u64>,
 }
@@ -128,8 +135,21 @@ impl Scenario {
             LeaderPolicy::Manual | LeaderPolicy::Colocated => (LeaderPolicy::Colocated, FAULT_US..FAULT_US + LASTS_US),
             LeaderPolicy::Spread => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + SPREAD_LASTS_US),
         };
+        let operations = operations(config.nodes, &fault);
+        // A release without pings would keep the leaders colocated.
+        let oldest = if leaders == LeaderPolicy::Spread { ClusterVersion::PINGS } else { ClusterVersion::FIRST };
+        Self::with(Config { leaders, distributes_keys: true, ..config }, oldest, fault, operations)
+    }
+
+    /// No member runs a release before `oldest`.
+    fn with(
+        config: Config,
+        oldest: ClusterVersion,
+        fault: Range<u64>,
+        operations: Vec<PlannedOperation>,
+    ) -> Result<Self, Failure> {
         let duration = Duration::from_micros(fault.end + MARGIN_US);
-        let config = Config { duration, leaders, distributes_keys: true, ..config.with_profile(Profile::Calm) };
+        let config = Config { duration, ..config.with_profile(Profile::Calm) };
         let drawn = plan(&config).shape;
         let shape = Shape {
             heartbeat: Self::ELECTION_TIMEOUT / 10,
@@ -139,16 +159,20 @@ impl Scenario {
             apply_us: (20, 200),
             apply_backlog_max: 20_000,
             replies_lost: 0,
-            // A release without pings would keep the leaders colocated.
-            upgrades_from: drawn
-                .upgrades_from
-                .filter(|old| *old >= ClusterVersion::PINGS || leaders != LeaderPolicy::Spread),
+            upgrades_from: drawn.upgrades_from.filter(|old| *old >= oldest),
             ..drawn
         };
-        let plan = Plan { shape, faults: Vec::new(), operations: operations(config.nodes, &fault) };
+        let plan = Plan { shape, faults: Vec::new(), operations };
         let report = passed(&config, plan.clone())?;
         let leader = leader_at(&report, START_US + fault.start).ok_or_else(|| unavailable("no leader".to_owned()))?;
-        Ok(Self { config, plan, leader, fault })
+        let leaders = report.timeline.leaders_at(START_US + fault.start);
+        Ok(Self { config, plan, leader, leaders, voters: report.timeline.final_voters, fault })
+    }
+
+    /// Whether the faulty follower leads a partition that clients write to, when the fault begins.
+    #[must_use]
+    pub fn follower_leads_partition(&self) -> bool {
+        self.leaders_of_keys().any(|node| node == self.follower())
     }
 
     /// Checks that every request at the other members succeeds within an election timeout while a follower is faulty.
@@ -208,13 +232,19 @@ impl Scenario {
         Ok(Duration::from_micros(last - elected))
     }
 
-    /// A member that does not lead group 0. If the partitions have preferred leaders, it leads one that clients
-    /// write to, because reads do not need the leader of an idle partition.
+    /// A member that does not lead group 0. If possible, it leads a partition that clients write to, because reads do
+    /// not need the leader of an idle partition.
     fn follower(&self) -> NodeId {
-        let (map, rows) = (self.config.map(), self.config.founding().rows);
-        let written = (0..KEYS).filter_map(|key| rows.get(&map.partition_of(key_bytes(key).as_bytes()).group()));
-        let preferred = written.map(|row| row.leader).find(|node| *node != self.leader);
+        let preferred = self.leaders_of_keys().find(|node| *node != self.leader);
         preferred.unwrap_or(NodeId(self.leader.0 % self.config.nodes + 1))
+    }
+
+    fn leaders_of_keys(&self) -> impl Iterator<Item = NodeId> {
+        (0..KEYS).filter_map(|key| self.leaders.get(&self.partition_of(&key_bytes(key))).copied())
+    }
+
+    fn partition_of(&self, key: &str) -> GroupId {
+        self.config.map().partition_of(key.as_bytes()).group()
     }
 
     fn play(&self, node: NodeId, outage: Outage) -> Result<Report, Failure> {

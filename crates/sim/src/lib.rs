@@ -61,7 +61,7 @@ mod watches;
 mod workload;
 mod world;
 
-pub use availability::{Outage, Scenario};
+pub use availability::{Outage, Scenario, Services, Victim};
 pub use commit::{CommitFault, CommitRow};
 pub use compare::{Measurements, Play, Row, Script, play};
 pub use config::{Config, JobWork, Profile};

@@ -89,7 +89,11 @@ pub struct Timeline {
     pub locks: Vec<Locked>,
     /// When everything healed.
     pub healed_at: Option<u64>,
+    /// The voters of group 0 at the end of the run.
+    pub(crate) final_voters: Vec<NodeId>,
     traffic: BTreeMap<u64, Traffic>,
+    /// The elections of all groups, in order.
+    elections: Vec<(u64, GroupId, NodeId)>,
     leading: BTreeMap<NodeId, (u64, Ballot)>,
     down: BTreeMap<NodeId, u64>,
 }
@@ -119,6 +123,16 @@ impl Timeline {
 
     pub(crate) fn leads(&mut self, node: NodeId, ballot: Ballot, at: u64) {
         self.leading.insert(node, (at, ballot));
+    }
+
+    pub(crate) fn elected(&mut self, group: GroupId, node: NodeId, at: u64) {
+        self.elections.push((at, group, node));
+    }
+
+    /// The node that each group had elected last at this time.
+    pub(crate) fn leaders_at(&self, time: u64) -> BTreeMap<GroupId, NodeId> {
+        let earlier = self.elections.iter().take_while(|(at, ..)| *at < time);
+        earlier.map(|(_, group, node)| (*group, *node)).collect()
     }
 
     pub(crate) fn stops_leading(&mut self, node: NodeId, at: u64) {

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use base::{Defect, NodeId};
 use node::LeaderPolicy;
-use sim::{Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Scenario, Shape, Verdict};
+use sim::{
+    Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Scenario, Services, Shape, Verdict,
+    Victim,
+};
 use txn::CommitProtocol;
 
 fn scenario(config: Config) -> Scenario {
@@ -26,22 +29,62 @@ fn a_faulty_follower_delays_the_others_by_less_than_an_election_timeout() {
 #[test]
 fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
     let scenario = scenario(Config { leaders: LeaderPolicy::Spread, ..Config::new(1).with_partitions(4) });
+    assert!(scenario.follower_leads_partition());
     for outage in [Outage::CutToLeader, Outage::CutFromFollowers, Outage::PowerLoss, Outage::StalledDisk] {
         let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
         assert!(recovery < 3 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
-        assert!(outage != Outage::CutToLeader || !recovery.is_zero(), "the faulty member led no partition");
     }
 }
 
 #[test]
 fn with_three_replicas_on_six_nodes_the_other_holders_take_over_from_a_faulty_member() {
     let scenario = scenario(Config::new(1).with_partitions(4).with_placement());
-    // A node without a replica notices a paused leader only when a call times out, after four election timeouts.
-    for (outage, timeouts) in [(Outage::Killed, 3), (Outage::Paused, 5)] {
+    assert!(scenario.follower_leads_partition());
+    for outage in [Outage::Killed, Outage::Paused] {
         let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
-        assert!(recovery < timeouts * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
-        // The connections of a killed member close at once, so its successor may be elected before a request is late.
-        assert!(outage != Outage::Paused || !recovery.is_zero(), "the faulty member led no partition");
+        assert!(recovery < 2 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
+    }
+}
+
+fn services(seed: u64, defect: Option<Defect>) -> Services {
+    let config = Config { defect, ..Config::new(seed) };
+    Services::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
+}
+
+#[test]
+fn a_silent_node_delays_all_services_by_one_election() {
+    for (seed, outage) in [(0, Outage::Paused), (1, Outage::Isolated), (2, Outage::PowerLoss)] {
+        let services = services(seed, None);
+        // Partitions elect after one election timeout, and group 0 after up to two. The rest is for the retries.
+        for (victim, timeouts) in [(Victim::PartitionLeader, 1), (Victim::ClusterLeader, 2)] {
+            let bound = timeouts * Scenario::ELECTION_TIMEOUT + Scenario::ELECTION_TIMEOUT / 2;
+            let pause = services.longest_pause(victim, outage, bound);
+            assert!(pause.as_ref().is_ok_and(|pause| *pause < bound), "{victim:?}, {outage:?}: {pause:?}");
+        }
+    }
+}
+
+#[test]
+fn requests_that_wait_for_a_silent_node_are_found() {
+    let (services, bound) = (services(0, Some(Defect::SilentPeerTrusted)), 3 * Scenario::ELECTION_TIMEOUT);
+    let pause = services.longest_pause(Victim::PartitionLeader, Outage::Paused, Duration::from_secs(60));
+    assert!(pause.as_ref().is_ok_and(|pause| *pause > bound), "{pause:?}");
+}
+
+#[test]
+fn lost_partitions_stop_no_service_in_the_others() {
+    for seed in 0..4 {
+        assert_eq!(services(seed, None).check_lost_partition(), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn leases_and_compactions_that_wait_for_a_lost_partition_are_found() {
+    for (defect, symptom) in
+        [(Defect::EndWaitsForStalled, "no timely response"), (Defect::CompactionNeedsAll, "not compacted")]
+    {
+        let failure = services(0, Some(defect)).check_lost_partition().expect_err("the defect is found");
+        assert!(failure.kind == FailureKind::Availability && failure.detail.contains(symptom), "{failure}");
     }
 }
 

@@ -307,6 +307,7 @@ impl World<'_> {
         }
         *led = ballot;
         let result = self.checkers[group].leads(node, ballot, state.ledger.appended(group));
+        self.timeline.elected(group, node, now);
         if group == GroupId::META {
             self.timeline.leads(node, ballot, now);
         }

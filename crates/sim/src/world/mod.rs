@@ -461,6 +461,9 @@ impl<'a> World<'a> {
         }
         self.timeline.close(now);
         self.timeline.locks = self.transactions.locks();
+        if let Some(members) = self.checkers[GroupId::META].memberships.current().last() {
+            self.timeline.final_voters = members.voters.iter().map(|voter| members.nodes[voter]).collect();
+        }
         let with_leases = self.leases.deletions().iter().map(|(_, deletion)| deletion.keys.len() as u64).sum();
         self.counters.add(Counter::KeysEnded, with_leases);
         self.counters.add(Counter::Decided, self.checkers.iter().map(|(_, checker)| checker.decided_count()).sum());
