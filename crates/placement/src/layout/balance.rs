@@ -152,7 +152,7 @@ impl Layout {
                 !self.fits_on_disk(partition, *to, BALANCE) && self.is_allowed(partition, from, *to)
             })
         };
-        (0..self.nodes.len()).find(waits).map(|node| self.nodes[node].id)
+        (0..self.nodes.len()).filter(|node| self.nodes[*node].keeps).find(waits).map(|node| self.nodes[node].id)
     }
 
     /// How many nodes of the partition's target are in the zone of `node`.
@@ -196,15 +196,14 @@ impl Layout {
     }
 
     fn may_move(&self, partition: usize, from: usize, to: usize) -> bool {
-        self.is_allowed(partition, from, to) && self.fits(partition, to, BALANCE)
+        self.nodes[to].gains && self.is_allowed(partition, from, to) && self.fits(partition, to, BALANCE)
     }
 
-    /// Whether a replica may move if there is space for it.
+    /// Whether a replica may move if its destination can take it.
     fn is_allowed(&self, partition: usize, from: usize, to: usize) -> bool {
         let Partition { target, has_majority, .. } = &self.partitions[partition];
         *has_majority
             && self.nodes[from].is_live
-            && self.nodes[to].gains
             && !target.contains(&to)
             && self.has_zone_capacity(partition, Some(from), to)
     }

@@ -209,9 +209,10 @@ fn no_move_fills_a_disk() {
 fn a_node_with_a_full_disk_gives_up_even_empty_replicas() {
     let mut fake = Fake::settled(&[""; 4], 8, Factor::Three);
     for (free_bytes, counts) in [(0, [8, 8, 8, 0]), (MIB, [8, 8, 8, 0]), (1000 * MIB, [6; 4])] {
-        fake.node(4).free_bytes = Some(free_bytes);
+        (fake.node(4).free_bytes, fake.node(4).is_healthy) = (Some(free_bytes), free_bytes > 0);
         fake.settle();
         assert_eq!(fake.counts(), counts);
+        assert_eq!(fake.cluster().waiting(), (counts[3] == 0).then_some(Waiting::NoDiskSpace(NodeId(4))));
     }
 }
 
