@@ -130,6 +130,8 @@ impl Planner {
         }
         (next != *topology).then(|| {
             next.version += 1;
+            // In a release build, a panic here would stop one leader after the other.
+            debug_assert_eq!(topology.violation_by(&next), None, "the planner has changed {topology:?}");
             next
         })
     }

@@ -9,6 +9,7 @@ mod codec;
 mod factor;
 mod growth;
 mod growth_codec;
+mod invariants;
 mod row;
 
 use std::collections::BTreeMap;

@@ -155,6 +155,7 @@ impl World<'_> {
         step: Option<MemberStep>,
         command: &str,
     ) -> u64 {
+        assert_eq!(self.topology.violation_by(next), None, "{command} has changed {:?}", self.topology);
         let founders = self.machines[machine].directory.records();
         let change = TopologyChange { version: next.version, topology: next.encode(), founders, step };
         let (group, payload) = (GroupId::META, Command::Topology(Box::new(change)).encode());
