@@ -16,16 +16,13 @@ impl World<'_> {
         if let Some(task) = self.administrator.next_task() {
             return Some(format!("{task:?} is not done"));
         }
-        self.wrong_disk().or_else(|| if self.lacks_nodes() { None } else { self.wrong_placement() })
+        self.wrong_disk().or_else(|| self.wrong_placement())
     }
 
-    /// Whether the planner cannot meet its goals: too few nodes serve, or a destroyed node cannot be removed.
+    /// Whether fewer nodes serve than the factor. A replica on a drained or destroyed node then has nowhere to go.
     fn lacks_nodes(&self) -> bool {
         let serving: usize = self.serving_zones().values().map(Vec::len).sum();
-        let stays = |intent| !matches!(intent, Intent::Leave | Intent::Remove);
-        let mut nodes = self.topology.nodes.iter();
         self.topology.factor.and_then(Factor::count).is_some_and(|factor| serving < factor)
-            || nodes.any(|(node, record)| stays(record.intent) && self.machines[self.index_of(*node)].is_destroyed())
     }
 
     /// Each node must have exactly the replicas that the topology lists, and must serve those that vote.
@@ -57,8 +54,10 @@ impl World<'_> {
 
     fn wrong_placement(&self) -> Option<String> {
         let topology = &self.topology;
-        if let Some((node, record)) = topology.nodes.iter().find(|(_, record)| {
-            record.is_dead || !record.has_started || matches!(record.intent, Intent::Leave | Intent::Remove)
+        if let Some((node, record)) = topology.nodes.iter().find(|(node, record)| {
+            let is_needed = self.lacks_nodes() && topology.replicas_on(**node).next().is_some();
+            let should_be_gone = record.is_dead || record.intent == Intent::Leave;
+            (should_be_gone && !is_needed) || !record.has_started || record.intent == Intent::Remove
         }) {
             return Some(format!("{node} still has the record {record:?}"));
         }
@@ -103,13 +102,16 @@ impl World<'_> {
     /// A group needs `expected` voters, or all serving nodes if there are fewer, spread evenly over the zones.
     fn wrong_voters(&self, voters: &[NodeId], expected: usize) -> Option<&'static str> {
         let zones = self.serving_zones();
+        // A replica is kept for its durability until a serving node can take it.
+        let reserve_max = if self.lacks_nodes() { expected } else { 0 };
         let expected = expected.min(zones.values().map(Vec::len).sum());
         let share = expected.div_ceil(zones.len().max(1));
         let can_spread = zones.values().map(|nodes| nodes.len().min(share)).sum::<usize>() >= expected;
         let in_zone = |nodes: &Vec<NodeId>| nodes.iter().filter(|node| voters.contains(node)).count();
-        if zones.values().map(in_zone).sum::<usize>() != voters.len() {
+        let serving: usize = zones.values().map(in_zone).sum();
+        if serving != voters.len() && voters.len() > reserve_max {
             Some("has a voter on a drained node")
-        } else if voters.len() != expected {
+        } else if serving != expected {
             Some("has the wrong number of voters")
         } else if can_spread && zones.values().any(|nodes| in_zone(nodes) > share) {
             Some("has too many voters in one zone")
@@ -131,7 +133,9 @@ impl World<'_> {
     /// The nodes that should hold replicas, by the zone that they were started with.
     fn serving_zones(&self) -> BTreeMap<String, Vec<NodeId>> {
         let mut zones: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
-        for (node, _) in self.topology.nodes.iter().filter(|(_, record)| record.intent == Intent::Serve) {
+        for (node, _) in self.topology.nodes.iter().filter(|(node, record)| {
+            record.intent == Intent::Serve && !self.machines[self.index_of(**node)].is_destroyed()
+        }) {
             zones.entry(self.config.zone(*node)).or_default().push(*node);
         }
         zones
