@@ -117,4 +117,14 @@ mod tests {
             assert!(VersionHistory::decode(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }
     }
+
+    #[test]
+    fn higher_versions_are_capped_from_their_first_revision_on() {
+        let history = |steps: &[(u32, i64)]| {
+            VersionHistory(steps.iter().map(|(version, since)| (ClusterVersion(*version), Revision(*since))).collect())
+        };
+        let capped = |max| history(&[(2, 10), (4, 20), (5, 30)]).capped(ClusterVersion(max));
+        assert_eq!(capped(3), history(&[(2, 10), (3, 20)]));
+        assert_eq!(capped(2), history(&[(2, 10)]));
+    }
 }
