@@ -324,6 +324,9 @@ impl Node {
             }
         }
         let Some(group) = turn.groups.touch(message.group) else { return };
+        if let kernel::Body::Append { commit, .. } = message.body {
+            group.lag.on_commit(commit);
+        }
         // A follower whose state machine cannot keep up drops new entries; the leader resends them.
         let has_entries = matches!(&message.body, kernel::Body::Append { entries, .. } if !entries.is_empty());
         if has_entries && (turn.load.refuses_entries(group.id) || group.is_behind(2 * turn.config.apply_backlog_max)) {
@@ -640,6 +643,19 @@ impl Node {
             }
         }
         missing.into_iter().collect()
+    }
+
+    /// The partitions in which this node votes, and has stayed behind a known leader. Must be called every few seconds.
+    pub fn lagging_replicas(&mut self, now: Instant) -> Vec<GroupId> {
+        let mut lagging = Vec::new();
+        self.turn.groups.update_all(|Group { id, replica, lag, applied, .. }| {
+            let is_voter = replica.membership().is_voter(replica.replica_id());
+            if lag.check(now, *applied) && is_voter && replica.leader().is_some() && *id != GroupId::META {
+                lagging.push(*id);
+            }
+            false
+        });
+        lagging
     }
 
     /// When a lease expires by this node's timer, which is authoritative only while the node leads.

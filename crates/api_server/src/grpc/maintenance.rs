@@ -42,15 +42,19 @@ fn is_version(text: &str) -> bool {
     matches!(parts.len(), 2 | 3) && parts.iter().all(is_number)
 }
 
-/// Lists the partitions held here that lack a leader or a replica. A problem that also affects group 0 concerns a whole
-/// member or the cluster, and is reported as such. The targets of a split and retired groups are not partitions.
+/// Lists the partitions held here that lack a leader or a replica, or lag. A problem that also affects group 0 concerns
+/// a whole member or the cluster, and is reported as such. The targets of a split and retired groups are not partitions.
 fn partition_problems(status: &NodeStatus, partitions: &[GroupId], holds_all: bool) -> Vec<String> {
     const NAMED_MAX: usize = 8;
     let is_led = status.look(|status| status.leader.is_some());
     let is_partition = |group: &GroupId| *group != GroupId::META && partitions.contains(group);
     let all = status.leaders().into_iter().filter(|(group, _)| is_partition(group)).count();
     let scope = if holds_all { "" } else { " held here" };
-    let problems = [("no leader", status.leaderless()), ("a replica is missing", status.under_replicated_alone())];
+    let problems = [
+        ("no leader", status.leaderless()),
+        ("a replica is missing", status.under_replicated_alone()),
+        ("its replica stays behind the leader", status.lagging()),
+    ];
     let problems = problems.map(|(what, groups)| (what, groups.into_iter().filter(is_partition).collect::<Vec<_>>()));
     let messages = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
         let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();

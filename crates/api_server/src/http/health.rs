@@ -188,6 +188,9 @@ impl Health {
                 self.stores.held_state().map(drop).map_err(|fault| fault.to_string())
             }
             Check::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, self.read()).await {
+                Ok(Ok(())) if let count @ 1.. = self.node_status.lagging().len() => {
+                    Err(format!("this member stays behind the leader in {count} partitions"))
+                }
                 Ok(Ok(())) if !depends_on_partitions(&self.topology.get()) => Ok(()),
                 Ok(Ok(())) => match self.node_status.leaderless().len() {
                     0 => Ok(()),

@@ -254,8 +254,8 @@ impl NodeThread {
         Ok(())
     }
 
-    /// Publishes the leaders and the missing replicas. Only the locator and the copier know of the groups that keys are
-    /// not routed to.
+    /// Publishes the leaders, and the missing and lagging replicas. Only the locator and the copier know of the groups
+    /// that keys are not routed to.
     fn publish_groups(&mut self, now: Instant) {
         let (transactions, topology) = (self.node.transaction_counts(), self.node.topology());
         let is_shown = |group: GroupId| group == GroupId::META || topology.role(group) == Role::Live;
@@ -274,6 +274,9 @@ impl NodeThread {
             let mut missing = self.node.missing_replicas();
             missing.retain(|(group, _)| is_shown(*group));
             self.node_status.publish_missing(missing);
+            let mut lagging = self.node.lagging_replicas(now);
+            lagging.retain(|group| self.node.topology().role(*group) == Role::Live);
+            self.node_status.publish_lagging(lagging);
         }
         self.node_status.publish_transactions(transactions);
     }

@@ -30,6 +30,8 @@ pub struct NodeStatus {
     leaders: Mutex<Vec<(GroupId, Option<NodeId>)>>,
     /// Unresponsive or lagging replicas of the groups that this node leads, if there are several groups.
     missing: Mutex<Vec<(GroupId, NodeId)>>,
+    /// The partitions whose replicas on this node stay behind their leaders.
+    lagging: Mutex<Vec<GroupId>>,
     /// Transaction counts, if there are several partitions.
     transactions: Mutex<Option<TxnCounts>>,
     /// Whether a peer has connected to this member since it started.
@@ -53,6 +55,7 @@ impl NodeStatus {
             led: Mutex::default(),
             leaders,
             missing: Mutex::default(),
+            lagging: Mutex::default(),
             transactions,
             was_dialled: AtomicBool::new(false),
             address_problem: Mutex::default(),
@@ -138,6 +141,15 @@ impl NodeStatus {
     pub fn under_replicated_alone(&self) -> BTreeSet<GroupId> {
         let missing = self.missing.lock();
         missing.iter().filter(|(_, node)| !missing.contains(&(GroupId::META, *node))).map(|(group, _)| *group).collect()
+    }
+
+    pub(crate) fn publish_lagging(&self, lagging: Vec<GroupId>) {
+        *self.lagging.lock() = lagging;
+    }
+
+    /// The partitions in which this member has stayed behind the leader, so that strong reads and watches wait here.
+    pub fn lagging(&self) -> BTreeSet<GroupId> {
+        self.lagging.lock().iter().copied().collect()
     }
 
     pub(crate) fn publish_transactions(&self, counts: TxnCounts) {

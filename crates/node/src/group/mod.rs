@@ -6,10 +6,12 @@
 //! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
 //! - `batching`: when the next round of writes or reads may start.
 //! - `membership`, `leader_transfer`: membership changes, and the target of a leadership transfer.
+//! - `lag`: whether this replica stays behind its leader.
 //! - `log_retention`, `snapshot_flow_control`: catching up followers that lag.
 
 mod backpressure;
 mod batching;
+mod lag;
 mod leader_hints;
 mod leader_transfer;
 mod log_retention;
@@ -30,6 +32,7 @@ use crate::protocol::{
 };
 pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
+use lag::Lag;
 pub(crate) use leader_hints::LeaderHints;
 use log_retention::Retention;
 pub(crate) use log_retention::compact_logs;
@@ -89,6 +92,7 @@ pub(crate) struct Group {
     pub(crate) incoming: Option<Incoming>,
     /// Last index whose effects are in the state machine.
     pub(crate) applied: Index,
+    pub(crate) lag: Lag,
     /// Last index whose effects are durable in the state machine, as far as the host has reported.
     pub(crate) checkpointed: Index,
     /// The index of the membership in effect when colocation last compared it.
@@ -126,6 +130,7 @@ impl Group {
             outgoing: BTreeMap::new(),
             incoming: None,
             applied,
+            lag: Lag::default(),
             checkpointed: Index(0),
             members_at: Index(0),
             handed: applied,

@@ -309,3 +309,25 @@ fn a_dead_learner_of_group_0_holds_back_neither_its_log_nor_quiescence() {
     cluster.event(leader, Event::Checkpointed { group: GroupId::META, index });
     assert_eq!(cluster.node(leader).status(GroupId::META).unwrap().first, index.next());
 }
+
+#[test]
+fn a_voter_that_applies_nothing_lags_until_it_has_caught_up() {
+    let (mut cluster, behind) = (settled(3), NodeId(3));
+    let lagging_after = |cluster: &mut Cluster, time_s| {
+        let checks = (0..time_s).map(|_| {
+            cluster.run_for(seconds(1));
+            let now = cluster.now;
+            let lagging = |(id, host): (&NodeId, &mut Host)| Some((*id, *host.node.lagging_replicas(now).first()?));
+            cluster.hosts.iter_mut().filter_map(lagging).collect::<Vec<_>>()
+        });
+        checks.reduce(|_, later| later).expect("a check")
+    };
+    cluster.host(behind).keeps_word = true;
+    let write = cluster.write(NodeId(1), "missed");
+    cluster.answered(write);
+    assert_eq!(lagging_after(&mut cluster, 9), []);
+    assert_eq!(lagging_after(&mut cluster, 3), [(behind, FIRST)]);
+    cluster.host(behind).keeps_word = false;
+    std::mem::take(&mut cluster.host(behind).word).into_iter().for_each(|applied| cluster.event(behind, applied));
+    assert_eq!(lagging_after(&mut cluster, 2), []);
+}
