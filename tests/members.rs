@@ -124,28 +124,55 @@ fn a_dead_member_is_replaced_in_two_commands_and_the_new_one_counts() {
     });
 }
 
+/// Adds node 3 to three members while one of them is down. Returns the leader, that member, and the new member's ID.
+async fn add_during_an_outage() -> (Cluster, usize, usize, u64) {
+    let mut cluster = Cluster::prepare(4, &[]);
+    let names: Vec<String> = (0..3).map(|at| format!("n{at}={}", peer_url(&cluster, at))).collect();
+    for at in 0..3 {
+        set(&mut cluster.nodes[at].flags, "--initial-cluster", &names.join(","));
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
+    let leader = cluster.leader().await;
+    let away = (leader + 1) % 3;
+    cluster.kill(away);
+    let client = cluster.client(leader);
+    let added = client.add(&peer_url(&cluster, 3), false).await.expect("a new member");
+    let id = added.member.as_ref().expect("a member").id;
+    renew(&mut cluster, 3, &added);
+    cluster.restart(3);
+    listed(&client, "the new member votes", |members| votes(members, id)).await;
+    (cluster, leader, away, id)
+}
+
+#[test]
+fn a_member_rejoins_after_all_members_that_it_knows_are_gone() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (mut cluster, leader, away, _) = add_during_an_outage().await;
+        let (client, other) = (cluster.client(leader), (leader + 2) % 3);
+        client.remove(cluster.client(other).id().await).await.expect("two of the three other voters run");
+        cluster.wait_exit(other).await;
+        client.put("members/before", "v").await.expect("a put");
+        cluster.kill(leader);
+        // The majority now consists of two members that have never met.
+        cluster.restart(away);
+        let late = cluster.client(away);
+        eventually("a write", || async { late.put("members/after", "v").await.map_err(|s| s.to_string()) }).await;
+        assert_eq!(late.range(crate::client::prefix_request("members/")).await.expect("a range").count, 2);
+    });
+}
+
 #[test]
 fn a_member_that_was_away_listens_to_a_new_one_that_leads() {
     if is_reference() {
         return; // It takes the caller's own word for its place; what is lost here is found there by other tests.
     }
     run(async {
-        let mut cluster = Cluster::prepare(4, &[]);
-        let names: Vec<String> = (0..3).map(|at| format!("n{at}={}", peer_url(&cluster, at))).collect();
-        for at in 0..3 {
-            set(&mut cluster.nodes[at].flags, "--initial-cluster", &names.join(","));
-            cluster.restart(at);
-        }
-        cluster.wait_ready().await;
-        let leader = cluster.leader().await;
-        let away = (leader + 1) % 3;
-        cluster.kill(away);
+        let (mut cluster, leader, away, target_id) = add_during_an_outage().await;
         let client = cluster.client(leader);
-        let added = client.add(&peer_url(&cluster, 3), false).await.expect("a new member");
-        let target_id = added.member.as_ref().expect("a member").id;
-        renew(&mut cluster, 3, &added);
-        cluster.restart(3);
-        listed(&client, "the new member votes", |members| votes(members, target_id)).await;
         eventually("the new member leads", || async {
             let mut maintenance = MaintenanceClient::new(client.channel());
             let asked = maintenance.move_leader(MoveLeaderRequest { target_id }).await;

@@ -217,6 +217,8 @@ counters! {
     RemovedNodesStopped = "removed nodes that stood down",
     /// Times that a node asked its peers about an unknown member that had connected.
     UnknownPeers = "new members asked about",
+    /// Unknown nodes that a member accepted because they knew its incarnation.
+    ReferredPeers = "new members accepted by referral",
     /// Client operations served by members that joined later.
     DoneByJoined = "operations done by new members",
     /// Changes of the topology.

@@ -600,7 +600,7 @@ impl Machine {
             let mark = mvcc::mark(&*self.view(group))?.map(decode_mark).transpose()?;
             self.checkpoints.insert(group, mark.unwrap_or_default().position.index);
         }
-        self.directory.flushed(&*self.view(GroupId::META))
+        Ok(())
     }
 }
 

@@ -14,14 +14,12 @@ pub(crate) struct Directory {
     initial: BTreeSet<NodeId>,
     pub(crate) members: BTreeSet<NodeId>,
     pub(crate) removed: BTreeSet<NodeId>,
-    /// The members that it still knows after a crash.
-    pub(crate) lasting: BTreeSet<NodeId>,
 }
 
 impl Directory {
     /// The directory of a process that is started with these members.
     pub(crate) fn new(initial: BTreeSet<NodeId>) -> Self {
-        Self { members: initial.clone(), lasting: initial.clone(), initial, removed: BTreeSet::new() }
+        Self { members: initial.clone(), initial, removed: BTreeSet::new() }
     }
 
     /// Reads the rows again.
@@ -34,14 +32,6 @@ impl Directory {
         let (gone, here): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.removed);
         self.removed = gone.into_iter().map(|record| record.id).collect();
         self.members = here.into_iter().map(|record| record.id).collect();
-        Ok(())
-    }
-
-    /// Records that the stored members are durable.
-    pub(crate) fn flushed(&mut self, view: &dyn View) -> Result<(), Fault> {
-        let mut flushed = Self::new(self.initial.clone());
-        flushed.load(view)?;
-        self.lasting = flushed.members;
         Ok(())
     }
 
@@ -128,24 +118,6 @@ mod tests {
         let voters: Vec<Member> = voters.iter().map(member).collect();
         let outgoing = outgoing.iter().map(|n| ReplicaId(*n)).collect();
         Membership { outgoing, index: Index(index), ..Membership::initial(&voters) }
-    }
-
-    #[test]
-    fn what_is_only_in_memory_does_not_last() {
-        let founders = BTreeSet::from([NodeId(1), NodeId(2)]);
-        let (engine, all) = (mvcc::MemEngine::new(), BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]));
-        let mut directory = Directory::new(founders.clone());
-        directory.meet(all.clone());
-        directory.flushed(&*engine.view()).expect("no rows");
-        assert_eq!((&directory.members, &directory.lasting), (&all, &founders));
-        let step = mvcc::MemberStep::Add(record(NodeId(3)));
-        let change = mvcc::MemberChange { founders: Directory::new(founders).records(), step };
-        let mut machine = mvcc::Machine::open(&engine).expect("new");
-        let mut apply = machine.begin(engine.view()).expect("begins");
-        apply.execute(&mvcc::Command::Member(change), false).expect("the change is applied");
-        engine.write(apply.finish(bytes::Bytes::new()).0).expect("memory");
-        directory.flushed(&*engine.view()).expect("rows");
-        assert_eq!(directory.lasting, all);
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::errors::Error;
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::preflight::{self, CHECK_FOUNDER, DESCRIBE};
+use crate::peer::referral::{self, REFER};
 use crate::peer::socket::{self, read_frame};
 use crate::shared::certificates::Certificates;
 
@@ -173,6 +174,7 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
                 Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
             }
             CHECK_FOUNDER => preflight::check_founder(shared, question.message),
+            REFER => referral::receive(shared, question.message).await,
             _ => answer(&shared.questions, question, has_certificate).await,
         };
         let mut out = Vec::new();

@@ -16,6 +16,7 @@ pub mod join;
 pub(crate) mod link_meter;
 mod outgoing;
 pub mod preflight;
+mod referral;
 pub mod remote;
 mod renewal;
 pub mod socket;

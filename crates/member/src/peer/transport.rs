@@ -34,7 +34,7 @@ use crate::peer::remote::handover::{self, Detached, Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
 use crate::peer::socket::{self, PEERS, read_frame, read_one_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
-use crate::peer::{support_window, survey};
+use crate::peer::{referral, support_window, survey};
 use crate::shared::listening::Acceptor;
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
@@ -213,7 +213,7 @@ async fn dial_for_calls(shared: Rc<Shared>, mut dials: mpsc::Receiver<Dial>) {
     }
 }
 
-async fn dial(shared: &Shared, member: &Member, purpose: Purpose) -> Result<Socket, String> {
+async fn dial(shared: &Rc<Shared>, member: &Member, purpose: Purpose) -> Result<Socket, String> {
     let mut error = String::from("the member has no peer URL");
     for url in &member.peer_urls {
         match tokio::time::timeout(HELLO_TIMEOUT, dial_url(shared, member, url, purpose)).await {
@@ -225,7 +225,7 @@ async fn dial(shared: &Shared, member: &Member, purpose: Purpose) -> Result<Sock
     Err(error)
 }
 
-async fn dial_url(shared: &Shared, member: &Member, url: &str, purpose: Purpose) -> Result<Socket, String> {
+async fn dial_url(shared: &Rc<Shared>, member: &Member, url: &str, purpose: Purpose) -> Result<Socket, String> {
     let mut stream = socket::dial(&shared.certificates, url).await.map_err(|error| format!("{url}: {error}"))?;
     let mut out = Vec::new();
     let hello = context::hello(shared, member.id);
@@ -237,8 +237,16 @@ async fn dial_url(shared: &Shared, member: &Member, url: &str, purpose: Purpose)
     });
     socket::send(&mut stream, &out).await.map_err(|error| format!("{url}: {error}"))?;
     let body = read_one_frame(&mut stream).await.map_err(|error| format!("{url}: {error}"))?;
+    let refer = || {
+        if purpose == Purpose::Messages {
+            referral::send(shared, member.id, url);
+        }
+    };
     match Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))? {
-        Welcome::Refused(reason) => Err(format!("{url} refused the connection: {reason}")),
+        Welcome::Refused(reason) => {
+            refer();
+            Err(format!("{url} refused the connection: {reason}"))
+        }
         Welcome::MustStop(reason) => {
             // Continuing would be unsafe: a member that has never seen this node might accept it under its old
             // identity.
@@ -254,6 +262,7 @@ async fn dial_url(shared: &Shared, member: &Member, url: &str, purpose: Purpose)
                 .await
                 .map_err(|refusal| format!("{url}: {}", refusal.reason()))?;
             shared.member_list.heard_from(hello.node, hello.name, hello.client_urls);
+            refer();
             Ok(stream)
         }
     }

@@ -91,7 +91,7 @@ fn steps_to_join(shared: &Shared, id: NodeId) -> String {
     }
 }
 
-fn is_unknown(shared: &Shared, id: NodeId) -> bool {
+pub(super) fn is_unknown(shared: &Shared, id: NodeId) -> bool {
     !shared.member_list.contains(id) && !shared.member_list.was_removed(id)
 }
 
@@ -261,24 +261,24 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
 
 /// Checks that the peer still has the data it had when it was first met. A new peer is recorded on disk first.
 pub(crate) async fn check_incarnation(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
-    let (node, incarnation) = (hello.node, hello.incarnation);
-    let noted = shared.noted.borrow().get(&node).copied();
-    let noted = match noted {
-        Some(noted) => noted,
-        None => {
-            // Off this thread, which never waits for the disk; once per member.
-            let known = Arc::clone(&shared.known);
-            let note = move || known.lock().note(node, incarnation);
-            let noted = tokio::task::spawn_blocking(note).await.map_err(|error| Refusal::Unknown(error.to_string()))?;
-            let noted = noted.map_err(|fault| Refusal::Unknown(format!("cannot record the member: {fault}")))?;
-            shared.noted.borrow_mut().insert(node, noted);
-            noted
-        }
-    };
-    if noted == incarnation {
+    if note_incarnation(shared, hello.node, hello.incarnation).await.map_err(Refusal::Unknown)? == hello.incarnation {
         return Ok(());
     }
-    Err(Refusal::MustStop(lost_data(shared, node, &hello.name)))
+    Err(Refusal::MustStop(lost_data(shared, hello.node, &hello.name)))
+}
+
+/// Durably records a member's incarnation if it has none, and returns the recorded one.
+pub(super) async fn note_incarnation(shared: &Shared, node: NodeId, incarnation: u64) -> Result<u64, String> {
+    if let Some(noted) = shared.noted.borrow().get(&node) {
+        return Ok(*noted);
+    }
+    // Off this thread, which never waits for the disk; once per member.
+    let known = Arc::clone(&shared.known);
+    let note = move || known.lock().note(node, incarnation);
+    let noted = tokio::task::spawn_blocking(note).await.map_err(|error| error.to_string())?;
+    let noted = noted.map_err(|fault| format!("cannot record the member: {fault}"))?;
+    shared.noted.borrow_mut().insert(node, noted);
+    Ok(noted)
 }
 
 /// Compares the peer's list of starts with the recorded one, and durably records the latest. Returns a start that the

@@ -147,6 +147,9 @@ impl World<'_> {
         let welcome = directory.members.contains(&link.0) || directory.removed.contains(&link.0);
         if awake && open && !welcome {
             self.ask_about(to, link.0);
+            if known && !self.refer(from, to) {
+                return;
+            }
         }
         if !awake || !open || !known || !welcome {
             let delay = between(&mut self.random.network, 50_000, 500_000);
@@ -156,7 +159,7 @@ impl World<'_> {
             let fault = base::Fault::Refused(format!("{} knows that {} was removed", link.1, link.0));
             return self.stop(from, &fault);
         }
-        if !self.introduce(to, from) || !self.introduce(from, to) {
+        if !self.introduce(to, from) || !self.introduce(from, to) || !self.refer(from, to) {
             return;
         }
         self.network.link_mut(link).connected = true;
@@ -187,6 +190,25 @@ impl World<'_> {
         };
         self.counters.count(Counter::UnknownPeers);
         self.machines[host].directory.meet(reported);
+    }
+
+    /// `sender` reports the members that it knows, and their incarnations. The receiver accepts them if they include
+    /// its own. Returns false if the receiver has stopped.
+    fn refer(&mut self, sender: usize, receiver: usize) -> bool {
+        let Machine { id, directory, process: Some(process), .. } = &self.machines[sender] else { return true };
+        let (sender, members, noted) = (*id, directory.members.clone(), process.peers.noted().clone());
+        let Machine { id, directory, process: Some(process), .. } = &mut self.machines[receiver] else { return false };
+        if noted.get(id) != Some(&process.incarnation) {
+            return true;
+        }
+        if !directory.members.contains(&sender) && !directory.removed.contains(&sender) {
+            self.counters.count(Counter::ReferredPeers);
+            directory.meet(members.clone());
+        }
+        let is_shared = |node: &NodeId| node != id && members.contains(node) && directory.members.contains(node);
+        let mut shared = noted.into_iter().filter(|(node, _)| is_shared(node));
+        let result = shared.try_for_each(|(node, incarnation)| process.peers.note(node, incarnation).map(drop));
+        result.inspect_err(|fault| self.stop(receiver, fault)).is_ok()
     }
 
     /// `host` records the incarnation of `guest`. Returns false if the handshake fails. A guest that has lost its data

@@ -501,7 +501,7 @@ impl<'a> World<'a> {
 
     /// Whether more was destroyed than a cluster survives. Safety is checked all the same.
     pub(super) fn is_over_the_limit(&self) -> bool {
-        self.config.profile == Profile::OverTheLimit || self.running().any(|machine| self.is_stranded(machine))
+        self.config.profile == Profile::OverTheLimit
     }
 
     /// A run in which hardly anything worked proves nothing.

@@ -201,7 +201,6 @@ impl World<'_> {
             Change::Remove(id) if is_in(id) && leader.id == id && (self.now() / 100_000).is_multiple_of(2) => {
                 Action::Send(index, Request::TransferLeadership { group, to: None })
             }
-            Change::Remove(id) if is_in(id) && self.leaves_a_stranger(id) => Action::Wait,
             Change::Remove(id) if is_in(id) => reconfigure(Reconfiguration::Remove(id)),
             Change::Remove(_) if !is_settled => Action::Wait,
             Change::Remove(_) => Action::Done,
@@ -219,20 +218,6 @@ impl World<'_> {
             })
         };
         self.config.groups().any(is_learner)
-    }
-
-    /// Whether removing `leaver` would leave a member without a peer that it knows and that knows it. Such a member
-    /// missed the addition of the others, and they cannot distinguish it from a machine that lost its data. It must
-    /// catch up durably first.
-    fn leaves_a_stranger(&self, leaver: NodeId) -> bool {
-        let stays = |machine: &&Machine| machine.id != leaver && self.operator.members.contains(&machine.id);
-        let serves = |machine: &&Machine| matches!(machine.status, MachineStatus::Running | MachineStatus::Down);
-        let staying: Vec<&Machine> = self.machines.iter().filter(stays).filter(serves).collect();
-        let vouches = |one: &Machine, other: &Machine| {
-            let noted = other.process.as_ref().is_some_and(|process| process.peers.noted().contains_key(&one.id));
-            one.id != other.id && noted && one.directory.lasting.contains(&other.id)
-        };
-        !staying.iter().all(|one| staying.iter().any(|other| vouches(one, other)))
     }
 
     /// Starts a machine with an empty disk as the added member, with this list of the others.
@@ -274,19 +259,6 @@ impl World<'_> {
         let mut known = machine.directory.members.intersection(&self.operator.members);
         let injected = machine.injected;
         (injected.wiped || injected.removed) && known.all(|member| *member == machine.id)
-    }
-
-    /// Whether a member has missed the addition of another, and all current members that could inform it are destroyed.
-    /// It accepts no connection from an unknown node, so it counts as a second lost member.
-    pub(super) fn is_stranded(&self, machine: &Machine) -> bool {
-        let members = &self.operator.members;
-        let others = self.machines.iter().filter(|other| other.id != machine.id && members.contains(&other.id));
-        let (known, unknown): (Vec<_>, Vec<_>) =
-            others.partition(|other| machine.directory.members.contains(&other.id));
-        members.contains(&machine.id)
-            && !known.is_empty()
-            && !unknown.is_empty()
-            && known.iter().all(|other| matches!(other.status, MachineStatus::Refused(_)))
     }
 
     /// Describes how the members differ from the intended ones, if they do.
