@@ -3,14 +3,22 @@
 use std::error::Error as _;
 use std::os::unix::process::ExitStatusExt as _;
 
+use ::tls::issue::{Subject, write};
 use api::sinew::v1::node::{Role, State};
 use api::sinew::v1::nodes_client::NodesClient;
 use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{
-    ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, ListNodesRequest, ListNodesResponse,
+    AdmitRequest, ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, ListNodesRequest, ListNodesResponse,
     RecoverPartitionRequest, RemoveNodeRequest,
 };
+use base::ClusterVersion;
+use base::codec::put_bytes;
+use member::clock::unix_ms;
+use member::peer::preflight::Description;
+use prost::Message as _;
 use rustix::process::Signal;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -19,7 +27,9 @@ use crate::client::Client;
 use crate::cluster::{Cluster, free_ports, is_reference, unused_url};
 use crate::members::{NOT_ENOUGH, listed, peer_url, renew, set, votes};
 use crate::recovery::copy;
+use crate::support_window::frame;
 use crate::tls::{Certificates, PEER_URLS, with_tls};
+use crate::upgrade::wait_for_format;
 use crate::{eventually, run};
 
 const READY: &str = "ready to serve client requests";
@@ -51,6 +61,25 @@ async fn is_refused(cluster: &mut Cluster, at: usize, expected: &str) {
     assert_eq!(cluster.wait_exit(at).await.code(), Some(1));
     let output = cluster.output(at);
     assert!(output[before..].contains(expected), "expected {expected:?} in: {output}");
+}
+
+/// Starts a node that must report this obstacle, and kills it instead of waiting for the end of its retries.
+async fn is_kept_out(cluster: &mut Cluster, at: usize, expected: &str) {
+    cluster.restart(at);
+    logs(cluster, at, expected).await;
+    cluster.kill(at);
+}
+
+/// Acts as a member that responds to every request with a description of its cluster.
+async fn describe_as(listener: &TcpListener, ahead_ms: u64, single_partition_bytes: Option<u64>) {
+    loop {
+        let (mut stream, _) = listener.accept().await.expect("a connection");
+        let description = Description { unix_ms: unix_ms() + ahead_ms, single_partition_bytes, ..Default::default() };
+        let mut body = vec![1];
+        put_bytes(&mut body, &description.encode_to_vec());
+        stream.write_all(&frame(&body)).await.expect("a response");
+        stream.read_to_end(&mut Vec::new()).await.expect("a request");
+    }
 }
 
 /// Lays out a node that is given its peer port and no other address.
@@ -217,13 +246,75 @@ fn a_verified_certificate_replaces_the_token() {
         assert_eq!(cluster.wait_exit(new).await.code(), Some(1));
         logs(&cluster, new, "a join token is required").await;
         cluster.kill(0);
-        for at in [0, new] {
-            cluster.nodes[at].flags.pop();
-            cluster.nodes[at].flags.extend(certificates.flags("peer-"));
-            cluster.restart(at);
+        for (node, files) in cluster.nodes.iter_mut().zip(["/server.", "/own."]) {
+            node.flags.pop();
+            node.flags.extend(certificates.flags("peer-").iter().map(|flag| flag.replace("/server.", files)));
         }
+        cluster.restart(0);
+
+        let (own, foreign) = (certificates.pair("own"), Certificates::new());
+        for (authority, host, days, expected) in [
+            (&certificates.authority, "10.9.8.7", 1, "it is for 10.9.8.7, not for 127.0.0.1"),
+            (&certificates.authority, "127.0.0.1", -1, "it refuses our certificate: expired"),
+            (&foreign.authority, "127.0.0.1", 1, "it refuses our certificate: it does not trust the authority"),
+        ] {
+            let subject = Subject { common_name: "own".to_owned(), hosts: vec![host.to_owned()], days };
+            let issued = authority.issue(&subject).expect("a certificate");
+            write(&own, &issued.certificate, &issued.key).expect("its files");
+            is_kept_out(&mut cluster, new, expected).await;
+        }
+        let plain = cluster.prepare_node(&["--join", &address]);
+        is_kept_out(&mut cluster, plain, "this port requires TLS").await;
+        assert_eq!(list(&cluster, 0).await.nodes.len(), 1);
+
+        certificates.issue("own", 1);
+        cluster.restart(new);
         logs(&cluster, new, READY).await;
         cluster.client(new).put("a", "1").await.expect("a put");
+    });
+}
+
+#[test]
+fn a_node_with_tls_or_an_older_release_is_not_admitted() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        let (address, token) = (format!("127.0.0.1:{}", cluster.nodes[0].peer_port), token(&cluster, 0).await);
+        let new = cluster.prepare_node(&["--join", &address, "--join-token", &token, "--peer-auto-tls"]);
+        with_tls(&mut cluster.nodes[new].flags, &PEER_URLS);
+        is_kept_out(&mut cluster, new, "it does not speak TLS there").await;
+
+        let (name, peer_urls, cluster_version) = ("old".to_owned(), vec![unused_url()], ClusterVersion::PREVIOUS.0);
+        let request = AdmitRequest { incarnation: 9, name, peer_urls, token, cluster_version, ..Default::default() };
+        let mut body = b"SINEWC\x01\0\x17/sinew.v1.Members/Admit".to_vec();
+        put_bytes(&mut body, &request.encode_to_vec());
+        let mut stream = TcpStream::connect(&address).await.expect("a connection");
+        stream.write_all(&frame(&body)).await.expect("a request");
+        logs(&cluster, 0, "start it with the release that the members run").await;
+        assert_eq!(list(&cluster, 0).await.nodes.len(), 1);
+    });
+}
+
+#[test]
+fn a_node_with_a_skewed_clock_or_a_small_disk_requests_no_admission() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::prepare(0, &[]);
+        for (ahead_ms, single_partition_bytes, expected) in
+            [(0, Some(1 << 60), "MiB of disk space"), (3_600_000, None, "s behind that member's")]
+        {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+            let new = cluster.prepare_node(&["--join", &listener.local_addr().expect("an address").to_string()]);
+            tokio::select! {
+                () = describe_as(&listener, ahead_ms, single_partition_bytes) => {}
+                () = is_refused(&mut cluster, new, expected) => {}
+            }
+        }
     });
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn advice(old: ClusterVersion) -> String {
     format!("runs Sinew {}, but a rolling upgrade to 0.4 must start from 0.3", old.release())
 }
 
-fn frame(body: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).expect("a short message").to_le_bytes();
     [&length, &crc32c::crc32c_append(crc32c::crc32c(&length), body).to_le_bytes(), body].concat()
 }

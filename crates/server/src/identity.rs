@@ -108,7 +108,7 @@ fn identify_from_cluster(
         protocol: joined.protocol.into(),
         partitioning: joined.partitioning,
         has_grown: topology.as_ref().is_some_and(has_grown),
-        single_partition_bytes: None,
+        ..Description::default()
     };
     check_flags(config, &description).map_err(StartError::Config)?;
     Ok(MemberIdentity {

@@ -16,6 +16,7 @@ use prost::Message as _;
 use tonic::Code;
 use tracing::warn;
 
+use crate::clock::unix_ms;
 use crate::config::Config;
 use crate::peer::call::{self, ADMIT, Question};
 use crate::peer::join::{self, JoinAnswer, JoinRequest, Joined};
@@ -28,9 +29,9 @@ use crate::startup::{StartError, block_on};
 const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a member may take to decide. Without a leader, it responds after its request timeout.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the cluster may fail to connect to this node, whose name or route may be new. With
-/// `--initial-cluster-state auto`, name servers may take the whole [`ENROLMENT_TIMEOUT`] to learn of a new pod.
-const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a [`Failure::Suspect`] is retried. With `--initial-cluster-state auto`, name servers may take the whole
+/// [`ENROLMENT_TIMEOUT`] to learn of a new pod.
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Why an attempt failed.
@@ -38,8 +39,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 enum Failure {
     /// Another attempt may succeed.
     Transient(String),
-    /// The member cannot connect to the advertised address.
-    Unreachable(String),
+    /// The member cannot connect to the advertised address, or its clock differs. This node is probably misconfigured,
+    /// but its name or route may be new, or the fault may be that one member's.
+    Suspect(String),
     /// The operator must act first.
     Final(String),
 }
@@ -88,8 +90,8 @@ fn request_admission(
         return Err(String::from("--join names only this node itself: use the peer address of a running member"));
     }
     let deadline = Instant::now() + ENROLMENT_TIMEOUT;
-    let address_timeout = if config.initial_cluster_state.is_auto() { ENROLMENT_TIMEOUT } else { ADDRESS_TIMEOUT };
-    let (mut failures, mut unreachable_since) = (BTreeMap::new(), None);
+    let suspect_timeout = if config.initial_cluster_state.is_auto() { ENROLMENT_TIMEOUT } else { SUSPECT_TIMEOUT };
+    let (mut failures, mut suspect_since) = (BTreeMap::new(), None);
     while Instant::now() < deadline {
         for url in &urls {
             let checked = describe(certificates, url)
@@ -97,8 +99,8 @@ fn request_admission(
             let (reason, is_final) = match checked.and_then(|()| attempt(certificates, url, &request)) {
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Transient(reason)) => (reason, false),
-                Err(Failure::Unreachable(reason)) => {
-                    (reason, unreachable_since.get_or_insert_with(Instant::now).elapsed() >= address_timeout)
+                Err(Failure::Suspect(reason)) => {
+                    (reason, suspect_since.get_or_insert_with(Instant::now).elapsed() >= suspect_timeout)
                 }
                 Err(Failure::Final(reason)) => (reason, true),
             };
@@ -114,17 +116,23 @@ fn request_admission(
     let failures: Vec<String> = failures.iter().map(|(url, reason)| format!("{url}: {reason}")).collect();
     Err(format!(
         "cannot join the cluster within {ENROLMENT_TIMEOUT:?} ({}): check that --join names the peer port of a running \
-         member, not its client port, and start this node again",
+         member, not its client port; with TLS, also check this node's peer certificates and clock",
         failures.join("; ")
     ))
 }
 
-/// The description of the cluster; `None` from a member of an older release, which rejects the missing cluster ID.
+/// Fetches the description of the cluster, and compares the clocks. Returns `None` for a member of an older release,
+/// which rejects the missing cluster ID.
 fn describe(certificates: &Certificates, url: &str) -> Result<Option<Description>, Failure> {
     let question = Question { cluster: ClusterId(0), method: DESCRIBE.to_owned(), message: Bytes::new() };
+    let sent_unix_ms = unix_ms();
     let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| question.encode(out));
     match call::decode_answer(body.map_err(Failure::Transient)?).map_err(malformed)? {
-        Ok(message) => Description::decode(message).map(Some).map_err(malformed),
+        Ok(message) => {
+            let description = Description::decode(message).map_err(malformed)?;
+            description.check_clock(sent_unix_ms..=unix_ms()).map_err(Failure::Suspect)?;
+            Ok(Some(description))
+        }
         Err(status) if status.code() == Code::FailedPrecondition => Ok(None),
         Err(status) => Err(Failure::Transient(status.message().to_owned())),
     }
@@ -163,7 +171,7 @@ fn decision(body: Bytes) -> Result<AdmitResponse, Failure> {
         Err(status) if status.code() == Code::FailedPrecondition => Err(Failure::Final(String::from(
             "that member runs a release without --join: upgrade all members first, or use `sinew member add`",
         ))),
-        Err(status) if status.code() == Code::NotFound => Err(Failure::Unreachable(status.message().to_owned())),
+        Err(status) if status.code() == Code::NotFound => Err(Failure::Suspect(status.message().to_owned())),
         Err(status) => Err(Failure::Transient(status.message().to_owned())),
     }
 }
@@ -201,7 +209,7 @@ mod tests {
         let failure = |body: &'static [u8]| decision(Bytes::from_static(body)).expect_err("not admitted");
         assert_eq!(failure(b"\x01\x04\x12\x02no"), Failure::Final("no".into()));
         assert_eq!(failure(b"\x03\x0e\x09no leader"), Failure::Transient("no leader".into()));
-        assert_eq!(failure(b"\x03\x05\x02no"), Failure::Unreachable("no".into()));
+        assert_eq!(failure(b"\x03\x05\x02no"), Failure::Suspect("no".into()));
         let older = failure(b"\x03\x09\x1fetcdserver: cluster ID mismatch");
         assert!(matches!(&older, Failure::Final(reason) if reason.contains("upgrade all members")), "{older:?}");
         assert!(matches!(failure(b"HTTP/1.1"), Failure::Transient(_)));

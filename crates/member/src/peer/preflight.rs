@@ -3,6 +3,7 @@
 //!
 //! Invariant: these calls change nothing. A member of release 0.3 lacks them, and the node then starts unchecked.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use storage::FreeSpace;
 use tonic::Status;
 use tracing::debug;
 
+use crate::clock;
 use crate::peer::call::Line;
 use crate::peer::context::Shared;
 use crate::peer::vetting;
@@ -28,6 +30,9 @@ pub(super) const DESCRIBE: &str = "/sinew.v1.Members/Describe";
 pub(super) const CHECK_FOUNDER: &str = "/sinew.v1.Members/CheckFounder";
 /// A founding member waits this long for another, which may not have started yet.
 const FOUNDER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The largest difference between the wall clocks of a joining node and a member: a tenth of an auth token's default
+/// lifetime.
+const CLOCK_SKEW_MS_MAX: u64 = 30_000;
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct FounderRequest {
@@ -59,9 +64,31 @@ pub struct Description {
     /// The size of the only partition, which every node receives; absent if there are several.
     #[prost(uint64, optional, tag = "4")]
     pub single_partition_bytes: Option<u64>,
+    /// The wall clock of the responding member.
+    #[prost(uint64, tag = "5")]
+    pub unix_ms: u64,
 }
 
 impl Description {
+    /// Refuses a skewed clock, with which this node and the members would reject each other's tokens as expired.
+    /// `own_unix_ms` spans the call, so that a slow response does not count as skew.
+    pub(super) fn check_clock(&self, own_unix_ms: RangeInclusive<u64>) -> Result<(), String> {
+        let ahead_ms = own_unix_ms.start().saturating_sub(self.unix_ms);
+        let behind_ms = self.unix_ms.saturating_sub(*own_unix_ms.end());
+        let (skew_ms, direction) = if ahead_ms > 0 { (ahead_ms, "ahead of") } else { (behind_ms, "behind") };
+        if skew_ms <= CLOCK_SKEW_MS_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "this node's clock is {} s {direction} that member's ({} here, {} there), and the limit is {} s: \
+             synchronize the clocks of both machines, for example with NTP",
+            skew_ms.div_ceil(1000),
+            clock::utc(own_unix_ms.end() / 1000),
+            clock::utc(self.unix_ms / 1000),
+            CLOCK_SKEW_MS_MAX / 1000
+        ))
+    }
+
     /// Refuses a disk that the only partition would fill. Its alarm would stop the writes of the whole cluster.
     pub fn check_disk(&self, data_dir: &Path) -> Result<(), String> {
         let Some(bytes) = self.single_partition_bytes else { return Ok(()) };
@@ -118,6 +145,7 @@ pub(super) fn describe(shared: &Shared) -> Bytes {
         protocol: shared.own.protocol.into(),
         partitioning: shared.own.partitioning.clone(),
         has_grown: has_grown(&shared.topology.get()),
+        unix_ms: clock::unix_ms(),
     };
     description.encode_to_vec().into()
 }
@@ -133,10 +161,25 @@ mod tests {
             partitioning: Some("4 1".into()),
             has_grown: true,
             single_partition_bytes: Some(9),
+            unix_ms: 7,
         };
-        assert_eq!(description.encode_to_vec(), b"\x08\x01\x12\x034 1\x18\x01\x20\x09");
+        assert_eq!(description.encode_to_vec(), b"\x08\x01\x12\x034 1\x18\x01\x20\x09\x28\x07");
         assert_eq!(FounderRequest { member_id: 7, name: "n".into() }.encode_to_vec(), b"\x08\x07\x12\x01n");
         assert_eq!(FounderResponse { refusal: "no".into() }.encode_to_vec(), b"\x0a\x02no");
+    }
+
+    #[test]
+    fn only_a_skew_that_the_duration_of_the_call_cannot_explain_is_refused() {
+        let check = |unix_ms| Description { unix_ms, ..Description::default() }.check_clock(100_000..=160_000);
+        assert_eq!([70_000, 130_000, 190_000].map(check), [Ok(()), Ok(()), Ok(())]);
+        for (unix_ms, expected) in [
+            (69_999, "is 31 s ahead of that member's (1970-01-01T00:02:40Z here, 1970-01-01T00:01:09Z there)"),
+            (190_001, "is 31 s behind"),
+            (u64::MAX, "behind"),
+        ] {
+            let refusal = check(unix_ms).expect_err("a skewed clock");
+            assert!(refusal.contains(expected), "{refusal}");
+        }
     }
 
     #[test]
