@@ -269,10 +269,6 @@ impl Cluster {
         self.signal(at, Signal::CONT);
     }
 
-    pub(crate) fn pid(&self, at: usize) -> u32 {
-        self.nodes[at].process.as_ref().expect("the node is running").id()
-    }
-
     /// Asks a node to stop (SIGTERM).
     pub(crate) fn terminate(&self, at: usize) {
         self.signal(at, Signal::TERM);

@@ -2,10 +2,15 @@
 //!
 //! `cases` lists them, `side` measures one cluster, and `tables` formats the results. The two sides of a comparison
 //! run at the same time and take the load alternately, so that a change in the machine's speed affects both.
+//! `scenario` has the benchmarks that compare no two clusters.
 
 mod cases;
+mod edge;
+mod elastic;
 mod figures;
 mod options;
+mod scale_out;
+mod scenario;
 mod side;
 mod tables;
 
@@ -29,6 +34,8 @@ pub(crate) use tables::format_number;
 
 /// The length of the unmeasured round that precedes the others, relative to theirs.
 const WARMUP_SHARE: f64 = 0.2;
+/// The default number of rounds of a comparison.
+const ROUNDS: u32 = 3;
 
 /// The result of one case.
 struct Comparison {
@@ -51,6 +58,9 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
         return print(&options::usage());
     }
     let mut options = Options::parse(&target(root), arguments)?;
+    if let Some(scenario) = options.scenario {
+        return scenario.run(root, &options);
+    }
     let selected = cases::select(&options.only)?;
     let mut results = describe_run(&options, selected.iter().any(|(group, _)| group.reference == Reference::Etcd))?;
     let work = target(root).join("bench");
@@ -101,7 +111,7 @@ fn measure_group(
             Ok((ours.measure(case.load, seed, seconds)?, theirs.measure(their_load, seed, seconds)?))
         };
         round(0, round_seconds * WARMUP_SHARE)?;
-        let rounds = (1..=options.rounds).map(|seed| round(seed, round_seconds));
+        let rounds = (1..=options.rounds.unwrap_or(ROUNDS)).map(|seed| round(seed, round_seconds));
         let (ours, theirs): (Vec<_>, Vec<_>) = rounds.collect::<Result<_, _>>()?;
         let (ours, theirs) = (Figures::median(&ours), Figures::median(&theirs));
         comparisons.push(Comparison { table: group.table, case, reference, round_seconds, ours, theirs });
@@ -137,7 +147,8 @@ fn describe_run(options: &Options, has_etcd_cases: bool) -> Result<Value, String
     let unreadable = |cause| format!("reading /proc: {cause}");
     let (cpu, memory) = (CpuInfo::current().map_err(unreadable)?, Meminfo::current().map_err(unreadable)?);
     let machine = json!({"cpu": cpu.model_name(0), "cores": cpu.num_cores(), "memory_mib": memory.mem_total >> 20});
-    Ok(json!({"sinew": sinew, "reference": reference, "machine": machine, "rounds": options.rounds}))
+    let rounds = options.rounds.unwrap_or(ROUNDS);
+    Ok(json!({"sinew": sinew, "reference": reference, "machine": machine, "rounds": rounds}))
 }
 
 fn build_library_load(root: &Path, work: &Path) -> Result<PathBuf, String> {

@@ -1,9 +1,9 @@
-//! Starts and stops three members of Sinew or etcd, for the conformance clients and the benchmarks. Unlike the more
+//! Starts and stops the members of Sinew or etcd, for the conformance clients and the benchmarks. Unlike the more
 //! capable harness of the black-box suite, it needs no async runtime and polls for readiness over plain HTTP.
 
-use std::ffi::OsString;
+use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long three nodes may take to elect a leader on a busy machine.
+/// How long the nodes may take to elect a leader on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a graceful shutdown may take.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,59 +25,90 @@ const PORTS: Range<u16> = 10_000..12_000;
 /// The environment variable that replaces [`PORTS`], as in `20000..21000`.
 const PORTS_VARIABLE: &str = "XTASK_PORTS";
 
+/// A child process; dropping it kills the process.
+pub struct Process(Child);
+
 /// A running cluster; dropping it kills the nodes.
 pub struct Cluster {
-    nodes: Vec<Child>,
-    clients: Vec<u16>,
-    /// Each node's plain HTTP port for health checks.
-    health: Vec<u16>,
+    nodes: Vec<Node>,
     /// Free ports that no node uses.
     unused: Vec<u16>,
-    logs: Vec<PathBuf>,
+    folder: PathBuf,
+    has_tls: bool,
+}
+
+struct Node {
+    process: Process,
+    client_port: u16,
+    peer_port: u16,
+    /// The plain HTTP port for health checks and metrics.
+    http_port: u16,
+    log: PathBuf,
+}
+
+impl Process {
+    /// Starts `command` without input, and writes its output to `log`.
+    pub fn spawn(command: &mut Command, log: &Path) -> Result<Self, String> {
+        let output = File::create(log).map_err(|cause| format!("creating {}: {cause}", log.display()))?;
+        let errors = output.try_clone().map_err(|cause| format!("sharing {}: {cause}", log.display()))?;
+        let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
+        child.map(Self).map_err(|cause| format!("starting {}: {cause}", command.get_program().display()))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // An error means that the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 impl Cluster {
-    /// Starts three fresh nodes with their data below `folder`, and waits until each is healthy. `arguments` precede
+    /// Starts `size` fresh nodes with their data below `folder`, and waits until each is healthy. `arguments` precede
     /// the flags for names and addresses, and must name the certificates if `has_tls` is set.
-    pub fn start(binary: &Path, folder: &Path, arguments: &[OsString], has_tls: bool) -> Result<Self, String> {
+    pub fn start(
+        binary: &Path,
+        folder: &Path,
+        size: usize,
+        arguments: &[impl AsRef<OsStr>],
+        has_tls: bool,
+    ) -> Result<Self, String> {
         clear(folder)?;
-        let ports = free_ports(11)?;
-        let (clients, rest) = ports.split_at(3);
-        let (peers, rest) = rest.split_at(3);
-        let (metrics, unused) = rest.split_at(3);
-        let scheme = if has_tls { "https" } else { "http" };
-        let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
+        let mut cluster = Self { nodes: Vec::new(), unused: free_ports(2)?, folder: folder.to_owned(), has_tls };
+        let peers = free_ports(size)?;
         let members: Vec<String> =
-            peers.iter().enumerate().map(|(at, port)| format!("node{at}={}", url(*port))).collect();
-        let health = if has_tls { metrics } else { clients }.to_vec();
-        let mut cluster =
-            Self { nodes: Vec::new(), clients: clients.to_vec(), health, unused: unused.to_vec(), logs: Vec::new() };
-        for at in 0..3 {
-            let log = folder.join(format!("node{at}.log"));
-            let output = File::create(&log).map_err(|cause| format!("creating {}: {cause}", log.display()))?;
-            let errors = output.try_clone().map_err(|cause| format!("sharing {}: {cause}", log.display()))?;
-            let mut command = Command::new(binary);
-            command.args(arguments);
-            command.arg("--name").arg(format!("node{at}")).arg("--data-dir").arg(folder.join(format!("node{at}")));
-            command.args(["--listen-client-urls", &url(clients[at]), "--advertise-client-urls", &url(clients[at])]);
-            command.args(["--listen-peer-urls", &url(peers[at]), "--initial-advertise-peer-urls", &url(peers[at])]);
-            command.args(["--initial-cluster", &members.join(",")]);
-            if has_tls {
-                command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{}", metrics[at]));
-            }
-            command.stdin(Stdio::null()).stdout(output).stderr(errors);
-            let child = command.spawn().map_err(|cause| format!("starting {}: {cause}", binary.display()))?;
-            cluster.nodes.push(child);
-            cluster.logs.push(log);
+            peers.iter().enumerate().map(|(at, port)| format!("node{at}={}", cluster.url(*port))).collect();
+        for port in peers {
+            cluster
+                .spawn(Command::new(binary).args(arguments).args(["--initial-cluster", &members.join(",")]), port)?;
         }
         cluster.wait_ready()?;
         Ok(cluster)
     }
 
+    /// Adds a node of Sinew with `--join`, and waits until it is healthy.
+    pub fn join(&mut self, binary: &Path, token: &str) -> Result<(), String> {
+        let peers: Vec<String> = self.nodes.iter().map(|node| self.url(node.peer_port)).collect();
+        let arguments = ["serve", "--join", &peers.join(","), "--join-token", token];
+        self.spawn(Command::new(binary).args(arguments), free_ports(1)?[0])?;
+        self.wait_ready()
+    }
+
+    /// Kills the last node, which remains a member.
+    pub fn kill_last(&mut self) {
+        self.nodes.pop();
+    }
+
     /// `host:port` of each node, comma separated.
     pub fn endpoints(&self) -> String {
-        let each: Vec<String> = self.clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let each: Vec<String> = self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
         each.join(",")
+    }
+
+    /// The port of each node that serves plain HTTP.
+    pub fn http_ports(&self) -> Vec<u16> {
+        self.nodes.iter().map(|node| node.http_port).collect()
     }
 
     /// Two free ports for members that never start, comma separated.
@@ -87,7 +118,7 @@ impl Cluster {
 
     /// The process id of each node.
     pub fn pids(&self) -> impl Iterator<Item = u32> {
-        self.nodes.iter().map(Child::id)
+        self.nodes.iter().map(|node| node.process.0.id())
     }
 
     /// The process id of each node, comma separated.
@@ -99,18 +130,19 @@ impl Cluster {
     /// What the nodes printed, for the report of a failure.
     pub fn logs(&self) -> String {
         let read = |path: &PathBuf| fs::read_to_string(path).unwrap_or_else(|cause| cause.to_string());
-        self.logs.iter().map(|path| format!("--- {}\n{}", path.display(), read(path))).collect()
+        self.nodes.iter().map(|node| format!("--- {}\n{}", node.log.display(), read(&node.log))).collect()
     }
 
     /// Shuts the nodes down gracefully, and fails unless each exits with status 0.
     pub fn stop(mut self) -> Result<(), String> {
         for node in &self.nodes {
-            kill_process(Pid::from_child(node), Signal::TERM).map_err(|cause| format!("stopping a node: {cause}"))?;
+            kill_process(Pid::from_child(&node.process.0), Signal::TERM)
+                .map_err(|cause| format!("stopping a node: {cause}"))?;
         }
         let deadline = Instant::now() + STOP_TIMEOUT;
         for at in 0..self.nodes.len() {
             loop {
-                match self.nodes[at].try_wait().map_err(|cause| cause.to_string())? {
+                match self.nodes[at].process.0.try_wait().map_err(|cause| cause.to_string())? {
                     Some(status) if status.success() => break,
                     Some(status) => return Err(format!("node{at} failed ({status})\n{}", self.logs())),
                     None if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
@@ -121,11 +153,32 @@ impl Cluster {
         Ok(())
     }
 
+    fn url(&self, port: u16) -> String {
+        format!("{}://127.0.0.1:{port}", if self.has_tls { "https" } else { "http" })
+    }
+
+    /// Starts the next node with `command`, followed by the flags for its name and addresses.
+    fn spawn(&mut self, command: &mut Command, peer_port: u16) -> Result<(), String> {
+        let (name, client_port) = (format!("node{}", self.nodes.len()), free_ports(1)?[0]);
+        let (client, peer) = (self.url(client_port), self.url(peer_port));
+        command.args(["--name", &name]).arg("--data-dir").arg(self.folder.join(&name));
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        let http_port = if self.has_tls { free_ports(1)?[0] } else { client_port };
+        if self.has_tls {
+            command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{http_port}"));
+        }
+        let log = self.folder.join(format!("{name}.log"));
+        self.nodes.push(Node { process: Process::spawn(command, &log)?, client_port, peer_port, http_port, log });
+        Ok(())
+    }
+
     fn wait_ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + READY_TIMEOUT;
         for at in 0..self.nodes.len() {
-            while !is_healthy(self.health[at]) {
-                let exited = self.nodes[at].try_wait().map_err(|cause| cause.to_string())?;
+            // A node is healthy only if a linearizable read succeeds.
+            while get(self.nodes[at].http_port, "/health").is_err() {
+                let exited = self.nodes[at].process.0.try_wait().map_err(|cause| cause.to_string())?;
                 if let Some(status) = exited {
                     return Err(format!("node{at} exited during startup ({status})\n{}", self.logs()));
                 }
@@ -139,28 +192,19 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in &mut self.nodes {
-            // An error means that the process has already exited.
-            let _ = node.kill();
-            let _ = node.wait();
-        }
+/// The body of a GET on a loopback port. Any status but 200 is an error.
+pub fn get(port: u16, path: &str) -> Result<String, String> {
+    let exchange = || {
+        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes())?;
+        std::io::read_to_string(stream)
+    };
+    let response = exchange().map_err(|cause| format!("GET {path} on port {port}: {cause}"))?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
+        _ => Err(format!("GET {path} on port {port}: {response}")),
     }
-}
-
-/// `GET /health` says 200 only when a linearizable read goes through.
-fn is_healthy(port: u16) -> bool {
-    get_health(port).is_ok_and(|response| response.starts_with("HTTP/1.1 200"))
-}
-
-fn get_health(port: u16) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    Ok(response)
 }
 
 /// Makes `folder` an empty directory.

@@ -8,7 +8,7 @@
 //! client that cannot be installed fails the run, so that the check never silently tests less.
 
 mod compare;
-mod console;
+pub(crate) mod console;
 mod faults;
 mod guide;
 mod helm;
@@ -176,7 +176,7 @@ fn start_cluster(
     }
     let mut arguments: Vec<OsString> = arguments.into_iter().map(OsString::from).collect();
     arguments.extend(security.into_iter().flat_map(Security::flags));
-    let cluster = Cluster::start(binary, folder, &arguments, security.is_some())?;
+    let cluster = Cluster::start(binary, folder, 3, &arguments, security.is_some())?;
     if let Some(security) = security {
         security.enable_authentication(&cluster.endpoints())?;
     }
@@ -437,7 +437,7 @@ fn etcd_client_cargo(subcommand: &str, folder: &Path, scripts: &Path) -> Command
     command
 }
 
-fn run_command(command: &mut Command) -> Result<(), String> {
+pub(crate) fn run_command(command: &mut Command) -> Result<(), String> {
     let shown = format!("{command:?}");
     let status = command.status().map_err(|cause| format!("{shown} could not be started: {cause}"))?;
     if status.success() { Ok(()) } else { Err(format!("{shown}: {status}")) }

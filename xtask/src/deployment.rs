@@ -60,13 +60,20 @@ impl Deployment {
             arguments.push("--client-cert-auth".into());
             client_flags = vec![flag("cacert", "ca.crt"), flag("cert", "root.crt"), flag("key", "root.key")];
         }
-        let cluster = Cluster::start(server, &folder.join("members"), &arguments, setup.is_secured)?;
+        let cluster = Cluster::start(server, &folder.join("members"), 3, &arguments, setup.is_secured)?;
         let deployment = Self { cluster, client: client.to_owned(), client_flags };
         if setup.is_secured {
             deployment.run("user add root:benchmark --command-timeout=1m")?;
             deployment.run("auth enable")?;
         }
         Ok(deployment)
+    }
+
+    /// Starts `size` members of Sinew without TLS. All flags but `flags` have their defaults.
+    pub(crate) fn start_plain(binary: &Path, size: usize, flags: &str, folder: &Path) -> Result<Self, String> {
+        let arguments: Vec<&str> = ["serve"].into_iter().chain(flags.split_whitespace()).collect();
+        let cluster = Cluster::start(binary, folder, size, &arguments, false)?;
+        Ok(Self { cluster, client: binary.to_owned(), client_flags: Vec::new() })
     }
 
     /// A subcommand of `sinew` that connects to `endpoints`. The arguments are separated by spaces.

@@ -21,6 +21,7 @@ const USAGE: &str = "usage: cargo xtask TASK
                       profile-guided optimization, one without it, one with an earlier profile, a debug build,
                       or an existing binary
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
+  bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
   charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
   soak [--only clusters|kernel|searches|defects|releases|install]
                       run the checks that take too long for CI, or one part of them

@@ -18,11 +18,7 @@ pub(super) struct Figures {
 impl Figures {
     /// The median of each figure, and the sum of the failures. There must be at least one round.
     pub(super) fn median(rounds: &[Self]) -> Self {
-        let median = |figure: fn(&Self) -> f64| {
-            let mut values: Vec<f64> = rounds.iter().map(figure).collect();
-            values.sort_by(f64::total_cmp);
-            f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
-        };
+        let median = |figure: fn(&Self) -> f64| median(&mut rounds.iter().map(figure).collect::<Vec<_>>());
         Self {
             ops_per_second: median(|round| round.ops_per_second),
             p50_ms: median(|round| round.p50_ms),
@@ -44,6 +40,17 @@ impl Figures {
             "failed": self.failed,
         })
     }
+}
+
+/// Sorts the values, of which there must be at least one, and returns their median.
+pub(super) fn median(values: &mut [f64]) -> f64 {
+    values.sort_by(f64::total_cmp);
+    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
+}
+
+/// The number at this JSON pointer.
+pub(super) fn number(report: &Value, path: &str) -> Result<f64, String> {
+    report.pointer(path).and_then(Value::as_f64).ok_or_else(|| format!("no {path} in {report}"))
 }
 
 #[cfg(test)]

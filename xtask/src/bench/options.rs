@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use super::cases::GROUPS;
+use super::scenario::{SCENARIOS, Scenario};
 
-const USAGE: &str = "usage: cargo xtask bench [FLAGS]
+const USAGE: &str = "usage: cargo xtask bench [SCENARIO] [FLAGS]
+Without a scenario, it compares pairs of clusters:
   --only NAME,...      measure only these tables or cases
   --binary FILE        the Sinew binary, which also generates the load (default: target/dist/sinew)
   --etcd FILE          the etcd binary (default: etcd on the PATH)
@@ -13,33 +15,56 @@ const USAGE: &str = "usage: cargo xtask bench [FLAGS]
   --duration SECONDS   the length of a round (default: 3 for the table `targets`, 2 for `library`, otherwise 1)
   --rounds N           the number of rounds, whose medians are reported (default: 3)
   --output FILE        the results file (default: target/bench/comparison.json)
+A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
+  --data PERCENT       moves, growth, large-store: write only this share of the data (default: 100)
+  --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
+  --nodes N            console: the size of the cluster (default: 3)
+  --serve FLAGS        console: the flags of its members (default: --partitions=16)
 ";
+/// The flags that only the comparisons take.
+const COMPARISON_FLAGS: [&str; 4] = ["--only", "--etcd", "--against", "--library-load"];
+/// The flags that only scenarios take.
+const SCENARIO_FLAGS: [&str; 3] = ["--data", "--nodes", "--serve"];
 
 pub(super) struct Options {
+    pub(super) scenario: Option<&'static Scenario>,
     pub(super) only: Vec<String>,
     pub(super) binary: PathBuf,
     pub(super) etcd: PathBuf,
     pub(super) against: Option<PathBuf>,
     pub(super) library_load: Option<PathBuf>,
     pub(super) round_seconds: Option<f64>,
-    pub(super) rounds: u32,
+    pub(super) rounds: Option<u32>,
     pub(super) output: PathBuf,
+    pub(super) data_percent: u64,
+    pub(super) nodes: u32,
+    pub(super) serve_flags: String,
 }
 
 impl Options {
     pub(super) fn parse(target: &Path, arguments: &[&str]) -> Result<Self, String> {
+        let scenario = SCENARIOS.iter().find(|scenario| arguments.first() == Some(&scenario.name));
+        let (name, flags, foreign_flags) = match scenario {
+            Some(scenario) => (scenario.name, &arguments[1..], &COMPARISON_FLAGS[..]),
+            None => ("comparison", arguments, &SCENARIO_FLAGS[..]),
+        };
         let mut options = Self {
+            scenario,
             only: Vec::new(),
             binary: target.join("dist/sinew"),
             etcd: "etcd".into(),
             against: None,
             library_load: None,
             round_seconds: None,
-            rounds: 3,
-            output: target.join("bench/comparison.json"),
+            rounds: None,
+            output: target.join(format!("bench/{name}.json")),
+            data_percent: 100,
+            nodes: 3,
+            serve_flags: "--partitions=16".to_owned(),
         };
-        for pair in arguments.chunks(2) {
+        for pair in flags.chunks(2) {
             match *pair {
+                [flag, _] if foreign_flags.contains(&flag) => return Err(format!("{flag} does not apply\n{USAGE}")),
                 ["--only", names] => options.only.extend(names.split(',').map(str::to_owned)),
                 ["--binary", path] => options.binary = path.into(),
                 ["--etcd", path] => options.etcd = path.into(),
@@ -51,24 +76,30 @@ impl Options {
                         text.trim_end_matches('s').parse().ok().filter(|value| (0.1..=3600.0).contains(value));
                     options.round_seconds = Some(seconds.ok_or("--duration must be from 0.1 to 3600 seconds")?);
                 }
-                ["--rounds", text] => {
-                    let rounds = text.parse().ok().filter(|rounds| (1..=100).contains(rounds));
-                    options.rounds = rounds.ok_or("--rounds must be from 1 to 100")?;
-                }
-                _ => return Err(format!("unknown flag or missing value: {}\n{USAGE}", pair[0])),
+                [flag @ "--rounds", text] => options.rounds = Some(count(flag, text)?),
+                [flag @ "--data", text] => options.data_percent = count(flag, text)?.into(),
+                [flag @ "--nodes", text] => options.nodes = count(flag, text)?,
+                ["--serve", flags] => options.serve_flags = flags.to_owned(),
+                _ => return Err(format!("unknown scenario or flag, or missing value: {}\n{USAGE}", pair[0])),
             }
         }
         Ok(options)
     }
 }
 
-/// The flags, and the names that `--only` accepts.
+fn count(flag: &str, text: &str) -> Result<u32, String> {
+    text.parse().ok().filter(|count| (1..=100).contains(count)).ok_or_else(|| format!("{flag} must be from 1 to 100"))
+}
+
+/// The flags, the names that `--only` accepts, and the scenarios.
 pub(super) fn usage() -> String {
     let mut text = format!("{USAGE}\ntables and their cases:\n");
     for groups in GROUPS.chunk_by(|a, b| a.table == b.table) {
         let names: Vec<_> = groups.iter().flat_map(|group| group.cases).map(|case| case.name).collect();
         text.push_str(&format!("  {:<13}{}\n", groups[0].table, names.join(" ")));
     }
+    text.push_str("\nscenarios:\n");
+    text.extend(SCENARIOS.iter().map(|scenario| format!("  {:<15}{}\n", scenario.name, scenario.about)));
     text
 }
 
@@ -80,7 +111,11 @@ mod tests {
     fn invalid_flags_are_rejected() {
         let parse = |line: &str| Options::parse(Path::new("target"), &line.split(' ').collect::<Vec<_>>());
         let options = parse("--duration 1.5s --rounds 5").unwrap();
-        assert_eq!((options.round_seconds, options.rounds), (Some(1.5), 5));
+        assert_eq!((options.round_seconds, options.rounds), (Some(1.5), Some(5)));
+        assert_eq!(parse("scale-out --rounds 1").unwrap().output, Path::new("target/bench/scale-out.json"));
+        for line in ["edges", "edge --against old", "--data 5", "moves --data 0"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
         for line in ["--rounds 0", "--duration NaN", "--duration 500ms", "--binary", "--fast yes"] {
             assert!(parse(line).is_err(), "{line}");
         }

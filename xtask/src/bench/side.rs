@@ -11,7 +11,7 @@ use procfs::process::{Process, Stat};
 use serde_json::Value;
 
 use super::cases::Load;
-use super::figures::Figures;
+use super::figures::{Figures, number};
 use super::options::Options;
 use crate::deployment::{Deployment, Setup};
 use crate::output_of;
@@ -53,8 +53,7 @@ impl<'a> Side<'a> {
 
         let report: Value = serde_json::from_str(&output).map_err(|cause| format!("{command:?}: {cause}"))?;
         let report = report.pointer("/results/0/measurements/0").unwrap_or(&report);
-        let number =
-            |path| report.pointer(path).and_then(Value::as_f64).ok_or_else(|| format!("no {path} in {report}"));
+        let number = |path| number(report, path);
         let operations = number("/operations")?;
         // The figure of `sinew bench` is more exact, because it excludes the setup of connections and watches.
         let cpu_us = report["server_cpu_us_per_op"].as_f64().unwrap_or(cpu_during_us / operations);

@@ -1,5 +1,5 @@
 // Measures the CPU use of an idle cluster and of the browser, with the console closed and with each page open.
-// Usage: node cost.js [SECONDS [NODES [FLAGS OF SERVE...]]]. It needs Linux. See docs/console.md.
+// `cargo xtask bench console` runs it in a copy of tests/console, with the arguments SECONDS NODES [FLAGS OF SERVE...].
 
 import { existsSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -9,7 +9,7 @@ import { populate } from "./support/workload.js";
 
 const SETTLE_MS = 10_000;
 
-const [seconds = "30", size = "3", ...flags] = process.argv.slice(2);
+const [seconds, size, ...flags] = process.argv.slice(2);
 const browser = await launch();
 const cluster = new Cluster();
 try {

@@ -1,0 +1,120 @@
+//! The scenarios of scale-out. Nodes that share two cores cannot be faster together, so each node gets a CPU quota, or
+//! the figures compare the work of the busiest node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::figures::{median, number};
+use super::scenario::{FACTOR_3, Run, SPREAD, metrics, report};
+use crate::deployment::Deployment;
+use crate::say;
+
+const SIZES: [usize; 3] = [3, 6, 9];
+const FACTOR_ALL: &str = "--partitions=64 --replication-factor=all";
+const ONE_DIRECTORY: &str = "--directories=1";
+/// The offered load of each node.
+const PUTS_PER_NODE: usize = 300;
+/// The CPU time that a throttled node gets in each period of 100 ms.
+const QUOTA_US: u32 = 12_000;
+/// The number of rounds with a quota. Single rounds of one cluster differ by up to a half.
+const THROTTLED_ROUNDS: u32 = 11;
+/// The directory of the CPU controller in cgroup version 1.
+const CPU_CGROUPS: &str = "/sys/fs/cgroup/cpu";
+
+/// The CPU quota of one process; dropping it lifts the quota.
+struct Quota {
+    group: PathBuf,
+    pid: u32,
+}
+
+/// Writes the file from which `cargo xtask charts` draws the chart of scale-out.
+pub(super) fn throughput(run: &Run) -> Result<(), String> {
+    let mut points = Vec::new();
+    for (sizes, flags, loads) in [
+        (&SIZES[..], FACTOR_3, &[("replication factor 3", SPREAD), ("all keys in one directory", ONE_DIRECTORY)][..]),
+        (&SIZES, FACTOR_ALL, &[("replication factor all", SPREAD)]),
+        (&[3], "", &[("one partition", SPREAD)]),
+    ] {
+        let deployments = sizes.iter().map(|size| run.start_settled(*size, flags)).collect::<Result<Vec<_>, _>>()?;
+        for (label, keys) in loads {
+            points.extend(series(run, &deployments, label, keys)?);
+        }
+    }
+    super::write(&run.options.output, &json!({"cores_per_node": f64::from(QUOTA_US) / 100_000.0, "points": points}))
+}
+
+pub(super) fn work_per_node(run: &Run) -> Result<(), String> {
+    for size in SIZES {
+        let (deployment, rate) = (run.start_settled(size, FACTOR_3)?, PUTS_PER_NODE * size);
+        report_busiest(run, &deployment, "factor 3", SPREAD, rate)?;
+        report_busiest(run, &deployment, "factor 3, the load of 3 nodes", SPREAD, PUTS_PER_NODE * 3)?;
+        report_busiest(run, &deployment, "one directory", ONE_DIRECTORY, rate)?;
+        drop(deployment);
+        report_busiest(run, &run.start_settled(size, FACTOR_ALL)?, "factor all", SPREAD, rate)?;
+    }
+    report_busiest(run, &run.start_settled(3, "")?, "one partition", SPREAD, PUTS_PER_NODE * 3)
+}
+
+/// One series of the chart. The clusters take turns, so that a change in the machine's speed affects them all.
+fn series(run: &Run, deployments: &[Deployment], label: &str, keys: &str) -> Result<Vec<Value>, String> {
+    let mut rates = vec![Vec::new(); deployments.len()];
+    for _ in 0..run.rounds(THROTTLED_ROUNDS) {
+        for (Deployment { cluster, .. }, rounds) in deployments.iter().zip(&mut rates) {
+            let quotas = cluster.pids().map(Quota::impose).collect::<Result<Vec<_>, _>>()?;
+            let flags = format!("{keys} --clients={} {}", 256 * quotas.len(), run.duration(5.0));
+            rounds.push(number(&run.load(&cluster.endpoints(), &flags)?, "/ops_per_second")?.round());
+        }
+    }
+    let point = |(deployment, mut rounds): (&Deployment, Vec<f64>)| {
+        let size = deployment.cluster.pids().count();
+        report(&format!("{size} nodes, {label}, with a CPU quota: {rounds:.0?} puts per second"))?;
+        let rate = median(&mut rounds);
+        Ok(json!({"series": label, "nodes": size, "ops_per_second": rate, "rounds": rounds}))
+    };
+    deployments.iter().zip(rates).map(point).collect()
+}
+
+/// Prints the work per put of the node with the most CPU time, from the median round.
+fn report_busiest(run: &Run, deployment: &Deployment, label: &str, keys: &str, rate: usize) -> Result<(), String> {
+    let (ports, endpoints) = (deployment.cluster.http_ports(), deployment.cluster.endpoints());
+    let names =
+        ["process_cpu_seconds_total", "etcd_disk_wal_fsync_duration_seconds_count", "sinew_peer_sent_bytes_total"];
+    let work = || ports.iter().map(|port| metrics(*port, names)).collect::<Result<Vec<_>, _>>();
+    let mut rounds = Vec::new();
+    for _ in 0..run.rounds(3) {
+        let before = work()?;
+        let load = run.load(&endpoints, &format!("{keys} --rate={rate} {}", run.duration(2.0)))?;
+        let puts = number(&load, "/operations")?;
+        let per_put =
+            before.iter().zip(work()?).map(|(before, after)| [0, 1, 2].map(|at| (after[at] - before[at]) / puts));
+        rounds.extend(per_put.max_by(|a, b| a[0].total_cmp(&b[0])));
+    }
+    rounds.sort_by(|a, b| a[0].total_cmp(&b[0]));
+    let [seconds, flushes, bytes] = rounds[rounds.len() / 2];
+    let (size, cpu_us) = (ports.len(), seconds * 1e6);
+    report(&format!("{size} nodes, {label}: {cpu_us:.0} us, {flushes:.2} flushes, {bytes:.0} bytes sent per put"))
+}
+
+impl Quota {
+    fn impose(pid: u32) -> Result<Self, String> {
+        let advice = |cause| format!("{CPU_CGROUPS}: {cause}; this benchmark needs root and cgroup version 1");
+        let group = Path::new(CPU_CGROUPS).join(format!("sinew-bench-{pid}"));
+        fs::create_dir(&group).map_err(advice)?;
+        let quota = Self { group, pid };
+        for (file, value) in [("cpu.cfs_quota_us", QUOTA_US), ("cgroup.procs", pid)] {
+            fs::write(quota.group.join(file), value.to_string()).map_err(advice)?;
+        }
+        Ok(quota)
+    }
+}
+
+impl Drop for Quota {
+    fn drop(&mut self) {
+        let moved = fs::write(Path::new(CPU_CGROUPS).join("cgroup.procs"), self.pid.to_string());
+        if let Err(cause) = fs::remove_dir(&self.group).and(moved) {
+            say(&format!("removing {}: {cause}", self.group.display()));
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The benchmarks that measure Sinew alone, and what they share. They print figures, and fail only if a request fails
+//! or the cluster is not in the state that they measure.
+
+use std::path::{Path, PathBuf, absolute};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::options::Options;
+use super::{edge, elastic, scale_out};
+use crate::cluster::{clear, get};
+use crate::conformance::{console, run_command};
+use crate::deployment::Deployment;
+use crate::{output_of, target};
+
+/// As many directories as `sinew bench` supports, so that all partitions get about the same load.
+pub(super) const SPREAD: &str = "--directories=1000";
+pub(super) const FACTOR_3: &str = "--partitions=64 --replication-factor=3";
+/// The longest wait for anything but a rebuild.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) struct Scenario {
+    pub(super) name: &'static str,
+    pub(super) about: &'static str,
+    measure: fn(&Run) -> Result<(), String>,
+}
+
+#[rustfmt::skip]
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario { name: "scale-out", about: "puts per second of nodes with CPU quotas", measure: scale_out::throughput },
+    Scenario { name: "work-per-node", about: "the busiest node's work per put", measure: scale_out::work_per_node },
+    Scenario { name: "moves", about: "latency while a node joins", measure: elastic::moves },
+    Scenario { name: "large-store", about: "more data than any node holds", measure: elastic::large_store },
+    Scenario { name: "growth", about: "the pauses of writers while partitions split", measure: elastic::growth },
+    Scenario { name: "edge", about: "CPU time with and without an edge", measure: edge::cost },
+    Scenario { name: "console", about: "CPU time with each page of the console open", measure: console_cost },
+];
+
+/// One run of a scenario.
+pub(super) struct Run<'a> {
+    root: &'a Path,
+    pub(super) options: &'a Options,
+    /// The directory for data and logs, which is kept after a failure.
+    pub(super) data: PathBuf,
+}
+
+impl Scenario {
+    pub(super) fn run(&self, root: &Path, options: &Options) -> Result<(), String> {
+        super::describe_run(options, false)?;
+        let run = Run { root, options, data: target(root).join("bench").join(self.name) };
+        clear(&run.data)?;
+        (self.measure)(&run).map_err(|cause| format!("{cause}\nthe logs are in {}", run.data.display()))?;
+        clear(&run.data)
+    }
+}
+
+impl Run<'_> {
+    /// The flag of `sinew bench` for a load that takes `seconds`, unless `--duration` replaces them.
+    pub(super) fn duration(&self, seconds: f64) -> String {
+        format!("--duration={}s", self.options.round_seconds.unwrap_or(seconds))
+    }
+
+    pub(super) fn rounds(&self, default: u32) -> u32 {
+        self.options.rounds.unwrap_or(default)
+    }
+
+    /// Replaces the data of any earlier cluster of this size, which must have stopped.
+    pub(super) fn start(&self, size: usize, flags: &str) -> Result<Deployment, String> {
+        Deployment::start_plain(&self.options.binary, size, flags, &self.data.join(format!("{size}-nodes")))
+    }
+
+    /// Starts a cluster, and waits until its replicas and leaders are in place.
+    pub(super) fn start_settled(&self, size: usize, flags: &str) -> Result<Deployment, String> {
+        let deployment = self.start(size, flags)?;
+        for endpoint in deployment.cluster.endpoints().split(',') {
+            wait("the placement to settle", TIMEOUT, || {
+                let list = self.json(endpoint, "node list")?;
+                let is_joining = items(&list["nodes"]).any(|node| node["state"] == "joining");
+                Ok(list["settled"] == true && !is_joining && items(&list["unavailable_partitions"]).count() == 0)
+            })?;
+        }
+        // The leaders move to their preferred nodes within a few election timeouts.
+        self.load(&deployment.cluster.endpoints(), &format!("{SPREAD} --rate=300 {}", self.duration(5.0)))?;
+        Ok(deployment)
+    }
+
+    /// A subcommand of `sinew`, whose arguments are separated by spaces.
+    pub(super) fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::new(&self.options.binary);
+        command.args(arguments.split_whitespace());
+        command
+    }
+
+    pub(super) fn json(&self, endpoints: &str, arguments: &str) -> Result<Value, String> {
+        let output = output_of(&mut self.command(&format!("{arguments} -w json --endpoints={endpoints}")))?;
+        serde_json::from_str(&output).map_err(|cause| format!("unexpected output of `{arguments}`: {cause}"))
+    }
+
+    /// Runs `sinew bench`, and returns its measurement. No request may fail.
+    pub(super) fn load(&self, endpoints: &str, flags: &str) -> Result<Value, String> {
+        let load = self.load_with_failures(endpoints, flags)?;
+        if load["failed"] == 0 { Ok(load) } else { Err(format!("requests failed: {load}")) }
+    }
+
+    pub(super) fn load_with_failures(&self, endpoints: &str, flags: &str) -> Result<Value, String> {
+        let connections = 2 * endpoints.split(',').count();
+        let report = self.json(endpoints, &format!("bench --warmup=0 --connections={connections} {flags}"))?;
+        Ok(report["results"][0]["measurements"][0].clone())
+    }
+}
+
+/// The elements of a JSON array.
+pub(super) fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+/// The sum over all series of each metric, from one scrape.
+pub(super) fn metrics<const N: usize>(port: u16, names: [&str; N]) -> Result<[f64; N], String> {
+    let (text, mut sums) = (get(port, "/metrics")?, [0.0; N]);
+    for (name, sum) in names.into_iter().zip(&mut sums) {
+        let series =
+            text.lines().filter_map(|line| line.strip_prefix(name).filter(|rest| rest.starts_with([' ', '{'])));
+        let values = series.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok());
+        *sum = values.reduce(|a, b| a + b).ok_or_else(|| format!("port {port} has no metric {name}"))?;
+    }
+    Ok(sums)
+}
+
+/// Polls once a second until `condition` holds. Its errors count only at the timeout.
+pub(super) fn wait(what: &str, timeout: Duration, condition: impl Fn() -> Result<bool, String>) -> Result<(), String> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match condition() {
+            Ok(true) => return Ok(()),
+            _ if Instant::now() < deadline => std::thread::sleep(Duration::from_secs(1)),
+            Ok(false) => return Err(format!("waited {timeout:?} for {what}")),
+            Err(cause) => return Err(format!("waited {timeout:?} for {what}: {cause}")),
+        }
+    }
+}
+
+pub(super) fn report(line: &str) -> Result<(), String> {
+    super::print(&format!("{line}\n"))
+}
+
+/// The script drives Chromium, and starts its cluster as the browser tests do.
+fn console_cost(run: &Run) -> Result<(), String> {
+    let Options { binary, round_seconds, nodes, serve_flags, .. } = run.options;
+    let binary = absolute(binary).map_err(|cause| format!("{}: {cause}", binary.display()))?;
+    let mut command = Command::new("node");
+    command.arg(console::install(run.root, &run.data)?.join("console_cost.js")).env("SINEW_TEST_BINARY", binary);
+    command.args([round_seconds.unwrap_or(20.0).to_string(), nodes.to_string()]).args(serve_flags.split_whitespace());
+    run_command(&mut command)
+}
