@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::auth::{Admin, DENIED, ctl, says, sign_in, sign_in_with, with};
-use crate::client::{get_request, put_request};
+use crate::client::{get_request, put_op, put_request};
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::{eventually, run};
 
@@ -240,5 +240,45 @@ fn a_jwt_and_its_watch_survive_unrelated_changes_and_the_watch_outlives_the_key(
         let grant = with(&alice, pb::LeaseGrantRequest { id: 0, ttl: 60 });
         let refused = LeaseClient::new(client.channel()).lease_grant(grant).await.expect_err("the user is deleted");
         assert!(refused.message().contains("auth store is old"), "{refused:?}");
+    });
+}
+
+#[test]
+fn writes_succeed_while_other_roles_change_all_the_time() {
+    if is_reference() {
+        return; // It rejects a write that any change has overtaken.
+    }
+    run(async {
+        let cluster = Cluster::start_with(3, &["--partitions=4", "--bcrypt-cost=4"]).await;
+        let mut admin = Admin::new(cluster.client(0).channel());
+        admin.add_user("alice", Some((Type::Readwrite, "a", "z"))).await;
+        admin.enable().await;
+        let token = async |user| sign_in(cluster.client(0).channel(), user).await.expect("a token");
+        let (root, alice) = (token("root").await, token("alice").await);
+        let mut users = AuthClient::new(cluster.client(0).channel());
+        let change = async {
+            loop {
+                users.role_add(with(&root, pb::AuthRoleAddRequest { name: "other".into() })).await.expect("added");
+                let delete = pb::AuthRoleDeleteRequest { role: "other".into() };
+                users.role_delete(with(&root, delete)).await.expect("deleted");
+            }
+        };
+        // The writers wait for each other's locks, so that an attempt takes longer than a change.
+        let mut writers = JoinSet::new();
+        for number in 0..9 {
+            let (client, token) = (cluster.client(number % 3), [&root, &alice][number % 2].clone());
+            writers.spawn(async move {
+                for _ in 0..3 {
+                    client.kv().put(with(&token, put_request("directory0/key", "v"))).await.expect("a put");
+                    let success = (0..8).map(|number| put_op(&format!("directory{number}/key"), "v")).collect();
+                    let transaction = pb::TxnRequest { success, ..Default::default() };
+                    client.kv().txn(with(&token, transaction)).await.expect("a transaction");
+                }
+            });
+        }
+        tokio::select! {
+            () = change => {}
+            _ = writers.join_all() => {}
+        }
     });
 }

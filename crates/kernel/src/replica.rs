@@ -340,6 +340,14 @@ impl Replica {
         self.log.unapplied_bytes()
     }
 
+    /// The committed entries after `index`, if they are all in memory.
+    #[must_use]
+    pub fn committed_after(&self, index: Index) -> Option<impl Iterator<Item = &crate::entry::Entry>> {
+        let (from, commit) = (index.next(), self.commit_index());
+        let is_cached = self.log.cached_from() <= from && index <= self.log.last() && commit <= self.log.last();
+        is_cached.then(|| self.log.iter_from(from).take_while(move |entry| entry.index <= commit))
+    }
+
     /// The last index in the log, decided or not.
     #[must_use]
     pub fn last_index(&self) -> Index {

@@ -93,7 +93,7 @@ impl Access {
                 if signed.as_ref().is_some_and(|who| who.revision < auth.revision() && auth.user(&who.user).is_none()) {
                     return Err(Reject::OldAuthRevision.into());
                 }
-                signed.map(|signed| at_current_revision(auth, signed))
+                signed.map(|signed| auth.at_current_revision(signed))
             }
             TokenKind::Jwt(_) | TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
         };
@@ -106,7 +106,7 @@ impl Access {
     pub(crate) fn identify_again(&self, auth: &Auth, caller: &Caller) -> Result<Option<Identity>, Error> {
         // The token comes first: it may be newer than the state of this member when the stream was opened.
         match (self.identify(auth, caller), caller.authenticated.get()) {
-            (Err(_), Some(identity)) => Ok(Some(at_current_revision(auth, identity.clone()))),
+            (Err(_), Some(identity)) => Ok(Some(auth.at_current_revision(identity.clone()))),
             (identified, _) => identified,
         }
     }
@@ -124,14 +124,4 @@ impl Access {
     pub(crate) fn sign_for_members(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
         self.simple.sign(auth, identity).ok_or_else(|| Error::internal("no key is available for signing tokens"))
     }
-}
-
-/// Carries an identity over changes of other users and of roles: permissions are checked against the current state
-/// anyway. If the user was deleted or its password changed, the identity keeps its old revision and is rejected for it.
-///
-/// A token from a later revision is lowered to this one, so that the meta group rejects a write that a lagging member
-/// allowed.
-fn at_current_revision(auth: &Auth, identity: Identity) -> Identity {
-    let is_unchanged = auth.user(&identity.user).is_some_and(|user| user.since <= identity.revision);
-    if is_unchanged { Identity { revision: auth.revision(), ..identity } } else { identity }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the decoded request is checked with everything nested in it, against state at least as recent as the
 //! request: before a member refuses, it catches up and checks again. Every member checks a write again when applying
-//! it; a partition refuses it if users have changed since (`node::revision_oracle::auth`). A read is returned only if
-//! users and roles did not change while it ran, or still allow it.
+//! it; a partition refuses it if its permissions may have changed since (`node::revision_oracle::auth`). A read is
+//! returned only if users and roles did not change while it ran, or still allow it.
 //!
 //! The keys of a lease are checked where they are stored: by holders, unless all partitions are local.
 

@@ -62,7 +62,8 @@ impl Partitioned {
         authorized: &Authorized,
         command: &Command,
     ) -> Result<Outcome, Error> {
-        procedure::write(&self.host_for(context), command, authorized.identity.as_ref(), authorized.at).await
+        procedure::write(&self.host_for(context), command, authorized.identity.as_ref(), &authorized.authorization)
+            .await
     }
 
     /// See [`procedure::cover_switch`].

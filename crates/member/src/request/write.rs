@@ -89,10 +89,11 @@ impl Writer {
         context: &Context,
         command: &Command,
     ) -> Result<(Revision, OutcomeResult), Error> {
-        let (mut deadline, mut wait) = (None, MoveWait::default());
+        let (mut deadline, mut wait) = (None::<Instant>, MoveWait::default());
         let result = loop {
             let layout = self.stores.layout();
-            let (result, has_waited) = match self.write_authorizer.authorize(context, command, &layout).await {
+            let authorized = self.write_authorizer.authorize(context, command, &layout, deadline.is_some()).await;
+            let (result, has_waited) = match authorized {
                 Ok(authorized) => {
                     let result = self.propose(context, &authorized, authorized.command(command), &layout).await;
                     (result, matches!(layout, Layout::Partitioned(_)))

@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use base::{ClusterVersion, Index};
+use base::ClusterVersion;
 use mvcc::{Command, Identity, Lease, LeaseInstance, LeaseStep, Right};
 use node::procedure::may_access_all_keys;
+use node::revision_oracle::Authorization;
 
 use super::authorizer::is_about_leases;
 use super::context::Sender;
@@ -22,8 +23,8 @@ use crate::store::{Layout, Stores};
 pub(super) struct Authorized {
     /// The user for whom the write is proposed.
     pub(super) identity: Option<Identity>,
-    /// The index of group 0 whose users and roles allowed the write.
-    pub(super) at: Index,
+    /// The users and roles that allowed the write.
+    pub(super) authorization: Authorization,
     replacement: Option<Command>,
 }
 
@@ -56,14 +57,20 @@ impl WriteAuthorizer {
 
     /// Authorizes a write. While authentication is enabled, client commands that the member issues itself, such as the
     /// housekeeping of jobs, run as root.
+    ///
+    /// A write that a change of users or roles has overtaken `is_retry`. It names its user and roles, so that changes
+    /// of others cannot starve it. The first attempt does not, because that costs memory and rules out batches.
     pub(super) async fn authorize(
         &self,
         context: &Context,
         command: &Command,
         layout: &Layout,
+        is_retry: bool,
     ) -> Result<Authorized, Error> {
         let state = &self.access.state;
         let at = state.applied();
+        let names_user = is_retry && self.member_list.level() >= ClusterVersion::UNRELATED_AUTH_CHANGES;
+        let auth_before = names_user.then(|| state.get().1);
         let (identity, replacement) = match context.sender {
             Sender::Member if state.is_enabled() && command.is_of_clients() => {
                 (Some(Identity { user: mvcc::ROOT.to_owned(), revision: state.get().1.revision() }), None)
@@ -73,7 +80,9 @@ impl WriteAuthorizer {
             }
             Sender::Member | Sender::Anonymous | Sender::Client(_) => (None, None),
         };
-        Ok(Authorized { identity, at, replacement })
+        let authorization =
+            auth_before.map_or(Authorization::at(at), |auth| Authorization::of_user(at, &auth, identity.as_ref()));
+        Ok(Authorized { identity, authorization, replacement })
     }
 
     /// Authorizes a client's write. Returns the client's identity, and the command to propose instead, if there is one.

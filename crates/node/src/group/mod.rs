@@ -8,7 +8,9 @@
 //! - `membership`, `leader_transfer`: membership changes, and the target of a leadership transfer.
 //! - `lag`: whether this replica stays behind its leader.
 //! - `log_retention`, `snapshot_flow_control`: catching up followers that lag.
+//! - `auth_changes`: the users and roles that group 0 has changed recently.
 
+mod auth_changes;
 mod backpressure;
 mod batching;
 mod lag;
@@ -30,6 +32,7 @@ use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
 use crate::protocol::{
     CommittedCommand, Effect, ForwardAnswer, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
 };
+use auth_changes::AuthChanges;
 pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
 use lag::Lag;
@@ -88,6 +91,8 @@ pub(crate) struct Group {
     /// The last entry proposed here to raise the version.
     pub(crate) version_proposed_at: Option<Index>,
     retention: Retention,
+    /// Maintained only in group 0.
+    pub(crate) auth_changes: AuthChanges,
     pub(crate) outgoing: BTreeMap<SnapshotId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
     /// Last index whose effects are in the state machine.
@@ -127,6 +132,7 @@ impl Group {
             version: ClusterVersion::FIRST,
             version_proposed_at: None,
             retention: Retention::new(log_retained_bytes),
+            auth_changes: AuthChanges::after(applied),
             outgoing: BTreeMap::new(),
             incoming: None,
             applied,
@@ -327,6 +333,9 @@ impl Group {
             assert_eq!(entry.index, self.handed.next(), "entries are handed out in order");
             self.handed = entry.index;
             self.retention.applied(entry.index, entry.payload.len());
+            if self.id == GroupId::META {
+                self.auth_changes.record(entry);
+            }
             let settled = self.proposals.settle(entry.index, entry.origin);
             for loser in settled.losers {
                 effects.push(Effect::Reply(loser, Response::Superseded));

@@ -449,21 +449,25 @@ impl OracleDriver {
         is_padded: bool,
     ) -> Option<Queued> {
         self.release(&write);
+        let marked = match &write {
+            Write::Client(queued) => &queued.payload,
+            Write::Prepare(part) => &part.operations,
+            Write::Internal(payload) => payload,
+        };
+        let (unmarked, is_outdated) = self.auth.check(marked, turn.groups.get(GroupId::META));
         let Some(group) = turn.groups.touch(id) else {
             return if let Write::Client(queued) = write { Some(queued) } else { None };
         };
         match write {
             Write::Client(queued) => {
-                let (command, is_outdated) = self.auth.check(&queued.payload);
                 if !is_outdated {
-                    return group.propose_write(turn.now, mvcc::stamp(&command, revision), queued, &mut turn.effects);
+                    return group.propose_write(turn.now, mvcc::stamp(&unmarked, revision), queued, &mut turn.effects);
                 }
                 turn.effects.push(queued.reply.users_changed());
             }
             Write::Prepare(part) => {
-                let (operations, is_outdated) = self.auth.check(&part.operations);
                 // The refusal becomes this partition's vote, so that any node that ends the transaction finds it.
-                let operations = if is_outdated { Part::unauthorized().encode() } else { operations };
+                let operations = if is_outdated { Part::unauthorized().encode() } else { unmarked };
                 let operations = if is_padded { BatchPart::padded(operations) } else { operations };
                 transactions.on_stamped(turn, id, revision, txn::Prepare { operations, ..*part });
             }

@@ -12,12 +12,16 @@ use super::remote_tests::keys;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::tests::Error;
 use super::{AttachedKeys, Failure, attached_keys, write};
+use crate::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);
 const MEMBERS: [u64; 3] = [1, 2, 3];
 
 fn run(cluster: &Cluster, member: u64, command: &Command) -> Result<OutcomeResult, Error> {
-    match write(&cluster.member(member), command, None, Index(0)).now_or_never().expect("the host never blocks") {
+    match write(&cluster.member(member), command, None, &Authorization::at(Index(0)))
+        .now_or_never()
+        .expect("the host never blocks")
+    {
         Err(Error::Procedure(Failure::Rejected(reject))) => Ok(OutcomeResult::Rejected(reject)),
         outcome => outcome.map(|outcome| outcome.result),
     }

@@ -7,14 +7,14 @@
 //! that was not applied because its local replica has left the member continues at the current holders.
 
 use base::planted::planted;
-use base::{Defect, GroupId, Index};
+use base::{Defect, GroupId};
 use bytes::Bytes;
 use mvcc::{Command, LeaseStep, Outcome, OutcomeResult, RuleStep};
 
 use super::host::{Host, has_moved};
 use super::lease_copies::LeaseCopies;
 use crate::remote::{CallError, CallFailure, Caller, HolderError, Served, Service, call_holder};
-use crate::revision_oracle::{authorized_at, split_authorized};
+use crate::revision_oracle::{Authorization, split_authorized};
 
 /// Serves a call of [`Service::Write`] from the local replica. The body of the call is the payload to propose, and that
 /// of the reply is the encoded outcome.
@@ -61,15 +61,15 @@ pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Byt
     }
 }
 
-/// Writes to a partition. `payload` is the encoded command, authorized at index `authorized` of group 0.
+/// Writes to a partition. `payload` is the encoded command.
 pub(super) async fn write_partition<H: Host>(
     host: &H,
     partition: GroupId,
     command: &Command,
     payload: &Bytes,
-    authorized: Index,
+    authorized: &Authorization,
 ) -> Result<Outcome, H::Error> {
-    let marked = authorized_at(authorized, payload);
+    let marked = authorized.mark(payload);
     loop {
         if let Some(caller) = host.caller()
             && caller.locator(|locator| locator.is_remote(partition))

@@ -11,6 +11,7 @@ use mvcc::{
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::tests::Error;
 use super::{AttachedKeys, Failure, Host, RuleRefusal, add_rule, attached_keys, authorize_leases, seal, write};
+use crate::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);
 /// The holders of the second partition.
@@ -26,7 +27,7 @@ fn rejected<T>(reject: Reject) -> Result<T, Error> {
 
 /// Runs a write on a member. A rejection by the state machine is returned as an error.
 fn run(cluster: &Cluster, member: u64, command: &Command) -> Result<Revision, Error> {
-    match now(write(&cluster.member(member), command, None, Index(0)))? {
+    match now(write(&cluster.member(member), command, None, &Authorization::at(Index(0))))? {
         Outcome { result: OutcomeResult::Rejected(reject), .. } => rejected(reject),
         outcome => Ok(outcome.revision),
     }

@@ -17,7 +17,7 @@ use placement::{PartitionCount, PartitionMap};
 use super::{Decision, Failure, Host, HostError, serve_write, write};
 use crate::remote::scripted::{ScriptedCaller, ending_with};
 use crate::remote::{CallError, CallFailure, HolderError, Holders};
-use crate::revision_oracle::authorized_at;
+use crate::revision_oracle::{Authorization, authorized_at};
 use crate::routing::Routing;
 use crate::{LeaseAsk, TxnPart};
 
@@ -152,7 +152,8 @@ fn run(
     results: impl IntoIterator<Item = Result<OutcomeResult, Error>>,
 ) -> Result<OutcomeResult, Error> {
     let host = Scripted { results: RefCell::new(results.into_iter().collect()), lease_exists, ..Scripted::default() };
-    let outcome = write(&host, command, None, Index(0)).now_or_never().expect("the host never blocks");
+    let outcome =
+        write(&host, command, None, &Authorization::at(Index(0))).now_or_never().expect("the host never blocks");
     assert!(host.results.borrow().is_empty(), "fewer proposals than the script expects");
     outcome.map(|outcome| outcome.result)
 }
@@ -234,7 +235,8 @@ fn a_remote_write_has_three_outcomes_wherever_its_call_breaks() {
         (vec![Ok(Bytes::from_static(b"no outcome"))], Err(Error::Unknown), None, 0),
     ] {
         let host = member(calls.clone());
-        let result = write(&host, &put(0), None, Index(0)).now_or_never().expect("the host never blocks");
+        let result =
+            write(&host, &put(0), None, &Authorization::at(Index(0))).now_or_never().expect("the host never blocks");
         assert_eq!(result.map(|outcome| outcome.result), expected, "{calls:?}");
         assert_eq!(host.caller.as_ref().unwrap().called().len(), calls.len(), "{calls:?}");
         assert_eq!(host.acknowledged.get(), acknowledged.map(Revision), "{calls:?}");
@@ -252,7 +254,7 @@ fn a_holder_proposes_only_well_formed_writes_and_never_calls_onward() {
         response.map(|response| Outcome::decode(response).unwrap().result)
     };
     let sender = member(vec![Err(CallError::Failed(CallFailure::Lost))]);
-    assert_eq!(write(&sender, &put(0), None, Index(7)).now_or_never(), Some(Err(Error::Unknown)));
+    assert_eq!(write(&sender, &put(0), None, &Authorization::at(Index(7))).now_or_never(), Some(Err(Error::Unknown)));
     let (_, call) = sender.caller.unwrap().sent.take().remove(0);
     assert_eq!(call.body, b"\0\x07".iter().copied().chain(put(0).encode()).collect::<Bytes>());
     assert_eq!(serve(&call.partitions, call.body.clone()), applied());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{Fault, GroupId, Index};
+use base::{Fault, GroupId};
 use bytes::Bytes;
 use futures_util::future::join;
 use mvcc::cross_partition::{Evaluation, Part, build_response, split};
@@ -21,11 +21,10 @@ use super::reroute::Reroute;
 use super::scatter::{current_revision, execute, scatter};
 use crate::TxnPart;
 use crate::remote::Caller as _;
-use crate::revision_oracle::authorized_at;
+use crate::revision_oracle::Authorization;
 use crate::routing::{self, Route, Routing};
 
-/// Executes a validated command. The host has authorized it for `identity`, by the users and roles at index
-/// `authorized` of group 0.
+/// Executes a validated command. The host has authorized it for `identity`.
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`].
@@ -33,7 +32,7 @@ pub async fn write<H: Host>(
     host: &H,
     command: &Command,
     identity: Option<&Identity>,
-    authorized: Index,
+    authorized: &Authorization,
 ) -> Result<Outcome, H::Error> {
     // The revision oracle of a standby issues no revisions, so the write would never reach a log to be rejected there.
     if host.is_importing() && command.is_refused_by_standby() && Box::pin(is_standby(host)).await? {
@@ -74,7 +73,7 @@ async fn attempt<H: Host>(
     host: &H,
     command: &Command,
     identity: Option<&Identity>,
-    authorized: Index,
+    authorized: &Authorization,
     routing: &Routing,
 ) -> Result<Outcome, H::Error> {
     let route = routing::of_command(routing, command);
@@ -156,7 +155,7 @@ async fn transact<H: Host>(
     host: &H,
     command: &Command,
     routing: &Routing,
-    authorized: Index,
+    authorized: &Authorization,
 ) -> Result<Outcome, H::Error> {
     let parts = split(command, &|span, revision| routing.groups(routing.reach_of(span, revision)));
     let parts: BTreeMap<_, _> = parts.into_iter().map(|(group, part)| (group, part.routed(routing.known()))).collect();
@@ -180,10 +179,9 @@ async fn transact_once<H: Host>(
     host: &H,
     command: &Command,
     parts: &BTreeMap<GroupId, Part>,
-    authorized: Index,
+    authorized: &Authorization,
 ) -> Result<Outcome, H::Error> {
-    let encode =
-        |part: &Part| TxnPart { footprint: part.footprint(), operations: authorized_at(authorized, &part.encode()) };
+    let encode = |part: &Part| TxnPart { footprint: part.footprint(), operations: authorized.mark(&part.encode()) };
     let parts = parts.iter().map(|(group, part)| (*group, encode(part))).collect();
     let decision = host.transact(command, parts).await?;
     let corrupt = |error: base::DecodeError| Fault::Corrupt {

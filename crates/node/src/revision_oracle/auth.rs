@@ -4,20 +4,86 @@
 //! carries the index of group 0 at which it was authorized, and the oracle's response carries the *auth index*: a
 //! committed index of group 0 at or above the last change to users.
 //!
-//! Invariant: a write that was authorized below the auth index that came with its revision is refused, and a read is
-//! served only once group 0 is applied here up to that index.
+//! Invariant: a write that was authorized below the auth index that came with its revision is refused, unless it
+//! names its user and that user's roles, and the log of group 0 shows that none of them has changed in between. A read
+//! is served only once group 0 is applied here up to that index.
 //!
 //! On a standby, every command in group 0 counts as a change of users. So a read also waits until this node has applied
 //! the import cursor that the oracle reported, below which nothing is held back from watches.
 
-use base::codec::put_varint;
+use base::codec::{put_bytes, put_list, put_varint};
 use base::{Ballot, Index, Reader};
 use bytes::Bytes;
+use mvcc::{Auth, Identity};
 
 use crate::group::Group;
 
 /// No command and no part of a transaction begins with this byte.
 const AUTHORIZED: u8 = 0;
+/// A write does not name its user and roles if the names are longer than this.
+const NAMES_BYTES_MAX: usize = 16 * 1024;
+
+/// The state of users and roles that has allowed a write.
+#[derive(Clone, Debug)]
+pub struct Authorization {
+    index: Index,
+    /// The user and its roles. If they are not named, every change outdates the write.
+    names: Option<Vec<String>>,
+}
+
+impl Authorization {
+    /// By the state of group 0 at `index`, or a later one.
+    #[must_use]
+    pub const fn at(index: Index) -> Self {
+        Self { index, names: None }
+    }
+
+    /// Like [`Self::at`], but only changes of this user and its roles outdate it. `auth` must not be older than `index`
+    /// nor newer than the state that allowed the write, or it could lack a role that was deleted in between. Requires
+    /// [`base::ClusterVersion::UNRELATED_AUTH_CHANGES`].
+    #[must_use]
+    pub fn of_user(index: Index, auth: &Auth, identity: Option<&Identity>) -> Self {
+        let user = identity.map(|identity| &identity.user);
+        let roles = user.and_then(|name| auth.user(name)).into_iter().flat_map(|user| &user.roles);
+        let names: Vec<String> = user.into_iter().chain(roles).cloned().collect();
+        let fits = names.iter().map(String::len).sum::<usize>() <= NAMES_BYTES_MAX;
+        Self { index, names: fits.then_some(names) }
+    }
+
+    /// Marks a payload as [`authorized_at`] does. The names follow in a second mark.
+    #[must_use]
+    pub fn mark(&self, payload: &[u8]) -> Bytes {
+        let Some(names) = &self.names else { return authorized_at(self.index, payload) };
+        let mut out = vec![AUTHORIZED];
+        put_list(&mut out, names, |out, name| put_bytes(out, name.as_bytes()));
+        out.extend_from_slice(payload);
+        authorized_at(self.index, &out)
+    }
+
+    /// The reverse of [`Self::mark`].
+    pub(crate) fn split(payload: &Bytes) -> (Option<Self>, Bytes) {
+        let mut reader = Reader::new(payload.clone());
+        let (Ok(AUTHORIZED), Ok(index)) = (reader.u8("mark"), reader.varint("index")) else {
+            return (None, payload.clone());
+        };
+        let mut names = None;
+        if payload.get(reader.position()) == Some(&AUTHORIZED) {
+            match reader.u8("mark").and_then(|_| reader.list(|reader| reader.text("name"))) {
+                Ok(found) => names = Some(found),
+                Err(_) => return (None, payload.clone()),
+            }
+        }
+        (Some(Self { index: Index(index), names }), payload.slice(reader.position()..))
+    }
+
+    pub(crate) const fn index(&self) -> Index {
+        self.index
+    }
+
+    pub(crate) const fn has_names(&self) -> bool {
+        self.names.is_some()
+    }
+}
 
 /// Marks a command for a partition, or a part of a transaction, as authorized by the state of group 0 at `index`. The
 /// leader of the partition strips the mark, so it never enters a log.
@@ -33,11 +99,8 @@ pub fn authorized_at(index: Index, payload: &[u8]) -> Bytes {
 /// The reverse of [`authorized_at`]. What a member writes by itself has no index.
 #[must_use]
 pub fn split_authorized(payload: &Bytes) -> (Option<Index>, Bytes) {
-    let mut reader = Reader::new(payload.clone());
-    match (reader.u8("mark"), reader.varint("index")) {
-        (Ok(AUTHORIZED), Ok(index)) => (Some(Index(index)), payload.slice(reader.position()..)),
-        _ => (None, payload.clone()),
-    }
+    let (authorization, payload) = Authorization::split(payload);
+    (authorization.map(|authorization| authorization.index), payload)
 }
 
 /// The auth index, as far as this node knows it.
@@ -71,9 +134,15 @@ impl AuthIndex {
         self.observe(last.min(meta.replica.commit_index()));
     }
 
-    /// The payload as it goes into the log, and whether users may have changed since it was authorized.
-    pub(crate) fn check(&self, payload: &Bytes) -> (Bytes, bool) {
-        let (authorized, payload) = split_authorized(payload);
-        (payload, authorized.is_some_and(|index| index < self.known))
+    /// The payload as it goes into the log, and whether its permissions may have changed since it was authorized.
+    pub(crate) fn check(&self, payload: &Bytes, meta: Option<&Group>) -> (Bytes, bool) {
+        let (authorization, payload) = Authorization::split(payload);
+        let is_outdated = |Authorization { index, names }| {
+            let are_unchanged = |(names, meta): (Vec<String>, &Group)| {
+                meta.auth_changes.are_unchanged(&names, index, self.known, &meta.replica)
+            };
+            index < self.known && !names.zip(meta).is_some_and(are_unchanged)
+        };
+        (payload, authorization.is_some_and(is_outdated))
     }
 }

@@ -46,7 +46,7 @@ use allocator::Request;
 pub(crate) use allocator::end_of_window;
 pub use allocator::{ASK_MAX, Allocator, Extension, WINDOW};
 pub(crate) use auth::AuthIndex;
-pub use auth::{authorized_at, split_authorized};
+pub use auth::{Authorization, authorized_at, split_authorized};
 pub use frontier::Frontier;
 use grants::{Grants, UNNAMED};
 use partition::Partition;

@@ -4,7 +4,7 @@ use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use kernel::Role;
 use mvcc::cross_partition::{Evaluation, choose_branches, split};
 use mvcc::{AuthChange, Command, Reject, TxnRecords};
-use node::revision_oracle::authorized_at;
+use node::revision_oracle::{Authorization, authorized_at};
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
 
@@ -49,6 +49,50 @@ fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
         cluster.request(NodeId(2), both("j", after));
         cluster.run_for(seconds(1));
         assert_eq!(cluster.all_keys(), ["j", "k", "j"]);
+    }
+}
+
+#[test]
+fn a_write_that_names_its_user_is_outdated_only_by_changes_of_that_user_and_its_roles() {
+    let text = str::to_owned;
+    let engine = mvcc::MemEngine::new();
+    let mut machine = mvcc::Machine::open(&engine).unwrap();
+    let mut apply = machine.begin(mvcc::Engine::view(&engine)).unwrap();
+    for change in [
+        AuthChange::UserAdd(text("alice"), None),
+        AuthChange::RoleAdd(text("writer")),
+        AuthChange::UserGrant(text("alice"), text("writer")),
+    ] {
+        apply.command(&Command::Auth(change).encode(), false).unwrap();
+    }
+    let alice = mvcc::Identity { user: text("alice"), revision: apply.auth().revision() };
+    let mut cluster = granted(2);
+    let unrelated = || AuthChange::RoleDelete(text("other"));
+    for (changes, is_outdated) in [
+        (vec![unrelated(), AuthChange::UserDelete(text("bob"))], false),
+        (vec![AuthChange::RoleDelete(text("writer")), unrelated()], true),
+        (vec![AuthChange::UserRevoke(text("alice"), text("writer")), unrelated()], true),
+        (vec![AuthChange::Disable, unrelated()], true),
+        (vec![unrelated(); 1025], true),
+        (vec![unrelated()], false),
+    ] {
+        let authorization = Authorization::of_user(cluster.home_applied(NodeId(1)), apply.auth(), Some(&alice));
+        for change in &changes {
+            let changed = cluster.propose(NodeId(1), GroupId::META, &Command::Auth(change.clone()));
+            cluster.answered(changed);
+        }
+        for on in cluster.ids() {
+            let payload = authorization.mark(&put("k", LeaseId(0)).encode());
+            let single = cluster.request(on, Request::Propose { group: partition(1), payload });
+            let is_refused = cluster.answered(single) == Answer::Node(Response::UsersChanged);
+            let Request::Transact(mut transact) = both("j", ALWAYS) else { unreachable!() };
+            for part in transact.parts.values_mut() {
+                part.operations = authorization.mark(&node::revision_oracle::split_authorized(&part.operations).1);
+            }
+            let joint = cluster.request(on, Request::Transact(transact));
+            let is_committed = matches!(cluster.answered(joint), Answer::Node(Response::Committed { .. }));
+            assert_eq!((is_refused, is_committed), (is_outdated, !is_outdated), "after {:?}", changes[0]);
+        }
     }
 }
 

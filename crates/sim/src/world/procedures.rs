@@ -12,7 +12,7 @@ use base::{GroupId, Index, ReplicaId, Revision};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
 use node::procedure::{self, Failure, Host as _, HostError};
 use node::remote::Reply;
-use node::revision_oracle::split_authorized;
+use node::revision_oracle::{Authorization, split_authorized};
 use node::{Event, LeaseAsk, Request, Response, Ticket, Transact};
 use txn::CommitProtocol;
 
@@ -88,7 +88,7 @@ async fn write(host: &SimHost, command: &Command) -> Result<Outcome, Error> {
     };
     match host.retry_moved(in_group_zero).await? {
         Some(outcome) => Ok(outcome),
-        None => procedure::write(host, command, None, ALWAYS_AUTHORIZED).await,
+        None => procedure::write(host, command, None, &Authorization::at(ALWAYS_AUTHORIZED)).await,
     }
 }
 

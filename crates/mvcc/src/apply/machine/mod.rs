@@ -37,7 +37,7 @@ use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::quota_reserve::Reserve;
 use crate::metadata::reserved_revisions;
 use crate::model::alarm::Alarm;
-use crate::model::auth::Need;
+use crate::model::auth::{Identity, Need};
 use crate::model::command::{Command, Compact, DeleteRange, Op, Put, Txn};
 use crate::model::outcome::{
     Change, CompactResult, DeleteResult, OpOutcome, OpResult, Outcome, OutcomeResult, PutResult, TxnResult,
@@ -390,9 +390,21 @@ impl Apply<'_> {
             other => (None, other),
         };
         if self.auth.is_enabled() && command.is_of_clients() {
-            self.auth.check(who, &what.needs(), &self.staged)?;
+            let carried = who.and_then(|who| self.carry_over(who, what));
+            self.auth.check(carried.as_ref().or(who), &what.needs(), &self.staged)?;
         }
         Ok(what)
+    }
+
+    /// The identity at the current auth revision, if it is older and the check here is complete. That of a revocation
+    /// is not: the lease may have keys in other groups, which were checked under the older permissions.
+    fn carry_over(&self, who: &Identity, command: &Command) -> Option<Identity> {
+        if who.revision >= self.auth.revision() || self.level() < ClusterVersion::UNRELATED_AUTH_CHANGES {
+            return None;
+        }
+        let is_revocation = matches!(command, Command::LeaseRevoke(_) | Command::LeaseStep(_));
+        let is_complete = !is_revocation || self.auth.user(&who.user).is_some_and(Auth::is_root);
+        is_complete.then(|| self.auth.at_current_revision(who.clone()))
     }
 
     /// Checks the command against the active alarms, and returns how many bytes of the quota reserve it uses.

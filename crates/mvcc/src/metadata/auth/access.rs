@@ -116,6 +116,18 @@ impl Auth {
         Ok(())
     }
 
+    /// Carries an identity over changes of other users and of roles: permissions are checked against the current state
+    /// anyway. If the user was deleted or its password changed, the identity keeps its old revision and is rejected for
+    /// it.
+    ///
+    /// A token from a later revision is lowered to this one, so that the meta group checks a write that a lagging
+    /// member allowed against the later changes.
+    #[must_use]
+    pub fn at_current_revision(&self, identity: Identity) -> Identity {
+        let is_unchanged = self.user(&identity.user).is_some_and(|user| user.since <= identity.revision);
+        if is_unchanged { Identity { revision: self.revision, ..identity } } else { identity }
+    }
+
     /// Returns the user, provided that the auth revision has not changed since authentication.
     fn current<'a>(&self, who: &Identity, user: Option<&'a User>) -> Result<&'a User, Reject> {
         if who.revision < self.revision {

@@ -85,6 +85,25 @@ pub enum AuthChange {
     Secret(Secret),
 }
 
+impl AuthChange {
+    /// The name of the user or role that is changed; `None` if the change concerns all users.
+    #[must_use]
+    pub fn subject(&self) -> Option<&str> {
+        match self {
+            Self::Enable | Self::Disable | Self::Secret(_) => None,
+            Self::UserAdd(name, _)
+            | Self::UserDelete(name)
+            | Self::UserPassword(name, _)
+            | Self::UserGrant(name, _)
+            | Self::UserRevoke(name, _)
+            | Self::RoleAdd(name)
+            | Self::RoleDelete(name)
+            | Self::RoleGrant(name, _)
+            | Self::RoleRevoke(name, ..) => Some(name),
+        }
+    }
+}
+
 /// A command and the user who issued it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ByUser {

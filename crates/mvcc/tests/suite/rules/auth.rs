@@ -1,6 +1,6 @@
 //! Users and roles: which changes are allowed, and how permissions are checked when a command is applied.
 
-use base::LeaseId;
+use base::{ClusterVersion, LeaseId};
 use mvcc::{
     AuthChange, ByUser, Command, Compare, CompareResult, CompareTarget, Engine as _, Identity, LeaseGrant, LeaseRevoke,
     Op, OutcomeResult, Permission, Put, RangeRequest, Reject, Secret, Span, Txn,
@@ -229,6 +229,33 @@ fn a_permission_taken_away_before_the_write_is_applied_does_not_let_it_through()
     let request = by(&store, "root", Command::Auth(password));
     store.apply(&request);
     assert_eq!(store.reject(&admin), Reject::OldAuthRevision);
+}
+
+#[test]
+fn from_version_4_only_a_change_that_matters_stops_a_write() {
+    let mut store = guarded();
+    let revoke = || Command::LeaseRevoke(LeaseRevoke { id: LeaseId(77) });
+    let [of_root, of_user, withdrawn, revoke_of_root, revoke_of_user] =
+        [("root", put("k", "v")), ("u", put("b1", "v")), ("u", put("w1", "v")), ("root", revoke()), ("u", revoke())]
+            .map(|(user, command)| by(&store, user, command));
+    let change = |store: &mut Store, change| {
+        let request = by(store, "root", Command::Auth(change));
+        assert_eq!(store.apply(&request).result, OutcomeResult::Auth);
+    };
+    change(&mut store, AuthChange::RoleRevoke(text("some"), bytes("w"), bytes("x")));
+    store.apply(&Command::ClusterVersion(ClusterVersion::THIRD));
+    assert_eq!(store.reject(&of_root), Reject::OldAuthRevision);
+    store.apply(&Command::ClusterVersion(ClusterVersion::UNRELATED_AUTH_CHANGES));
+    for write in [&of_root, &of_user] {
+        assert!(matches!(store.apply(write).result, OutcomeResult::Put(_)), "{write:?}");
+    }
+    assert_eq!(store.reject(&withdrawn), Reject::PermissionDenied);
+    assert_eq!(store.reject(&revoke_of_root), Reject::LeaseNotFound);
+    assert_eq!(store.reject(&revoke_of_user), Reject::OldAuthRevision, "other groups may have keys of the lease");
+    for next in [AuthChange::UserPassword(text("u"), Secret(bytes("new"))), AuthChange::UserDelete(text("u"))] {
+        change(&mut store, next);
+        assert_eq!(store.reject(&of_user), Reject::OldAuthRevision);
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use super::Transactions;
 use super::coordinators::{Client, Requester};
 use crate::group::Pace;
 use crate::protocol::{BatchMessage, BatchResult, Response, Transact, TxnPart};
-use crate::revision_oracle::{authorized_at, split_authorized};
+use crate::revision_oracle::{Authorization, authorized_at};
 use crate::turn::Turn;
 
 /// The most requests in a batch.
@@ -94,7 +94,12 @@ impl Batches {
             && parts.is_sorted_by(|one, next| one.0 < next.0)
             && parts.iter().map(|(group, _)| *group).chain([GroupId::META]).all(is_ready);
         let decode = |(group, operations): &(GroupId, Bytes)| {
-            let (authorized, encoded) = split_authorized(operations);
+            let (authorization, encoded) = Authorization::split(operations);
+            // Any change of users outdates a batch.
+            if authorization.as_ref().is_some_and(Authorization::has_names) {
+                return None;
+            }
+            let authorized = authorization.as_ref().map(Authorization::index);
             let part = Part::decode(encoded.clone()).ok().filter(Part::is_batchable)?;
             Some(RequestPart { group: *group, authorized, encoded, part })
         };
