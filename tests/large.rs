@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use api::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::{get_request, prefix_request};
@@ -48,7 +48,9 @@ fn an_idle_member_frees_the_disk_space_of_compacted_history() {
         let range = prefix_request("gone/");
         let all = DeleteRangeRequest { key: range.key, range_end: range.range_end, prev_kv: false };
         client.kv().delete_range(all).await.expect("a delete");
-        watch::compact(&client, watch::put(&client, "kept", "v").await).await;
+        // A physical compaction would free the space on request.
+        let compaction = CompactionRequest { revision: watch::put(&client, "kept", "v").await, physical: false };
+        client.kv().compact(compaction).await.expect("a compaction");
         eventually("the space is free", || async {
             let size = client.status().await.map_err(|status| status.to_string())?.db_size;
             if size < 4 << 20 { Ok(()) } else { Err(format!("{size} bytes")) }

@@ -226,3 +226,23 @@ fn any_member_removes_the_leader_at_the_first_try_and_nobody_the_last_one() {
         assert_eq!(refused.message(), NOT_ENOUGH);
     });
 }
+
+#[test]
+fn a_member_on_a_data_directory_of_etcd_names_the_restore_command() {
+    if is_reference() {
+        return; // The directory is its own.
+    }
+    run(async {
+        for state in ["new", "existing"] {
+            let mut cluster = Cluster::prepare(2, &[]);
+            cluster.nodes[0].flags.push(format!("--initial-cluster-state={state}"));
+            let snap = cluster.nodes[0].data_dir.join("member/snap");
+            fs::create_dir_all(&snap).expect("a directory");
+            fs::write(snap.join("db"), "").expect("a file");
+            cluster.restart(0);
+            assert!(!cluster.wait_exit(0).await.success());
+            let output = cluster.output(0);
+            assert!(output.contains("data directory of etcd") && output.contains("snapshot restore"), "{output}");
+        }
+    });
+}
