@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::fs;
+use std::io::Write as _;
 use std::process::Command;
 use std::time::Duration;
 
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 
-use crate::client::{prefix_request, revision};
+use crate::client::{create_request, prefix_request, revision};
 use crate::cluster::{Cluster, binary, is_reference, run_to_end};
 use crate::disk::SmallDisk;
 use crate::joining::listed;
@@ -142,6 +143,58 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
         takes_large_writes_again(&cluster).await;
         assert_serves_reads(&mut cluster, "two", acknowledged).await;
         drop(ballast);
+    });
+}
+
+#[test]
+fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
+    if is_reference() {
+        return; // It stops.
+    }
+    run(async {
+        let mut cluster = Cluster::prepare(1, &["--partitions=2"]);
+        let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else {
+            return crate::skip("mounting a tmpfs is not permitted here, so no disk can be filled");
+        };
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        let client = cluster.client(0);
+        client.put("kept", "1").await.expect("a put");
+        // Writes that fail their compare fill only the log.
+        for _ in 0..170 {
+            assert!(!client.txn(create_request("kept", vec![7; LARGE])).await.expect("a transaction").succeeded);
+        }
+        // After a restart, the node does not know how much log it retains.
+        cluster.terminate(0);
+        cluster.wait_exit(0).await;
+        let ballast = fs::OpenOptions::new().append(true).open(disk.fill()).expect("the ballast");
+        let leave_free = |bytes: u64| {
+            while (&ballast).write_all(&vec![1; 1 << 20]).is_ok() {}
+            ballast.set_len(ballast.metadata().expect("a size").len() - bytes).expect("less ballast");
+        };
+        leave_free(2 << 20);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        eventually("the disk is short, and then has space again", || async {
+            let output = cluster.output(0);
+            if output.contains("disk space is available again") { Ok(()) } else { Err(output) }
+        })
+        .await;
+        let write = || async { client.put("again", vec![7; LARGE]).await.map_err(|status| status.to_string()) };
+        eventually("large writes again", write).await;
+
+        // While the disk stays short, the log also gives up the entries that it has retained.
+        eventually("a log of three small segments", || async {
+            leave_free(40 << 20);
+            let files = fs::read_dir(cluster.nodes[0].data_dir.join("wal")).expect("the log");
+            let bytes: u64 = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
+            if bytes < 36 << 20 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+        })
+        .await;
+        cluster.kill(0);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        assert_eq!(cluster.client(0).get("kept").await.expect("a read").kvs[0].value, "1");
     });
 }
 

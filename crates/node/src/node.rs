@@ -13,7 +13,7 @@ use placement::{Report, Topology};
 use crate::cluster_version::{self, PeerVersions};
 use crate::config::{GroupStart, NodeConfig};
 use crate::elastic::Elastic;
-use crate::group::{Group, Groups, Incoming, LeaderHints, Load, Queued, Reader, compact_logs};
+use crate::group::{Group, Groups, Incoming, LeaderHints, Load, Queued, Reader, compact_logs, reduced_budget};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts, decisions};
 use crate::peer_liveness::Peers;
@@ -52,8 +52,10 @@ pub struct Node {
     /// The number of the next batch for the log.
     next_lsn: Lsn,
     next_poll: Instant,
-    /// A state machine became durable in this turn, so logs may be compacted.
-    has_checkpointed: bool,
+    /// A state machine became durable in this turn, or the disk is full, so logs may be compacted.
+    may_compact: bool,
+    /// What the logs may retain while the disk is full, if that is less than usual.
+    reduced_log_bytes: Option<u64>,
     /// A buffer for the output of one replica. It is empty between turns, and kept to reuse its allocations.
     ready: Ready,
     /// The same for the output of one pass over the dirty groups.
@@ -104,7 +106,8 @@ impl Node {
             leader_changes: 0,
             next_lsn: first_lsn,
             next_poll: now,
-            has_checkpointed: false,
+            may_compact: false,
+            reduced_log_bytes: None,
             ready: Ready::default(),
             batch: Batch::default(),
             turn,
@@ -139,7 +142,11 @@ impl Node {
                     self.leader_changes += 1;
                 }
             }
-            Event::UsageMeasured(usage) => self.elastic.on_usage(usage),
+            Event::UsageMeasured(usage) => {
+                self.reduced_log_bytes = reduced_budget(&usage, turn.config.log_retained_bytes);
+                self.may_compact |= self.reduced_log_bytes.is_some();
+                self.elastic.on_usage(usage);
+            }
             Event::ConditionChanged(condition) => {
                 self.elastic.on_condition(condition);
                 if let Some(partitioned) = partitioned {
@@ -181,7 +188,7 @@ impl Node {
             Event::Checkpointed { group, index } => {
                 if let Some(group) = turn.groups.touch(group) {
                     group.checkpointed = index;
-                    self.has_checkpointed = true;
+                    self.may_compact = true;
                 }
             }
             Event::SnapshotOpened { id, mark } => self.snapshots.on_opened(turn, id, mark),
@@ -425,8 +432,8 @@ impl Node {
     /// Ends the turn and returns its effects. The records of all groups are persisted together.
     pub fn finish_turn(&mut self, now: Instant) -> Vec<Effect> {
         self.turn.now = now;
-        if std::mem::take(&mut self.has_checkpointed) {
-            compact_logs(&mut self.turn.groups, now, self.turn.config.log_retained_bytes);
+        if std::mem::take(&mut self.may_compact) {
+            compact_logs(&mut self.turn.groups, now, self.turn.config.log_retained_bytes, self.reduced_log_bytes);
         }
         self.turn.groups.wake_dirty();
         self.versions.raise(&mut self.turn);

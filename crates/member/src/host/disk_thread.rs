@@ -98,15 +98,13 @@ impl DiskThread {
             let space = FreeSpace::at(&self.log_path).ok().flatten();
             (now, fullest) = (SpaceLevel::Low, space.map(|space| (&self.log_path, space)).or(fullest));
         }
-        if now > SpaceLevel::Ample {
-            self.log.trim()?;
-        }
         self.space.measured(now);
         if let Some((path, space)) = fullest {
             report(before, now, path, space);
             self.adjust_reserve(now, space);
         }
         self.release_last_reserve()?;
+        self.log.shrink_if(now > SpaceLevel::Ample)?;
         Ok(pause)
     }
 

@@ -54,6 +54,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 const FRAME_OVERHEAD_BYTES: u64 = 16 * 1024;
 /// The weight of one flush in the moving average is one over this.
 const AVERAGED_OVER: u32 = 8;
+/// The most steps by which the log shrinks between two measurements of free space.
+const SHRINK_STEPS_MAX: usize = 16;
 
 /// How long flushes take, as a moving average.
 #[derive(Default)]
@@ -74,6 +76,8 @@ impl FlushLatency {
 struct OpenLog {
     wal: Wal,
     latency: FlushLatency,
+    /// The log thread has found space for its batches and has not written them yet, so the log must not shrink.
+    is_space_claimed: bool,
 }
 
 /// The log of a node.
@@ -91,7 +95,7 @@ impl Log {
     pub(crate) fn new(wal: Wal, metrics: Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
             reader: wal.reader(),
-            open: Mutex::new(OpenLog { wal, latency: FlushLatency::default() }),
+            open: Mutex::new(OpenLog { wal, latency: FlushLatency::default(), is_space_claimed: false }),
             flushes: AtomicU64::new(0),
             sleeps: AtomicBool::new(false),
             metrics,
@@ -124,7 +128,10 @@ impl Log {
 
     /// Whether the log has or can allocate space for these batches. False only if the disk is full.
     pub(crate) fn has_space_for(&self, batches: &[Batch]) -> Result<bool, Fault> {
-        self.open.lock().wal.make_room(batches.iter().map(Batch::bytes_max).sum())
+        let mut open = self.open.lock();
+        let has_space = open.wal.make_room(batches.iter().map(Batch::bytes_max).sum())?;
+        open.is_space_claimed |= has_space && !batches.is_empty();
+        Ok(has_space)
     }
 
     /// Frees old segments while batches wait for space. This uses a little of the space that the log sets aside for it.
@@ -137,9 +144,18 @@ impl Log {
         Ok(())
     }
 
-    /// Frees disk space that the log does not need soon.
-    pub(crate) fn trim(&self) -> Result<(), Fault> {
-        self.open.lock().wal.trim()
+    /// Sets whether disk space is short, and if so, frees some of what the log does not need soon.
+    pub(crate) fn shrink_if(&self, is_short: bool) -> Result<(), Fault> {
+        for _ in 0..SHRINK_STEPS_MAX {
+            let mut open = self.open.lock();
+            open.wal.set_shrinking(is_short);
+            if open.is_space_claimed || !open.wal.shrink()? {
+                break;
+            }
+            // A write that waits goes first.
+            MutexGuard::unlock_fair(open);
+        }
+        Ok(())
     }
 
     /// Whether the log can grow. Retries the allocation if it failed before.
@@ -169,6 +185,7 @@ impl Log {
 
     fn write_to(&self, open: &mut OpenLog, batches: &[Batch]) -> Result<Synced<Lsn>, Fault> {
         let started = Instant::now();
+        open.is_space_claimed = false;
         for batch in batches {
             open.wal.append(batch.lsn, &batch.records)?;
         }

@@ -38,7 +38,7 @@ pub(crate) use batching::Pace;
 use lag::Lag;
 pub(crate) use leader_hints::LeaderHints;
 use log_retention::Retention;
-pub(crate) use log_retention::compact_logs;
+pub(crate) use log_retention::{compact_logs, reduced_budget};
 use proposals::Proposals;
 pub(crate) use reads::Reader;
 use reads::Reads;
@@ -131,7 +131,7 @@ impl Group {
             requests: 0,
             version: ClusterVersion::FIRST,
             version_proposed_at: None,
-            retention: Retention::new(log_retained_bytes),
+            retention: Retention::new(log_retained_bytes, applied),
             auth_changes: AuthChanges::after(applied),
             outgoing: BTreeMap::new(),
             incoming: None,

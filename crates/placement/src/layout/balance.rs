@@ -16,7 +16,7 @@ pub(super) const BALANCE: Limit = Limit { quota_percent: 70, spare_disk_bytes: 2
 /// How far a replica that must leave its place, or is missing, may fill a node.
 pub(super) const REPAIR: Limit = Limit { quota_percent: 90, spare_disk_bytes: WAL_SEGMENT_BYTES };
 /// A copy takes this many times its size on disk while it is written: once as it arrives, and once in the tables.
-pub(super) const DISK_BYTES_PER_BYTE: u64 = 2;
+const DISK_BYTES_PER_BYTE: u64 = 2;
 /// A node above this part of its quota gives replicas away.
 const QUOTA_PERCENT_SHED: u8 = 80;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, NodeId};
 
-use super::balance::{DISK_BYTES_PER_BYTE, REPAIR};
+use super::balance::REPAIR;
 use super::zones::Zones;
 use super::{Observed, is_serving, marginal_cost, replica_count};
 use crate::partition::PartitionId;
@@ -36,8 +36,8 @@ pub enum Obstacle {
     },
     /// A node that is needed would fill its disk.
     #[error(
-        "node {:x} needs {needed_bytes} bytes of disk space for a second copy of partition {partition}, but only \
-         {available_bytes} are available: free disk space, or add nodes", .node.0
+        "node {:x} needs {needed_bytes} bytes of disk space for a second copy of partition {partition} and its \
+         log, but only {available_bytes} are available: free disk space, or add nodes", .node.0
     )]
     Disk {
         /// The node.
@@ -128,7 +128,8 @@ fn shortage(observed: &Observed, node: NodeId, partition: PartitionId) -> Option
     if report.quota_bytes > 0 && available_bytes < bytes {
         return Some(Obstacle::Quota { node, partition, needed_bytes: bytes, available_bytes });
     }
-    let needed_bytes = bytes.saturating_mul(DISK_BYTES_PER_BYTE);
+    // The copy passes through the log, which also allocates its segments ahead.
+    let needed_bytes = REPAIR.disk_bytes(bytes);
     match report.free_bytes.filter(|free_bytes| *free_bytes < needed_bytes) {
         Some(available_bytes) => Some(Obstacle::Disk { node, partition, needed_bytes, available_bytes }),
         None => (!report.is_healthy).then_some(Obstacle::Unhealthy(node)),

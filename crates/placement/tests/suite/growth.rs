@@ -132,9 +132,9 @@ fn a_growth_needs_space_for_a_copy_and_waits_for_it() {
     };
     fake.node(2).quota_bytes = 320 * MIB;
     assert!(matches!(obstacle(&fake), Some(Obstacle::Quota { node: NodeId(2), .. })));
-    (fake.node(2).quota_bytes, fake.node(3).free_bytes) = (340 * MIB, Some(199 * MIB));
+    (fake.node(2).quota_bytes, fake.node(3).free_bytes) = (340 * MIB, Some(263 * MIB));
     assert!(matches!(obstacle(&fake), Some(Obstacle::Disk { node: NodeId(3), .. })));
-    fake.node(3).free_bytes = Some(200 * MIB);
+    fake.node(3).free_bytes = Some(264 * MIB);
     fake.change(|cluster| cluster.grow(&map(2, &[]), 4, &[], None));
 
     fake.node(3).free_bytes = Some(0);

@@ -15,6 +15,7 @@ use super::Wal;
 use super::preallocation::STEP_BYTES;
 use super::reader::Loaded;
 use super::record::Change;
+use super::shrink::SPARSE_FACTOR;
 
 /// Entries looked up per rewriting step.
 const STEP_ENTRIES: usize = 1024;
@@ -39,13 +40,8 @@ impl Wal {
         }
         let segment = Arc::clone(segment);
         let live = index.live_in(oldest);
-        let bytes = |number: u32| self.options.bytes_of(u64::from(number));
-        let is_worth_it = count >= SEGMENTS_BEFORE_REWRITE || self.spares.full.is_some();
-        let nearly_empty = is_worth_it && live <= bytes(oldest) / 8;
-        let all: u64 = index.segments.range(first..).map(|(number, _)| bytes(*number)).sum();
-        let garbage = count >= SEGMENTS_BEFORE_CLEANING && index.live() < all / 2;
         drop(index);
-        if live > 0 && !nearly_empty && !garbage {
+        if live > 0 && !self.is_worth_rewriting(count, live, segment.file.size()?)? {
             return Ok(false);
         }
         if live > 0 && !self.rewrite_entries(oldest)? {
@@ -54,12 +50,27 @@ impl Wal {
         if !planted(Defect::LiveRecordsDropped) {
             self.rewrite_states(oldest)?;
         }
-        if self.spares.full.is_some() && self.staging.is_empty() {
+        if (self.spares.full.is_some() || self.is_shrinking) && self.staging.is_empty() {
             self.restage_a_promise()?;
         }
         self.counters.oldest = segment.number + 1;
         self.spares.leaving.push(segment);
         Ok(true)
+    }
+
+    /// Whether to rewrite the `live` bytes of the oldest of `count` segments, whose size is `bytes`.
+    fn is_worth_rewriting(&self, count: usize, live: u64, bytes: u64) -> Result<bool, Fault> {
+        let is_full = self.spares.full.is_some();
+        if (count >= SEGMENTS_BEFORE_REWRITE || is_full) && live <= bytes / 8 {
+            return Ok(true);
+        }
+        if self.is_shrinking && !is_full {
+            let (bytes, live) = self.usage_before(self.active.segment.number)?;
+            if live * SPARSE_FACTOR <= bytes {
+                return Ok(true);
+            }
+        }
+        Ok(count >= SEGMENTS_BEFORE_CLEANING && self.usage_before(u64::MAX).map(|(bytes, live)| live < bytes / 2)?)
     }
 
     /// Stages the entries of a segment again, in order. Returns whether all of them were staged.

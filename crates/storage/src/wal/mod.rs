@@ -11,7 +11,7 @@
 //! - [`staging`]: staging and placement (group commit). [`writer`]: writing, syncing and segment rotation.
 //! - [`recovery`], [`scan`]: reading the files at startup. [`torn_tail`]: an interrupted write, or corruption.
 //! - [`gc`]: segments that are no longer needed become spares.
-//! - [`preallocation`]: spares become the next segments.
+//! - [`preallocation`]: spares become the next segments. [`shrink`]: large segments give way to small ones.
 //! - [`index`], [`reader`]: where the entries are, and reading them back.
 //!
 //! After any error the log is poisoned: every later call returns the first fault. In particular a failed sync is never
@@ -26,6 +26,7 @@ mod record;
 mod recovery;
 mod scan;
 mod segment;
+mod shrink;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,8 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 31;
 const SEGMENTS_SMALL: u64 = 3;
 /// So many doublings take the smallest segment beyond the largest.
 const DOUBLED_MAX: u64 = 31;
+/// A new segment above the smallest size takes at most the free disk space divided by this.
+const FREE_BYTES_PER_SEGMENT_BYTE: u64 = 8;
 
 /// How a log is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,20 +79,27 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// The size with which segment `number` is created. A new node has three segments before its first write, and most
-    /// nodes hold little data. The first three are therefore as small as the largest frame allows, and each later one
-    /// doubles, up to the full size.
+    /// The size of segment `number` on a disk with ample space. A new node has three segments before its first write,
+    /// and most nodes hold little data. The first three are therefore as small as the largest frame allows, and each
+    /// later one doubles, up to the full size.
     fn bytes_of(&self, number: u64) -> u64 {
         let smallest = FIRST_FRAME + frame_span(frame_bytes_max(self.segment_bytes));
         let doubled = number.saturating_sub(SEGMENTS_SMALL).min(DOUBLED_MAX);
         (smallest << doubled).min(self.segment_bytes)
     }
 
+    /// The size with which segment `number` is created. The log keeps several, which must not fill a small disk.
+    fn bytes_within(&self, number: u64, free_bytes: Option<u64>) -> u64 {
+        let bytes_max = free_bytes.map_or(u64::MAX, |free| free / FREE_BYTES_PER_SEGMENT_BYTE);
+        let mut sizes = (1..=number.min(SEGMENTS_SMALL + DOUBLED_MAX)).rev().map(|number| self.bytes_of(number));
+        sizes.find(|bytes| *bytes <= bytes_max).unwrap_or_else(|| self.bytes_of(1))
+    }
+
     /// Whether a file of this size may become segment `number`: it must have that segment's size or the full size. If
-    /// the disk has no space for another file, any segment size is accepted.
+    /// the disk has too little space for that size, any segment size is accepted.
     fn is_size_of(&self, number: u64, bytes: u64, free_bytes: Option<u64>) -> bool {
         let wanted = self.bytes_of(number);
-        let is_short = free_bytes.is_some_and(|free| free < with_margin(wanted));
+        let is_short = free_bytes.is_some_and(|free| free / FREE_BYTES_PER_SEGMENT_BYTE < wanted);
         let mut sizes = (1..=SEGMENTS_SMALL + DOUBLED_MAX).map(|number| self.bytes_of(number));
         [wanted, self.segment_bytes].contains(&bytes) || is_short && sizes.any(|size| size == bytes)
     }
@@ -126,6 +136,8 @@ pub struct Wal {
     active: Active,
     counters: Counters,
     spares: Spares,
+    /// See [`Wal::set_shrinking`].
+    is_shrinking: bool,
     synced: Lsn,
     poison: Option<Fault>,
     flushes: u64,

@@ -39,23 +39,23 @@ pub enum Space {
     },
 }
 
-struct Spare {
-    name: String,
+pub(super) struct Spare {
+    pub(super) name: String,
     file: Arc<dyn File>,
     /// Bytes that are filled.
     filled: u64,
     /// Bytes that it will have.
-    size: u64,
+    pub(super) size: u64,
 }
 
 /// Files that wait for their next use.
 pub(crate) struct Spares {
     /// The next segment, ready to be written.
-    next: Option<(Segment, u64)>,
+    pub(super) next: Option<(Segment, u64)>,
     /// Complete files.
-    ready: Vec<Spare>,
+    pub(super) ready: Vec<Spare>,
     /// A file being made.
-    filling: Option<Spare>,
+    pub(super) filling: Option<Spare>,
     /// Released segments, waiting for the flush that records their release.
     pub(super) leaving: Vec<Arc<Segment>>,
     /// How many of them may be reused, because that flush is durable.
@@ -151,20 +151,6 @@ impl Wal {
         }
     }
 
-    /// Removes all spare files but one. Call it when disk space is low.
-    ///
-    /// # Errors
-    /// As [`Wal::sync`].
-    pub fn trim(&mut self) -> Result<(), Fault> {
-        self.check()?;
-        while self.spares.ready.len() > 1 {
-            let spare = self.spares.ready.remove(0);
-            let removed = self.disk.remove(&spare.name);
-            self.poison_on_error(removed)?;
-        }
-        Ok(())
-    }
-
     /// Whether what is staged can be written without making a file.
     #[must_use]
     pub fn has_room_for_staged(&self) -> bool {
@@ -242,7 +228,7 @@ impl Wal {
                 cause: format!(
                     "{cause}; the log needs {} more bytes. Nothing that was acknowledged is lost: free that much space \
                      and restart the node",
-                    self.spare_bytes()
+                    self.options.bytes_of(1)
                 ),
             },
             other => other,
@@ -250,7 +236,7 @@ impl Wal {
     }
 
     /// Turns a complete spare file into the next segment: header first, then the name.
-    fn prepare_next(&mut self) -> Result<(), Fault> {
+    pub(super) fn prepare_next(&mut self) -> Result<(), Fault> {
         let Some(spare) = self.spares.ready.pop() else { return Ok(()) };
         let number = self.active.segment.number + 1;
         write_header(&*spare.file, self.identity, number, spare.filled)?;
@@ -264,9 +250,12 @@ impl Wal {
     }
 
     /// The size of the next spare file: that of the segment it will become if none is released first.
-    fn spare_bytes(&self) -> u64 {
+    fn spare_bytes(&self, free_bytes: Option<u64>) -> u64 {
+        if self.is_shrinking {
+            return self.options.bytes_of(1);
+        }
         let ahead = usize::from(self.spares.next.is_some()) + self.spares.ready.len();
-        self.options.bytes_of(self.active.segment.number + 1 + ahead as u64)
+        self.options.bytes_within(self.active.segment.number + 1 + ahead as u64, free_bytes)
     }
 
     /// Creates a spare file, at most `step` bytes of it now. Zeros are written so that later writes change data only
@@ -290,22 +279,18 @@ impl Wal {
     }
 
     fn begin_spare(&mut self) -> Result<Spare, Fault> {
-        let wanted = self.spare_bytes();
-        let needed = with_margin(wanted);
-        let free = self.disk.free_bytes(DIR)?.filter(|free| *free < needed);
+        let free = self.disk.free_bytes(DIR)?;
+        let size = self.spare_bytes(free);
+        let needed = with_margin(size);
+        let free = free.filter(|free| *free < needed);
         let full = free.map(|free| no_space("create a log segment", Path::new(&self.disk.describe(DIR)), free, needed));
-        let size = match &full {
-            None => wanted,
-            Some(fault) => {
-                let has_none = self.spares.next.is_none() && self.spares.ready.is_empty();
-                let smallest = self.options.bytes_of(1);
-                // File systems take a little for themselves.
-                if !has_none || free.is_some_and(|free| free < smallest + smallest / 64) {
-                    return Err(fault.clone());
-                }
-                smallest
+        if let Some(fault) = &full {
+            let has_none = self.spares.next.is_none() && self.spares.ready.is_empty();
+            // The size is the smallest one here. File systems take a little for themselves.
+            if !has_none || free.is_some_and(|free| free < size + size / 64) {
+                return Err(fault.clone());
             }
-        };
+        }
         self.spares.full = full;
         self.spares.counter += 1;
         let name = spare_name(self.spares.counter);
@@ -313,7 +298,7 @@ impl Wal {
         Ok(Spare { name, file, filled: 0, size })
     }
 
-    fn drop_filling(&mut self) -> Result<(), Fault> {
+    pub(super) fn drop_filling(&mut self) -> Result<(), Fault> {
         match self.spares.filling.take() {
             Some(spare) => self.disk.remove(&spare.name),
             None => Ok(()),
@@ -327,9 +312,10 @@ impl Wal {
         let name = segment_name(segment.number);
         let size = segment.file.size()?;
         let wanted = self.spares.ready.len() < SPARES_MAX;
+        let has_wanted_size = size == self.spare_bytes(self.disk.free_bytes(DIR)?);
         match Arc::into_inner(segment) {
             // On a full disk a small file is better than none.
-            Some(segment) if wanted && (size == self.options.segment_bytes || self.spares.full.is_some()) => {
+            Some(segment) if wanted && (has_wanted_size || self.spares.full.is_some()) => {
                 self.spares.counter += 1;
                 let spare = spare_name(self.spares.counter);
                 self.disk.rename(&name, &spare)?;

@@ -208,6 +208,7 @@ fn finish(
         active: Active { segment: Arc::clone(active), offset: end.offset, size: *active_size },
         counters: Counters { sequence, flush, lsn, oldest },
         spares,
+        is_shrinking: false,
         synced: Lsn(lsn),
         poison: None,
         flushes: 0,

@@ -132,7 +132,7 @@ impl Wal {
         Ok(())
     }
 
-    fn rotate(&mut self) -> Result<(), Fault> {
+    pub(super) fn rotate(&mut self) -> Result<(), Fault> {
         let (segment, size) = self.next_segment()?;
         let number = u32::try_from(segment.number)
             .map_err(|_| Fault::Refused("the log has used up its segment numbers".to_owned()))?;

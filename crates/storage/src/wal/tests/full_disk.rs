@@ -1,11 +1,13 @@
 //! The log on a disk that fills up.
 
-use base::GroupId;
+use std::sync::Arc;
+
+use base::{GroupId, Index};
 use kernel::Record;
 
-use super::{SMALL, entry, open, position};
+use super::{IDENTITY, SMALL, entry, open, position};
 use crate::disk::MemDisk;
-use crate::wal::{Space, Wal};
+use crate::wal::{Loaded, Space, Wal, WalOptions};
 
 fn maintain(wal: &mut Wal) {
     let steps = (0..100).take_while(|_| wal.maintain().expect("maintenance")).count();
@@ -36,4 +38,43 @@ fn a_full_log_with_a_released_segment_recovers_without_a_flush_when_the_disk_gro
     disk.set_capacity(None);
     maintain(&mut wal);
     assert_eq!(wal.space(), Space::Ample);
+}
+
+#[test]
+fn a_log_shrinks_without_writes_and_keeps_the_entries_of_an_idle_group() {
+    const MIB: u64 = 1 << 20;
+    let (idle, busy) = (GroupId(1), GroupId(2));
+    let disk = MemDisk::new(0);
+    let options = WalOptions { segment_bytes: 24 * MIB, may_create: true };
+    let open = |disk: &MemDisk| Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open").0;
+    let write = |wal: &mut Wal, group, record| {
+        wal.append(wal.next_lsn(), &[(group, vec![record])]).expect("append");
+        wal.sync().expect("sync");
+        maintain(wal);
+    };
+    let mut wal = open(&disk);
+    let (kept, payload) = (entry(1, 1, 2 << 20), entry(1, 1, 6 << 20));
+    write(&mut wal, idle, Record::Append(vec![kept.clone()].into()));
+    for index in 1..=7 {
+        write(&mut wal, busy, Record::Append(vec![kernel::Entry { index: Index(index), ..payload.clone() }].into()));
+    }
+    write(&mut wal, busy, Record::Compact { base: position(7, 1), keep_suffix: true });
+    assert_eq!(wal.active.size, 24 * MIB);
+
+    disk.set_capacity(Some(disk.used()));
+    wal.set_shrinking(true);
+    let steps = (0..200).take_while(|_| wal.shrink().expect("a step")).count();
+    assert!(steps < 200, "shrinking does not end");
+    assert!(disk.used() < 34 * MIB && !wal.is_full(), "{} bytes are left", disk.used());
+    drop(wal);
+    disk.crash(1);
+    let mut wal = open(&disk);
+    let Ok(Loaded::Entries(found)) = wal.reader().load(idle, Index(1), Index(2), usize::MAX) else { panic!("lost") };
+    assert!(found == [kept]);
+
+    // The segments do not grow back on a disk that is too small for them.
+    for index in 8..=10 {
+        write(&mut wal, busy, Record::Append(vec![kernel::Entry { index: Index(index), ..payload.clone() }].into()));
+    }
+    assert!(wal.active.size < 12 * MIB && wal.spares.next_room() < 12 * MIB);
 }

@@ -1,0 +1,88 @@
+//! Gives disk space back while it is short: surplus spares are removed, and large files give way to the smallest ones.
+//!
+//! Invariant: the log keeps a prepared segment, or a spare for it, and so the space that it needs to record deletes and
+//! to free old segments.
+
+use base::Fault;
+
+use super::Wal;
+use super::segment::{DIR, FIRST_FRAME, segment_name};
+
+/// Segments are worth rewriting if their size is at least this multiple of their live entries. Rewritten entries take
+/// less than that, so they are not rewritten again.
+pub(super) const SPARSE_FACTOR: u64 = 3;
+
+impl Wal {
+    /// Sets whether disk space is short. While it is, new segments have the smallest size, and [`Wal::maintain`] frees
+    /// old ones sooner.
+    pub const fn set_shrinking(&mut self, is_shrinking: bool) {
+        self.is_shrinking = is_shrinking;
+    }
+
+    /// One bounded step of freeing disk space, including maintenance; returns whether there is more to do right now.
+    /// It may use space that [`Wal::make_room`] has found, and it syncs what is staged.
+    ///
+    /// # Errors
+    /// As [`Wal::sync`].
+    pub fn shrink(&mut self) -> Result<bool, Fault> {
+        self.check()?;
+        if !self.is_shrinking {
+            return Ok(false);
+        }
+        // A segment is free only after the next flush, and no write may come that causes one.
+        if !self.staging.is_empty() && self.has_room_for_staged() {
+            self.sync()?;
+            return Ok(true);
+        }
+        let step = self.give_up_a_file();
+        Ok(self.poison_on_error(step)? || self.maintain()?)
+    }
+
+    /// The total size of the segments in use with a number below `until`, and the bytes of their live entries.
+    pub(super) fn usage_before(&self, until: u64) -> Result<(u64, u64), Fault> {
+        let index = self.read_index();
+        let (mut bytes, mut live) = (0, 0);
+        for (number, segment) in &index.segments {
+            if (self.counters.oldest..until).contains(&segment.number) {
+                bytes += segment.file.size()?;
+                live += index.live_in(*number);
+            }
+        }
+        Ok((bytes, live))
+    }
+
+    /// Removes one spare, or replaces the next or the active segment by a small one. Returns whether it did.
+    fn give_up_a_file(&mut self) -> Result<bool, Fault> {
+        let smallest = self.options.bytes_of(1);
+        let Some(next_bytes) = self.spares.next.as_ref().map(|(_, bytes)| *bytes) else { return Ok(false) };
+        if self.spares.filling.as_ref().is_some_and(|spare| spare.size > smallest) {
+            self.drop_filling()?;
+            return Ok(true);
+        }
+        let large = self.spares.ready.iter().position(|spare| spare.size > smallest);
+        if let Some(position) = large.or((self.spares.ready.len() > 1).then_some(0)) {
+            let name = self.spares.ready.remove(position).name;
+            self.disk.remove(&name)?;
+            return Ok(true);
+        }
+        if self.spares.ready.is_empty() || !self.staging.is_empty() {
+            return Ok(false);
+        }
+        if next_bytes > smallest {
+            self.spares.next = None;
+            self.disk.remove(&segment_name(self.active.segment.number + 1))?;
+            self.disk.sync_dir(DIR)?;
+            self.prepare_next()?;
+            return Ok(true);
+        }
+        // Recovery expects a frame in every segment before the last one.
+        if self.active.size > smallest && self.active.offset > FIRST_FRAME {
+            let (bytes, live) = self.usage_before(u64::MAX)?;
+            if live * SPARSE_FACTOR <= bytes {
+                self.rotate()?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
