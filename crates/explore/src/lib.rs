@@ -1,7 +1,7 @@
 //! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
 //! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]),
-//! cross-partition transactions ([`txn`]), the moves of a partition between nodes ([`moves`]), and its split
-//! ([`split`]).
+//! cross-partition transactions ([`txn`]), the ends of leases among them ([`lease_ends`]), the moves of a partition
+//! between nodes ([`moves`]), and its split ([`split`]).
 //!
 //! Invariant: the checked code is the production code. Only the disk and the network are models, and their
 //! simplifications are listed here.
@@ -46,6 +46,7 @@ mod fingerprint;
 mod groups;
 mod history;
 mod host;
+pub mod lease_ends;
 pub mod moves;
 mod promises;
 pub mod revision_oracle;

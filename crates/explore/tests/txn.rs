@@ -68,7 +68,8 @@ fn walks_with_all_faults_find_no_violation_and_end() {
             walked = walked.and(walk(protocol, seed, STEPS, false).unwrap_or_else(|found| panic!("{found}")));
         }
         let unseen: Vec<&Situation> = Situation::ALL.iter().filter(|situation| !walked.has(**situation)).collect();
-        assert!(unseen.is_empty(), "{protocol}: not covered: {unseen:?}");
+        let impossible = (protocol != CommitProtocol::ThreePhase).then_some(&Situation::AbortedAlone);
+        assert_eq!(unseen, Vec::from_iter(impossible), "{protocol}: not covered");
     }
 }
 

@@ -10,7 +10,7 @@
 mod clients;
 mod invariants;
 mod sets;
-mod store;
+pub(crate) mod store;
 mod walk;
 mod world;
 

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use base::{Fault, GroupId};
 use bytes::Bytes;
-use mvcc::{Batch, Command, Engine, Machine, MemEngine, Outcome, Space, State, View};
+use mvcc::{Batch, Change, Command, Engine, Machine, MemEngine, Outcome, Space, State, TxnStep, View};
 
 /// The rows of one group. A clone has its own.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ impl Engine for Rows {
 
 /// One group.
 #[derive(Clone)]
-pub(super) struct Store {
+pub(crate) struct Store {
     rows: Rows,
     machine: Machine,
 }
@@ -42,26 +42,40 @@ impl Hash for Store {
 }
 
 impl Store {
-    pub(super) fn new(group: GroupId) -> Self {
+    pub(crate) fn new(group: GroupId) -> Self {
         let rows = Rows { engine: MemEngine::new(), space: Space::of(group).expect("a small group number") };
         Self { machine: Machine::open(&rows).expect("an empty engine is valid"), rows }
     }
 
-    pub(super) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> State {
         self.machine.state()
     }
 
-    pub(super) fn view(&self) -> Box<dyn View> {
+    pub(crate) fn view(&self) -> Box<dyn View> {
         self.rows.view()
     }
 
-    pub(super) fn apply(&mut self, command: &Command) -> Result<Outcome, String> {
+    /// Loses what is in memory, as in a restart.
+    pub(crate) fn reopen(&mut self) -> Result<(), String> {
+        self.machine = Machine::open(&self.rows).map_err(fault)?;
+        Ok(())
+    }
+
+    pub(crate) fn apply(&mut self, command: &Command) -> Result<Outcome, String> {
+        self.execute(command).map(|(outcome, ..)| outcome)
+    }
+
+    /// Like [`Self::apply`], with the changes that watches receive and the steps of transactions.
+    pub(crate) fn execute(&mut self, command: &Command) -> Result<(Outcome, Vec<Change>, Vec<TxnStep>), String> {
         let mut apply = self.machine.begin(self.rows.view()).map_err(fault)?;
+        apply.keep_changes();
         let result = catch_unwind(AssertUnwindSafe(|| apply.execute(command, true)));
         let result = result.map_err(|panic| fault(panic.downcast_ref::<String>().map_or("a panic", String::as_str)))?;
         let outcome = result.map_err(fault)?.expect("an outcome was requested");
-        self.rows.write(apply.finish(Bytes::new()).0).map_err(fault)?;
-        Ok(outcome)
+        let steps = apply.take_txn_steps();
+        let (batch, changes) = apply.finish(Bytes::new());
+        self.rows.write(batch).map_err(fault)?;
+        Ok((outcome, changes, steps))
     }
 
     /// Whether the sweep has anything to do.
@@ -76,6 +90,6 @@ impl Store {
 }
 
 /// The violation for an error of a store.
-pub(super) fn fault(error: impl std::fmt::Display) -> String {
+pub(crate) fn fault(error: impl std::fmt::Display) -> String {
     format!("P5: a store has failed: {error}")
 }

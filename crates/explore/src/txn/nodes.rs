@@ -39,6 +39,15 @@ impl State {
         self.coordinate(node, name, None, |effects| Coordinator::recover(txn.clone(), name, effects))
     }
 
+    pub(super) fn time_out(&mut self, node: usize, name: TxnId) -> Result<(), String> {
+        let mut effects = Vec::new();
+        self.nodes[node].jobs.get_mut(&name).expect("the job exists").coordinator.end(&mut effects);
+        if effects.iter().any(|effect| matches!(effect, Coordinating::Decided(_))) {
+            self.see(Situation::AbortedAlone);
+        }
+        self.carry_out(node, name, effects)
+    }
+
     pub(super) fn repeat(&mut self, node: usize, name: TxnId) -> Result<(), String> {
         let mut effects = Vec::new();
         let job = self.nodes[node].jobs.get_mut(&name).expect("the job exists");

@@ -6,7 +6,8 @@ use super::store::Part;
 use super::world::Budget;
 use super::{Config, Request, Situation};
 
-const NOTHING: Budget = Budget { elections: 0, crashes: 0, recoveries: 0, forgets: 0, repeats: 0, duplicates: 0 };
+const NOTHING: Budget =
+    Budget { elections: 0, crashes: 0, recoveries: 0, timeouts: 0, forgets: 0, repeats: 0, duplicates: 0 };
 
 /// Counts the keys of `reads`, and writes `writes`.
 fn part(reads: &[(u8, u8)], writes: &[u8]) -> Part {
@@ -56,20 +57,24 @@ fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Bu
 /// one node, whose coordinator races with recovery, and deliver responses immediately.
 #[must_use]
 pub fn small(protocol: CommitProtocol) -> Vec<Config> {
-    use Situation::{Committed, Forgotten, RecoveredAbort, RecoveredCommit};
+    use Situation::{Aborted, AbortedAlone, Committed, Forgotten, RecoveredAbort, RecoveredCommit};
     let search = |name, requests, budget, goals| Config { goals, ..base(name, protocol, requests, budget) };
     let recovered = &[Committed, RecoveredAbort, RecoveredCommit];
     if protocol == CommitProtocol::ThreePhase {
         let prompt = |config| Config { answers_lag: false, nodes: 1, ..config };
+        let timeout = Budget { timeouts: 1, ..NOTHING };
+        let recovered = &[Committed, RecoveredAbort, RecoveredCommit, AbortedAlone];
+        let forgotten = &[Committed, Forgotten, AbortedAlone];
         return vec![
-            prompt(search("recovery", vec![both(0)], Budget { recoveries: 1, ..NOTHING }, recovered)),
-            prompt(search("forgets", vec![both(0)], Budget { forgets: 2, ..NOTHING }, &[Committed, Forgotten])),
+            prompt(search("recovery", vec![both(0)], Budget { recoveries: 1, ..timeout }, recovered)),
+            prompt(search("forgets", vec![both(0)], Budget { forgets: 2, ..timeout }, forgotten)),
             prompt(search("conflict", vec![both(0), both(0)], NOTHING, &[Committed])),
-            search("crash", vec![both(0)], Budget { crashes: 1, duplicates: 1, ..NOTHING }, &[Committed]),
+            search("crash", vec![both(0)], Budget { crashes: 1, duplicates: 1, ..timeout }, &[Committed, AbortedAlone]),
         ];
     }
     vec![
         search("crash", vec![both(0)], Budget { crashes: 1, recoveries: 1, ..NOTHING }, recovered),
+        search("timeout", vec![both(0)], Budget { timeouts: 1, ..NOTHING }, &[Committed, Aborted]),
         search("duplicates", vec![both(0)], Budget { recoveries: 1, duplicates: 1, ..NOTHING }, recovered),
         search("forgets", vec![both(0)], Budget { forgets: 2, duplicates: 1, ..NOTHING }, &[Committed, Forgotten]),
         search("conflict", vec![batch(0), both(1)], NOTHING, &[Committed]),
@@ -132,7 +137,14 @@ pub fn lost_end(protocol: CommitProtocol) -> Config {
 
 fn staged(name: &str, protocol: CommitProtocol, requests: Vec<Request>) -> Config {
     let many = 9;
-    let budget =
-        Budget { elections: many, crashes: many, recoveries: many, forgets: many, repeats: many, duplicates: many };
+    let budget = Budget {
+        elections: many,
+        crashes: many,
+        recoveries: many,
+        timeouts: many,
+        forgets: many,
+        repeats: many,
+        duplicates: many,
+    };
     Config { logs_lag: true, revisions_lag: true, ..base(name, protocol, requests, budget) }
 }

@@ -32,6 +32,7 @@ pub(super) fn describe(state: &State, step: &Step) -> String {
         }
         Step::Crash(node) => format!("{} restarts", id_of(*node)),
         Step::Recover(node, txn) => format!("{} recovers {}", id_of(*node), txn.id),
+        Step::TimeOut(node, job) => format!("{} times out {job}", id_of(*node)),
         Step::Repeat(node, job) => {
             format!("{} retries {}", id_of(*node), state.nodes[*node].jobs[job].coordinator.txn().id)
         }

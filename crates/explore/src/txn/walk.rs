@@ -19,6 +19,7 @@ const UNBOUNDED: Budget = Budget {
     elections: u8::MAX,
     crashes: u8::MAX,
     recoveries: u8::MAX,
+    timeouts: u8::MAX,
     forgets: u8::MAX,
     repeats: u8::MAX,
     duplicates: u8::MAX,
@@ -90,7 +91,7 @@ const fn weight(step: &Step) -> u64 {
         Step::Begin | Step::Deliver(_, _, false) => 60,
         Step::Repeat(..) | Step::Deliver(_, _, true) => 4,
         Step::GiveUp(..) | Step::Forget(..) => 4,
-        Step::Recover(..) => 2,
+        Step::Recover(..) | Step::TimeOut(..) => 2,
         Step::Crash(_) => 1,
         Step::Elect(..) => 0,
     }

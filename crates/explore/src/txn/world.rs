@@ -85,6 +85,16 @@ pub(super) struct Job {
     pub(super) forgets: Option<usize>,
 }
 
+impl Job {
+    /// Whether a timeout has an effect that a retry does not have.
+    fn can_end(&self) -> bool {
+        let (mut ended, mut repeated) = (Vec::new(), Vec::new());
+        self.coordinator.clone().end(&mut ended);
+        self.coordinator.clone().repeat(&mut repeated);
+        !ended.is_empty() && ended != repeated
+    }
+}
+
 #[derive(Clone, Hash, Debug)]
 pub(super) struct Node {
     pub(super) replicas: Vec<Shared<Replica>>,
@@ -115,6 +125,7 @@ pub(super) struct Budget {
     pub(super) elections: u8,
     pub(super) crashes: u8,
     pub(super) recoveries: u8,
+    pub(super) timeouts: u8,
     pub(super) forgets: u8,
     pub(super) repeats: u8,
     pub(super) duplicates: u8,
@@ -165,6 +176,8 @@ pub(super) enum Step {
     Crash(usize),
     /// A node ends a transaction that is open in a partition, or in the way of an older request.
     Recover(usize, Txn),
+    /// The coordinator of a transaction ends it, because its client has timed out or it blocks an older request.
+    TimeOut(usize, TxnId),
     /// A coordinator resends the messages that have no response.
     Repeat(usize, TxnId),
     /// A leader wants to forget a transaction.
@@ -180,6 +193,8 @@ situations! {
     Committed,
     /// One was aborted.
     Aborted,
+    /// Its coordinator aborted one without a decision of any group, which only three-phase commit does.
+    AbortedAlone,
     /// Recovery found that a transaction was committed.
     RecoveredCommit,
     /// Recovery aborted a transaction.
@@ -283,6 +298,10 @@ impl State {
             (0..self.groups.len()).for_each(|group| self.steps_of(node, group, &mut steps));
             if self.left.recoveries > 0 {
                 steps.extend(self.to_recover(node).into_iter().map(|txn| Step::Recover(node, txn)));
+            }
+            if self.left.timeouts > 0 {
+                let own = self.nodes[node].jobs.iter().filter(|(name, job)| job.coordinator.txn().id == **name);
+                steps.extend(own.filter(|(_, job)| job.can_end()).map(|(name, _)| Step::TimeOut(node, *name)));
             }
             if self.left.repeats > 0 {
                 steps.extend(self.nodes[node].jobs.keys().map(|job| Step::Repeat(node, *job)));
@@ -391,6 +410,10 @@ impl State {
             Step::Recover(node, ref txn) => {
                 self.left.recoveries = self.left.recoveries.saturating_sub(1);
                 self.recover(node, txn)?;
+            }
+            Step::TimeOut(node, job) => {
+                self.left.timeouts = self.left.timeouts.saturating_sub(1);
+                self.time_out(node, job)?;
             }
             Step::Repeat(node, job) => {
                 self.left.repeats = self.left.repeats.saturating_sub(1);
