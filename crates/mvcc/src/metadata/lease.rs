@@ -213,18 +213,27 @@ pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option
     Ok(Some(found))
 }
 
-/// Whether a key in one of these spans is attached to a lease.
-pub(crate) fn has_key_in(view: &dyn View, id: LeaseId, spans: &[txn::Span]) -> Result<bool, Fault> {
-    for span in spans {
-        let (txn::Span::Key(start) | txn::Span::Range(start, _)) = span;
-        let from = std::ops::Bound::Included(keys::attachment(id, start).into());
-        if let Some(row) = view.scan(from, keys::attachment_bounds(id).1).next()
-            && span.overlaps(&txn::Span::Key(keys::attached_key(&row?.0)))
-        {
+/// Whether a key in one of these spans, which are sorted by their starts, is attached to a lease. The number of seeks
+/// is bounded by the number of the lease's keys, however many spans there are.
+pub(crate) fn has_key_in(view: &dyn View, id: LeaseId, mut spans: &[txn::Span]) -> Result<bool, Fault> {
+    while let Some(first) = spans.first() {
+        let from = std::ops::Bound::Included(keys::attachment(id, start_of(first)).into());
+        let Some(row) = view.scan(from, keys::attachment_bounds(id).1).next() else { break };
+        let key = keys::attached_key(&row?.0);
+        let (before, after) = spans.split_at(spans.partition_point(|span| *start_of(span) <= key));
+        let key = txn::Span::Key(key);
+        if before.iter().any(|span| span.overlaps(&key)) {
             return Ok(true);
         }
+        spans = after;
     }
     Ok(false)
+}
+
+/// The first key that a span can contain.
+pub(crate) const fn start_of(span: &txn::Span) -> &Bytes {
+    let (txn::Span::Key(start) | txn::Span::Range(start, _)) = span;
+    start
 }
 
 /// The leases from `first` on that keys are attached to, ascending, at most `count_max` of them.

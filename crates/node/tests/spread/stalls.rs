@@ -1,10 +1,11 @@
 //! The ends of leases while partitions are lost. All nodes hold all five partitions, and node 1 leads group 0.
 
+use base::limits::LEASE_BATCH_MAX;
 use base::planted::{Defect, plant};
 use base::{ClusterVersion, GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::cross_partition::split;
-use mvcc::{Command, LeaseRevoke, OutcomeResult};
+use mvcc::{Command, DeleteRange, LeaseRevoke, OutcomeResult};
 use node::{PeerMessage, Request, Transact, TxnPart};
 use txn::CommitProtocol;
 
@@ -34,8 +35,12 @@ fn start_revocation(cluster: &mut Cluster, id: LeaseId) {
 
 /// Loses partition 1, and leaves this put prepared in partition 2.
 fn stall(cluster: &mut Cluster, key: &str, lease: LeaseId) {
+    stall_with(cluster, &put(key, lease));
+}
+
+fn stall_with(cluster: &mut Cluster, command: &Command) {
     cluster.deaf = Some(partition(1));
-    let parts = split(&put(key, lease), &|_, _| vec![partition(1), partition(2)]);
+    let parts = split(command, &|_, _| vec![partition(1), partition(2)]);
     let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
     cluster.request(ON, Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, parts })));
     cluster.run_for(seconds(1) / 10);
@@ -102,6 +107,25 @@ fn a_lease_outlasts_a_stalled_transaction_that_locks_one_of_its_keys_or_attaches
         let is_kept = keeps_lease(key, lease);
         plant(None);
         assert!(!is_kept, "{} was not noticed", Defect::EndIgnoresLocks.id());
+    }
+}
+
+#[test]
+fn skipped_leases_delay_no_other_even_if_they_fill_an_entry() {
+    for count in [1, LEASE_BATCH_MAX] {
+        let cluster = &mut cluster(ClusterVersion::LATEST);
+        let skipped = || (100..).map(LeaseId).take(count);
+        skipped().for_each(|lease| attach(cluster, lease, &format!("locked/{}", lease.0), &[2]));
+        attach(cluster, OTHER, "other", &[2]);
+        let delete = DeleteRange { key: "locked/".into(), range_end: "locked0".into(), prev_kv: false };
+        stall_with(cluster, &Command::DeleteRange(delete));
+        skipped().for_each(|lease| start_revocation(cluster, lease));
+        cluster.run_for(seconds(9));
+        start_revocation(cluster, OTHER);
+        cluster.run_for(seconds(1) / 2);
+        assert_eq!(cluster.leases(partition(2)).len(), count);
+        assert_eq!(cluster.leases(GroupId::META).len(), count);
+        recover(cluster);
     }
 }
 

@@ -147,6 +147,7 @@ impl Apply<'_> {
             let needs = parts.iter().flat_map(|(_, part)| part.needs());
             attaching.extend(needs.filter_map(|need| if let Need::Attached(_, id) = need { Some(id) } else { None }));
         }
+        locked.sort_unstable_by(|one, other| lease::start_of(one).cmp(lease::start_of(other)));
         let mut used = BTreeSet::new();
         for LeaseInstance { id, .. } in leases {
             if attaching.contains(id) || lease::has_key_in(&self.staged, *id, &locked)? {

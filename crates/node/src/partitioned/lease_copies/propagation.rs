@@ -3,9 +3,10 @@
 //! Invariant: a lease is complete, and may be removed from group 0, only after every noted partition has applied its
 //! end. No partition is noted for a closing lease, so only a split changes the list. After that, and under a new
 //! leader, the propagation starts over from the rows. Each partition has its own queue, so a stalled one does not block
-//! the others.
+//! the others. A partition skips a lease that a stalled transaction uses without reporting it, so an end that is not
+//! applied must not hold up the rest of its queue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use base::limits::LEASE_BATCH_MAX;
@@ -13,15 +14,17 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Index, Instant, LeaseId};
 use mvcc::{Lease, LeaseInstance};
 
-use super::ResendTimer;
 use super::joint_end::{JointEnd, JointEnds};
+use super::{RESEND_TIMEOUT, ResendTimer};
 
 /// The ends on their way to one partition, by the numbers of the copies there.
 #[derive(Debug, Default)]
 struct EndQueue {
-    waiting: BTreeSet<LeaseInstance>,
+    waiting: VecDeque<LeaseInstance>,
     /// In flight as one entry.
     sent: Vec<LeaseInstance>,
+    sent_at: Instant,
+    /// Its backoff applies only while no other end waits.
     timer: ResendTimer,
 }
 
@@ -105,7 +108,7 @@ impl Propagation {
     fn end_separately(&mut self, lease: &Lease) {
         for (partition, number) in &lease.noted {
             let end = LeaseInstance { id: lease.id, instance: *number };
-            self.queues.entry(*partition).or_default().waiting.insert(end);
+            self.queues.entry(*partition).or_default().waiting.push_back(end);
         }
     }
 
@@ -124,10 +127,14 @@ impl Propagation {
             seen.extend(queue.sent.extract_if(.., |end| has_applied_end(end)));
             queue.timer = ResendTimer::default();
         }
-        let is_due = queue.sent.is_empty() || queue.timer.is_due(now);
+        let is_blocking = !queue.waiting.is_empty() && now >= queue.sent_at + RESEND_TIMEOUT;
+        let is_due = queue.sent.is_empty() || queue.timer.is_due(now) || is_blocking;
+        if is_due && queue.sent.len() + queue.waiting.len() > LEASE_BATCH_MAX {
+            queue.waiting.extend(queue.sent.drain(..));
+        }
         while is_due
             && queue.sent.len() < LEASE_BATCH_MAX
-            && let Some(next) = queue.waiting.pop_first()
+            && let Some(next) = queue.waiting.pop_front()
         {
             if has_applied_end(&next) { seen.push(next) } else { queue.sent.push(next) }
         }
@@ -135,6 +142,7 @@ impl Propagation {
         if queue.sent.is_empty() {
             self.queues.remove(&partition);
         } else if is_due {
+            queue.sent_at = now;
             queue.timer.sent(now);
         }
         seen.into_iter().for_each(|end| self.seen(end.id));
