@@ -79,6 +79,7 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
                 if number == 0 {
                     background::spawn_all(&config, &state, &path, &mailbox, &stop);
                     tokio::spawn(Arc::clone(&path.feeds).run(stop.clone()));
+                    tokio::spawn(Arc::clone(&path.feeds).poll_waiters(stop.clone()));
                     let (stores, maintenance) = (Arc::clone(&state.stores), Arc::clone(&state.maintenance));
                     tokio::spawn(filling::run(stores, maintenance, Arc::clone(&mailbox), stop.clone()));
                     tokio::spawn(reaper::task(&state, &path, stop.clone()));

@@ -6,7 +6,7 @@ use base::{LeaseId, Revision};
 use bytes::Bytes;
 use member::errors::Error;
 use member::request::{Context, Kv, Leases, Reader, RequestPath, run_to_completion};
-use member::shared::key_waits::{KeyWaits, On, read_when_available};
+use member::shared::key_waits::{KeyWaits, On, Wakeup, read_when_available};
 use member::state::MemberState;
 use member::store::{StoreError, Stores};
 use mvcc::{ReadError, Reject, Txn, TxnResult};
@@ -29,8 +29,9 @@ impl Store for Queue {
 
     async fn gone(&self, key: &Bytes, created: Revision) -> Result<(), Error> {
         let wait = self.backend.key_waits.register(On::Key(key.clone()))?;
-        while !self.backend.is_gone(key, created).await? {
-            wait.changed().await;
+        let mut wakeup = Wakeup::Change;
+        while !self.backend.is_gone(key, created, wakeup).await? {
+            wakeup = wait.changed_or_poll().await;
         }
         Ok(())
     }
@@ -63,8 +64,8 @@ impl QueueBackend {
 
     /// Whether the key that was created at this revision is deleted. The client's permission is checked by the query
     /// for its position, which follows.
-    async fn is_gone(&self, key: &Bytes, created: Revision) -> Result<bool, Error> {
-        if !self.key_waits.has_feed() {
+    async fn is_gone(&self, key: &Bytes, created: Revision, wakeup: Wakeup) -> Result<bool, Error> {
+        if wakeup == Wakeup::Change && !self.key_waits.has_feed() {
             match self.stores.latest(self.stores.routing().map().partitions_of(key, b"")) {
                 Err(StoreError::NotHere(_) | StoreError::Moved) => {}
                 view => match recipe::is_gone(&*view?, key, created) {

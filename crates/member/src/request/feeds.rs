@@ -30,6 +30,8 @@ use crate::watch::Publisher;
 
 /// The minimum time between two warnings about failed fetches.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the waiters for locks read their keys while a partition is unavailable.
+const WAITER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Fetches changes and history from holders, and serves such calls.
 pub struct Feeds {
@@ -109,6 +111,16 @@ impl Feeds {
                     self.publish(fetched);
                 }
                 _ = stop.changed() => return,
+            }
+        }
+    }
+
+    /// Makes the waiters for locks poll while a partition is unavailable, until `stop` changes: a transaction with that
+    /// partition may hold back the changes of theirs. One client thread runs this.
+    pub async fn poll_waiters(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
+        while tokio::time::timeout(WAITER_POLL_INTERVAL, stop.changed()).await.is_err() {
+            if self.key_waits.any() && self.remote.locator(|locator| locator.has_unavailable_partition()) {
+                self.key_waits.poll();
             }
         }
     }

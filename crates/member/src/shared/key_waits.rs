@@ -6,6 +6,9 @@
 //!
 //! The apply thread reports the changes of local replicas, and the feed those of remote partitions. The feed reports a
 //! change as soon as one holder has it, so if [`KeyWaits::has_feed`], the invariant holds only for linearizable reads.
+//!
+//! Neither reports the changes of a partition after the prepare of a transaction that is still open, and one that waits
+//! for a lost partition stays open. A request that must not wait for it uses [`Wait::changed_or_poll`].
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -44,6 +47,7 @@ pub struct KeyWaits {
     waiting: Mutex<Waiting>,
     /// Absent if only the apply thread reports changes.
     feed: Option<Arc<SharedFeed>>,
+    poll: Notify,
 }
 
 /// The changes that a request waits for.
@@ -64,6 +68,15 @@ impl On {
     }
 }
 
+/// Why a request was woken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wakeup {
+    /// A change was reported.
+    Change,
+    /// Changes may be held back, which only a linearizable read shows.
+    Poll,
+}
+
 /// One registered request.
 #[derive(Debug)]
 pub struct Wait {
@@ -77,6 +90,14 @@ impl Wait {
     /// Returns when the request has been woken since the last call, or since the registration.
     pub async fn changed(&self) {
         self.notify.notified().await;
+    }
+
+    /// Like [`Self::changed`], but also returns periodically while a partition is unavailable.
+    pub async fn changed_or_poll(&self) -> Wakeup {
+        tokio::select! {
+            () = self.changed() => Wakeup::Change,
+            () = self.waits.poll.notified() => Wakeup::Poll,
+        }
     }
 
     /// Like [`Self::changed`], but returns false instead of waiting.
@@ -169,6 +190,11 @@ impl KeyWaits {
         }
     }
 
+    /// Wakes the requests that are in [`Wait::changed_or_poll`].
+    pub(crate) fn poll(&self) {
+        self.poll.notify_waiters();
+    }
+
     /// Wakes all requests, when it is not known what has changed.
     pub(crate) fn anything(&self) {
         let waiting = self.waiting.lock();
@@ -238,6 +264,16 @@ mod tests {
         assert_eq!((woken(&key).await, woken(&prefix).await), (false, false));
         waits.anything();
         assert_eq!((woken(&key).await, woken(&prefix).await), (true, true));
+    }
+
+    #[tokio::test]
+    async fn a_poll_wakes_only_the_waiters_that_accept_it() {
+        let waits = Arc::<KeyWaits>::default();
+        let [polling, other] = ["a", "b"].map(|key| waits.register(On::Key(key.into())).unwrap());
+        let (wakeup, ()) = tokio::join!(biased; polling.changed_or_poll(), async { waits.poll() });
+        assert_eq!((wakeup, other.take_changed()), (Wakeup::Poll, false));
+        waits.changed(&[change("a")]);
+        assert_eq!(polling.changed_or_poll().await, Wakeup::Change);
     }
 
     #[tokio::test]

@@ -147,6 +147,16 @@ impl Locator {
         self.unresponsive.contains(&member) && partitions.iter().any(has_leader)
     }
 
+    /// Whether at least half of the holders of some partition are unresponsive, while other partitions may serve.
+    #[must_use]
+    pub fn has_unavailable_partition(&self) -> bool {
+        let Holders::Table(table) = &self.holders else { return false };
+        let is_unavailable = |holders: &[NodeId]| {
+            2 * holders.iter().filter(|holder| self.unresponsive.contains(holder)).count() >= holders.len()
+        };
+        !self.unresponsive.is_empty() && table.partitions().any(|partition| is_unavailable(table.holders(partition)))
+    }
+
     /// Records whether a member replied to a call that was sent to it.
     pub(super) fn on_call_ended(&mut self, holder: NodeId, has_replied: bool) {
         if has_replied {
@@ -342,6 +352,16 @@ mod tests {
         for unresponsive in [&[1, 3][..], &[]] {
             locator.set_unresponsive(unresponsive.iter().copied().map(NodeId).collect());
             assert!(!locator.is_replaced(NodeId(1), &[PARTITION]), "{unresponsive:?}");
+        }
+    }
+
+    #[test]
+    fn a_partition_is_unavailable_without_a_responsive_majority() {
+        let table = Table::from_iter([(PARTITION, [1, 2, 3].map(NodeId).to_vec())]);
+        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        for (unresponsive, expected) in [(&[][..], false), (&[1, 4], false), (&[1, 3], true)] {
+            locator.set_unresponsive(unresponsive.iter().copied().map(NodeId).collect());
+            assert_eq!(locator.has_unavailable_partition(), expected, "{unresponsive:?}");
         }
     }
 
