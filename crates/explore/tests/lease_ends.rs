@@ -4,16 +4,13 @@ use base::planted::{Defect, plant};
 use explore::lease_ends::{Situation, run, small};
 
 #[test]
-#[expect(clippy::print_stdout, reason = "test output")]
 fn an_end_without_locks_is_serializable_in_every_order() {
     let mut missed = Situation::ALL.to_vec();
     for config in small() {
-        let start = std::time::Instant::now();
         let report = run(&config);
         if let Some(counterexample) = &report.counterexample {
             panic!("{}:\n{counterexample}", config.name);
         }
-        println!("{}: {} {:?}", config.name, report.states, start.elapsed());
         assert!(report.is_exhausted, "{}: {report:?}", config.name);
         missed.retain(|situation| report.missed.contains(situation));
     }

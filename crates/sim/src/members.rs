@@ -109,7 +109,6 @@ impl Memberships {
 #[cfg(test)]
 mod tests {
     use kernel::Member;
-    use mvcc::Engine as _;
 
     use super::*;
 

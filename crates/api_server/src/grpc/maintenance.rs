@@ -43,7 +43,7 @@ fn is_version(text: &str) -> bool {
 }
 
 /// Lists the partitions held here that lack a leader or a replica, or lag. A problem that also affects group 0 concerns
-/// a whole member or the cluster, and is reported as such. The targets of a split and retired groups are not partitions.
+/// a whole member or the cluster, and is reported as such. Split targets and retired groups are not partitions.
 fn partition_problems(status: &NodeStatus, partitions: &[GroupId], holds_all: bool) -> Vec<String> {
     const NAMED_MAX: usize = 8;
     let is_led = status.look(|status| status.leader.is_some());

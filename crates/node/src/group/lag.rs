@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::{Index, Instant};
 
-/// A replica lags if it has not applied an entry this long after it learned of the commit. Strong reads time out sooner.
+/// A replica lags if it has not applied an entry this long after it learned of the commit. Reads time out sooner.
 const LAG_MAX: Duration = Duration::from_secs(10);
 
 /// What the leaders of a group have announced to this replica.

@@ -89,8 +89,9 @@ mod tests {
 
     #[test]
     fn planted_violations_are_found() {
+        type Change = fn(&mut Row);
         assert_eq!(check(Row::cancel_order), None);
-        let planted: [(fn(&mut Row), &str); 6] = [
+        let planted: [(Change, &str); 6] = [
             (|row| row.index = Index(4), "must not go back"),
             (|row| row.members[0].is_voter = false, "only a report may change"),
             (|row| row.order = None, "only a report may unlist"),
