@@ -317,22 +317,23 @@ fn the_same_seed_is_the_same_run() {
 }
 
 /// A member is cut off while new members join and all initial ones, including itself, are removed. It waits for members
-/// that no longer exist, and no node can inform it. The others must not wait for it.
+/// that no longer exist, unless a new one has reached it. The others must not wait for it.
 #[test]
 fn a_member_that_missed_its_own_removal_does_not_block_the_others() {
-    let (lone, others) = (NodeId(2), [NodeId(1), NodeId(3)]);
-    let config = config(5310, Profile::Members, 20);
-    let plan = sim::plan(&config);
+    let (lone, config) = (NodeId(2), config(5310, Profile::Members, 20));
     let at = |seconds: u64, fault| PlannedFault { at: seconds * 1_000_000, fault };
-    let faults = vec![
-        at(3, Fault::Cut { links: others.map(|other| (lone, other)).to_vec(), for_us: 20_000_000 }),
-        at(4, Fault::Join { node: NodeId(4) }),
-        at(7, Fault::Leave { node: NodeId(3) }),
-        at(9, Fault::Join { node: NodeId(5) }),
-        at(12, Fault::Leave { node: lone }),
-        at(15, Fault::Leave { node: NodeId(1) }),
-    ];
-    let report = passes(&Config { nodes: 3, plan: Some(Plan { faults, ..plan }), ..config });
-    assert_eq!(report.counters.get(Counter::MembersRemoved), 3);
-    assert_eq!(report.counters.get(Counter::RemovedNodesStopped), 2, "the member that was cut off keeps running");
+    for (unreachable, stopped) in [(&[1, 3, 4, 5][..], 2), (&[1, 3], 3)] {
+        let links = unreachable.iter().flat_map(|other| [(lone, NodeId(*other)), (NodeId(*other), lone)]).collect();
+        let faults = vec![
+            at(3, Fault::Cut { links, for_us: 20_000_000 }),
+            at(4, Fault::Join { node: NodeId(4) }),
+            at(7, Fault::Leave { node: NodeId(3) }),
+            at(9, Fault::Join { node: NodeId(5) }),
+            at(12, Fault::Leave { node: lone }),
+            at(15, Fault::Leave { node: NodeId(1) }),
+        ];
+        let report = passes(&Config { nodes: 3, plan: Some(Plan { faults, ..sim::plan(&config) }), ..config.clone() });
+        assert_eq!(report.counters.get(Counter::MembersRemoved), 3);
+        assert_eq!(report.counters.get(Counter::RemovedNodesStopped), stopped, "cut off from {unreachable:?}");
+    }
 }
