@@ -46,6 +46,12 @@ pub(crate) struct Staged {
     entries: Entries,
 }
 
+impl Staged {
+    fn end(&self) -> Index {
+        Index(self.prev.index.0 + self.entries.len() as u64)
+    }
+}
+
 impl Replica {
     /// Handles an append, empty or not.
     pub(crate) fn on_append(&mut self, mut append: Append) {
@@ -91,9 +97,9 @@ impl Replica {
             AcceptPlan::Contradiction => self.suspicious += 1,
             AcceptPlan::Reject { hint } => self.reject_append(&append, hint),
             AcceptPlan::Stage => {
-                let received = Index(append.prev.index.0 + append.entries.len() as u64);
-                let hint = Position { index: received, stamp: append.ballot };
-                self.staged = Some(Staged { prev: append.prev, entries: append.entries });
+                let staged = Staged { prev: append.prev, entries: append.entries };
+                let hint = Position { index: staged.end().max(self.commit), stamp: append.ballot };
+                self.staged = Some(staged);
                 // Committed entries match the leader's; no later entry is accepted in its ballot yet.
                 self.acknowledge(&header, self.commit, hint);
             }
@@ -122,13 +128,14 @@ impl Replica {
 
     /// Prepends the staged entries to the append if it connects to them. Otherwise returns where it would connect.
     fn join_staged(&mut self, append: &mut Append) -> Result<(), Position> {
+        // The leader continues after the commit index, which would not connect to entries that end before it.
+        self.staged.take_if(|staged| staged.end() < self.commit);
         let Some(staged) = self.staged.take_if(|staged| append.prev.index >= staged.prev.index) else {
             return Ok(());
         };
         let offset = usize::try_from(append.prev.index.0 - staged.prev.index.0).unwrap_or(usize::MAX);
         let Some(overlap) = staged.entries.len().checked_sub(offset) else {
-            let end = Index(staged.prev.index.0 + staged.entries.len() as u64);
-            let hint = Position { index: end, stamp: append.ballot };
+            let hint = Position { index: staged.end(), stamp: append.ballot };
             self.staged = Some(staged);
             return Err(hint);
         };
