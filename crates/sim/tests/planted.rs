@@ -176,9 +176,15 @@ fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn replicas_that_are_deleted_too_early_or_created_twice_are_found_by_their_ledger() {
-    for defect in [Defect::UnlistedWhenOrdered, Defect::OldTopologyFollowed, Defect::ReplicaIdIsNodeId] {
+    for defect in [Defect::OldTopologyFollowed, Defect::ReplicaIdIsNodeId] {
         hunted(defect, &[FailureKind::Placement]);
     }
+}
+
+#[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
+fn a_replica_that_is_unlisted_too_early_is_found_by_the_invariants_of_the_topology() {
+    hunted(Defect::UnlistedWhenOrdered, &[FailureKind::Panic]);
 }
 
 #[test]
