@@ -5,7 +5,6 @@ use std::thread::JoinHandle;
 
 use futures_util::future::BoxFuture;
 use member::background;
-use member::config::Config;
 use member::host::filling;
 use member::peer::call::Asked;
 use member::peer::remote::handover::Accepted;
@@ -14,7 +13,6 @@ use member::request::RequestPath;
 use member::shared::mailbox::{AnswerBatch, Mailbox};
 use member::startup::sockets::{Bound, to_async};
 use member::startup::{StartError, runtime};
-use member::state::MemberState;
 use member::watch::LocalHub;
 use node::Event;
 use tokio::sync::{mpsc, watch};
@@ -34,8 +32,6 @@ use crate::jobs::reaper;
 /// What one client thread needs.
 #[expect(missing_docs, reason = "each field is a handle, which its type describes")]
 pub struct ClientThread {
-    pub config: Arc<Config>,
-    pub state: Arc<MemberState>,
     pub path: RequestPath,
     pub console: Arc<console::Shared>,
     pub mailbox: Arc<Mailbox>,
@@ -73,37 +69,33 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
         .name(format!("sinew-client-{number}"))
         .spawn(move || {
             runtime.block_on(async move {
-                let ClientThread { config, state, path, mailbox, hub, stop, .. } = thread;
+                let ClientThread { path, mailbox, hub, stop, .. } = thread;
+                let config = &path.state.config;
                 tokio::spawn(Arc::clone(&mailbox).deliver(thread.batches));
                 tokio::spawn(Arc::clone(&mailbox).hand_over(thread.node));
                 if number == 0 {
-                    background::spawn_all(&config, &state, &path, &mailbox, &stop);
+                    background::spawn_all(&path, &mailbox, &stop);
                     tokio::spawn(Arc::clone(&path.feeds).run(stop.clone()));
                     tokio::spawn(Arc::clone(&path.feeds).poll_waiters(stop.clone()));
-                    let (stores, maintenance) = (Arc::clone(&state.stores), Arc::clone(&state.maintenance));
+                    let (stores, maintenance) = (Arc::clone(&path.state.stores), Arc::clone(&path.state.maintenance));
                     tokio::spawn(filling::run(stores, maintenance, Arc::clone(&mailbox), stop.clone()));
-                    tokio::spawn(reaper::task(&state, &path, stop.clone()));
+                    tokio::spawn(reaper::task(&path, stop.clone()));
                 }
                 if let Some(task) = thread.startup_task {
                     tokio::spawn(task);
                 }
                 if let Some(questions) = thread.questions {
-                    tokio::spawn(MemberCalls::new(&state, &path).serve(questions));
+                    tokio::spawn(MemberCalls::new(&path).serve(questions));
                 }
                 tokio::spawn(Arc::clone(&hub).run(stop.clone()));
                 match to_async(thread.http_listeners) {
                     Ok(listeners) => listeners.into_iter().for_each(|(listener, port)| {
-                        tokio::spawn(probes::serve(
-                            Arc::new(Endpoints::new(&state, &path)),
-                            listener,
-                            port,
-                            stop.clone(),
-                        ));
+                        tokio::spawn(probes::serve(Arc::new(Endpoints::new(&path)), listener, port, stop.clone()));
                     }),
                     Err(fault) => return warn!(%fault, "cannot serve health and metrics"),
                 }
-                let console = Console::new(&config, &state, &path, &thread.console);
-                let services: Arc<dyn Service> = Arc::new(Services::new(&config, &state, &path, &hub, console));
+                let console = Console::new(&path, &thread.console);
+                let services: Arc<dyn Service> = Arc::new(Services::new(&path, &hub, console));
                 let mut serving = tokio::task::JoinSet::new();
                 for (listeners, role) in [(thread.listeners, Role::Clients), (thread.gateway_listeners, Role::HttpOnly)]
                 {

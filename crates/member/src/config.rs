@@ -144,6 +144,11 @@ impl Config {
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
     }
+
+    /// The limits that a client's command is validated against.
+    pub(crate) const fn limits(&self) -> mvcc::Limits {
+        mvcc::Limits { txn_ops_max: self.max_txn_ops }
+    }
 }
 
 /// An address to bind.

@@ -12,7 +12,6 @@ use storage::{DataDir, DirWatch, KnownPeers, Starts, Wal};
 use tokio::sync::mpsc;
 
 use crate::clock::{self, random};
-use crate::config::Config;
 use crate::host::applied_events::AppliedEvents;
 use crate::host::applier::{self, Applier, ApplyDispatcher};
 use crate::host::apply_thread::ApplyThread;
@@ -21,12 +20,11 @@ use crate::host::install_thread::InstallThread;
 use crate::host::io_thread::IoThread;
 use crate::host::log::{Log, LogWriter};
 use crate::host::log_thread;
-use crate::host::maintenance::{self, Maintenance};
+use crate::host::maintenance;
 use crate::host::node_thread::{HeldChanges, NodeThread};
 use crate::host::replica_files::ReplicaFiles;
 use crate::host::topology_follower::TopologyFollower;
 use crate::host::usage::UsageMeter;
-use crate::metrics::Metrics;
 use crate::metrics::disks::DiskPaths;
 use crate::peer::call::Asked;
 use crate::peer::context::{Dependencies, OwnData, PeerRecords};
@@ -37,7 +35,6 @@ use crate::peer::remote::handover::NodeSide;
 use crate::peer::transport::Transport;
 use crate::shared::failure::Failure;
 use crate::shared::mailbox::{AnswerBatch, Outbox};
-use crate::shared::member_list::MemberList;
 use crate::startup::sockets::{Bound, to_async};
 use crate::startup::{StartError, runtime};
 use crate::state::MemberState;
@@ -69,8 +66,7 @@ fn initial_events(stores: &Stores) -> Result<Vec<Event>, Fault> {
 #[expect(missing_docs, reason = "each field is a handle, which its type describes")]
 pub struct HostThreads<'a> {
     pub failure: &'a Arc<Failure>,
-    pub metrics: &'a Arc<Metrics>,
-    pub maintenance: &'a Arc<Maintenance>,
+
     pub state: &'a MemberState,
 }
 
@@ -79,8 +75,6 @@ impl HostThreads<'_> {
     #[expect(clippy::too_many_arguments, reason = "called once; a struct would only repeat the names")]
     pub fn start(
         &self,
-        config: &Config,
-        member_list: &Arc<MemberList>,
         opened: Opened,
         node_sender: mpsc::UnboundedSender<Vec<Event>>,
         events: mpsc::UnboundedReceiver<Vec<Event>>,
@@ -90,13 +84,14 @@ impl HostThreads<'_> {
         remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
         let Opened { stores, topology, wal, logged, groups, data } = opened;
+        let MemberState { me, config, member_list, metrics, maintenance, .. } = self.state;
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
             partitioning: stores.partitioning().agreement(),
         };
         let known = KnownPeers::open(data.disk())?;
-        let starts = Starts::begin(data.disk(), member_list.me().id, introduction::start_id())?;
+        let starts = Starts::begin(data.disk(), *me, introduction::start_id())?;
         let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = initial_events(&stores)?;
         member_list.reached(mvcc::level(&*stores.cluster())?);
@@ -109,13 +104,13 @@ impl HostThreads<'_> {
         let reader = wal.reader();
         let mut threads = Vec::new();
 
-        let log = Log::new(wal, Arc::clone(self.metrics));
+        let log = Log::new(wal, Arc::clone(metrics));
         let writer = LogWriter::new(Arc::clone(&log), log_jobs);
         let engine = Arc::clone(stores.engine());
         let files = ReplicaFiles::new(Arc::clone(&data), engine, Arc::clone(&log), groups[0].config.clone())?;
         files.wipe_unlisted(&logged)?;
         let follower = TopologyFollower {
-            me: member_list.me().id,
+            me: *me,
             topology: Arc::clone(&self.state.topology),
             stores: Arc::clone(&stores),
             locator: Arc::clone(&self.state.locator),
@@ -126,9 +121,14 @@ impl HostThreads<'_> {
         let watch =
             DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
         let (received, stop) = (Arc::default(), self.failure.watch());
-        let (quota, maintenance) = (Arc::clone(&self.state.quota), Arc::clone(self.maintenance));
-        let usage =
-            UsageMeter::new(Arc::clone(&stores), quota, maintenance, Arc::clone(&received), node_sender.clone());
+        let quota = Arc::clone(&self.state.quota);
+        let usage = UsageMeter::new(
+            Arc::clone(&stores),
+            quota,
+            Arc::clone(maintenance),
+            Arc::clone(&received),
+            node_sender.clone(),
+        );
         threads.push(self.spawn("disk", move || watch.run(usage, &stop))?);
         let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
         threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);
@@ -137,8 +137,8 @@ impl HostThreads<'_> {
         let applier = Arc::new(Applier::open(applier::Dependencies {
             stores: Arc::clone(&stores),
             data: Arc::clone(&data),
-            metrics: Arc::clone(self.metrics),
-            maintenance: Arc::clone(self.maintenance),
+            metrics: Arc::clone(metrics),
+            maintenance: Arc::clone(maintenance),
             key_waits: Arc::clone(&self.state.key_waits),
             publisher: Arc::clone(&self.state.publisher),
             quota: Arc::clone(&self.state.quota),
@@ -153,7 +153,7 @@ impl HostThreads<'_> {
         let (installs, install_receiver) = std_mpsc::channel();
         let installer = InstallThread {
             applier: Arc::clone(&applier),
-            maintenance: Arc::clone(self.maintenance),
+            maintenance: Arc::clone(maintenance),
             node: node_sender.clone(),
             stop: self.failure.watch(),
         };
@@ -168,16 +168,16 @@ impl HostThreads<'_> {
             io.run(&io_receiver)
         })?);
 
-        let (maintenance, compacted) = (Arc::clone(self.maintenance), Arc::clone(stores.engine()));
+        let (maintenance, compacted) = (Arc::clone(&self.state.maintenance), Arc::clone(stores.engine()));
         threads.push(self.spawn("compaction", move || maintenance::compact(&maintenance, &compacted))?);
 
-        let maintenance = Arc::clone(self.maintenance);
-        let disks = (Arc::clone(self.metrics), DiskPaths::of(&config.data_dir));
+        let maintenance = Arc::clone(&self.state.maintenance);
+        let disks = (Arc::clone(metrics), DiskPaths::of(&config.data_dir));
         threads.push(self.spawn("maintenance", move || maintenance::run(&maintenance, &stores, &node_sender, &disks))?);
 
         let leaders = if config.spread_partitions { LeaderPolicy::Spread } else { LeaderPolicy::Colocated };
         let node_config = NodeConfig {
-            id: member_list.me().id,
+            id: *me,
             seed: random(),
             request_timeout: config.request_timeout(),
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
@@ -192,12 +192,12 @@ impl HostThreads<'_> {
         known.into_iter().for_each(|event| node.handle(clock::now(), event));
         self.state.node_status.publish_report(node.report());
         let failure = Arc::clone(self.failure);
-        let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(self.metrics), self.failure.watch());
+        let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(metrics), self.failure.watch());
         let node_status = Arc::clone(&self.state.node_status);
         let locator = Arc::clone(&self.state.locator);
         let certificates = Arc::clone(&self.state.certificates);
         let shared_topology = Arc::clone(&self.state.topology);
-        let link_meter = LinkMeter::new(Arc::clone(self.metrics), config.heartbeat_interval);
+        let link_meter = LinkMeter::new(Arc::clone(&metrics), config.heartbeat_interval);
         let outbox = Outbox::new(mailboxes);
         // DNS lookups and disk writes about peers block; one that hangs must not keep the others waiting.
         let mut runtime = runtime("node", 8);

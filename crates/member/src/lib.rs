@@ -5,7 +5,7 @@
 //! | [`host_threads`] | starts the threads of [`host`] and the peer transport |
 //! | [`background`] | background tasks: compaction, alarms, comparison of members |
 //! | [`request`] | the request path, from a decoded request to its result: limits, permissions, reads, writes |
-//! | [`state`] | handles to the state that all threads share, for wiring |
+//! | [`state`] | the state that the services of all client threads share |
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
 //! | [`watch`] | delivers changes from the state machine to watch streams |

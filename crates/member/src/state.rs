@@ -1,12 +1,17 @@
 //! The state that the threads of a member share.
 //!
-//! [`MemberState`] is only for wiring: each component takes the handles that it needs when it is constructed.
+//! Each service on a client thread holds one [`MemberState`], and the other services that it calls. Nothing in the
+//! state may hold the state or a service, because that cycle would keep the engine open after a shutdown.
 
 use std::sync::Arc;
 
+use api::etcdserverpb::ResponseHeader;
+use base::{NodeId, Revision};
 use tokio::sync::watch;
 
 use crate::access::Access;
+use crate::config::Config;
+use crate::errors::Error;
 use crate::host::maintenance::Maintenance;
 use crate::metrics::Metrics;
 use crate::shared::certificates::Certificates;
@@ -24,9 +29,12 @@ use crate::shared::topology::SharedTopology;
 use crate::store::Stores;
 use crate::watch::Publisher;
 
-/// Handles to the shared state of a member.
+/// The shared state of a member. Each part keeps its own invariants.
 #[expect(missing_docs, reason = "each field is a handle, which its type describes")]
 pub struct MemberState {
+    /// The ID of this member.
+    pub me: NodeId,
+    pub config: Arc<Config>,
     pub stores: Arc<Stores>,
     pub member_list: Arc<MemberList>,
     pub node_status: Arc<NodeStatus>,
@@ -36,15 +44,32 @@ pub struct MemberState {
     pub quota: Arc<StorageQuota>,
     pub disk: Arc<DiskSpace>,
     pub maintenance: Arc<Maintenance>,
-    pub access: Arc<Access>,
+    pub access: Access,
     pub feed: Arc<SharedFeed>,
     pub key_waits: Arc<KeyWaits>,
     pub publisher: Arc<Publisher>,
     pub clients: Arc<Clients>,
-    pub hot_prefixes: Arc<HotPrefixes>,
+    pub hot_prefixes: HotPrefixes,
     pub certificates: Arc<Certificates>,
     /// The random ID of the data directory.
     pub incarnation: u64,
     /// The member's startup progress.
     pub readiness: watch::Sender<Readiness>,
+}
+
+impl MemberState {
+    /// The header of a response at this revision.
+    pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.member_list.cluster().0,
+            member_id: self.me.0,
+            revision: revision.0,
+            raft_term: self.node_status.look(|status| status.ballot.round),
+        })
+    }
+
+    /// The header at the newest revision that this member knows of.
+    pub fn current_header(&self) -> Result<Option<ResponseHeader>, Error> {
+        Ok(self.header(self.stores.revision()?))
+    }
 }

@@ -22,7 +22,6 @@ use member::clock::random;
 use member::config::{Address, Config};
 use member::host::maintenance::Maintenance;
 use member::host_threads::HostThreads;
-use member::metrics::Metrics;
 use member::peer::call::QUESTIONS_MAX;
 use member::peer::remote::{Connections, Listener, handover};
 use member::peer::socket::DEAD_PEER_TIMEOUT;
@@ -31,6 +30,7 @@ use member::shared::certificates::Certificates;
 use member::shared::disk_space::DiskSpace;
 use member::shared::failure::Failure;
 use member::shared::feed::SharedFeed;
+use member::shared::hot_prefixes::HotPrefixes;
 use member::shared::key_waits::KeyWaits;
 use member::shared::locator::SharedLocator;
 use member::shared::mailbox::{AnswerBatch, Mailbox};
@@ -112,7 +112,7 @@ impl Server {
         let consensus = opened.groups[0].config.protocol;
 
         let failure = Arc::new(Failure::new());
-        let metrics = Arc::new(Metrics::default());
+
         let maintenance = Maintenance::new();
         let (node_sender, events) = mpsc::unbounded_channel();
         let (mailboxes, deliveries): (Vec<_>, Vec<_>) = (0..client_threads(config.client_threads))
@@ -133,25 +133,27 @@ impl Server {
         let hubs: Vec<_> = mailboxes.iter().map(|(mailbox, _)| new_hub(mailbox)).collect();
         let disk = Arc::<DiskSpace>::default();
         let state = Arc::new(MemberState {
+            me: member_list.me().id,
+            config: Arc::clone(&config),
             stores: Arc::clone(&opened.stores),
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
             topology: Arc::default(),
             locator: Arc::new(SharedLocator::new(&member_list, &opened.stores, config.spread_partitions)),
-            metrics: Arc::clone(&metrics),
+            metrics: Arc::default(),
             quota: Arc::new(StorageQuota::new(
                 Arc::clone(&maintenance.sizes),
                 quota_bytes(config.quota_backend_bytes),
                 Arc::clone(&disk),
             )),
             disk,
-            access: Arc::new(Access::new(&config.access)),
+            access: Access::new(&config.access),
             key_waits: Arc::new(KeyWaits::new(&feed)),
             publisher: Publisher::new(hubs.clone(), Some(Arc::clone(&feed))),
             feed,
             maintenance: Arc::clone(&maintenance),
             clients: Arc::default(),
-            hot_prefixes: Arc::default(),
+            hot_prefixes: HotPrefixes::default(),
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
             incarnation: opened.data.identity().incarnation,
@@ -162,18 +164,9 @@ impl Server {
         let (questions, calls) = mpsc::channel(QUESTIONS_MAX);
         let mut calls = Some(calls);
         let (node_side, dials, mut accepted) = handover::channels(mailboxes.len());
-        let host = HostThreads { failure: &failure, metrics: &metrics, maintenance: &maintenance, state: &state };
-        let host_threads = host.start(
-            &config,
-            &member_list,
-            opened,
-            node_sender.clone(),
-            events,
-            &senders,
-            peer_listeners,
-            questions,
-            node_side,
-        )?;
+        let host = HostThreads { failure: &failure, state: &state };
+        let host_threads =
+            host.start(opened, node_sender.clone(), events, &senders, peer_listeners, questions, node_side)?;
         let (clients_stop, stop) = watch::channel(false);
         let connections = connection_limit::Permits::new(config.descriptors_max);
         // A holder may need several requests to its node, such as a lease copy before a proposal.
@@ -191,9 +184,7 @@ impl Server {
             client_threads.push(client_thread::start(
                 number,
                 ClientThread {
-                    config: Arc::clone(&config),
-                    state: Arc::clone(&state),
-                    path: RequestPath::new(&config, &state, &shared, mailbox),
+                    path: RequestPath::new(&state, &shared, mailbox),
                     console: Arc::clone(&console),
                     mailbox: Arc::clone(mailbox),
                     hub,

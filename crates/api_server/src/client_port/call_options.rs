@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::{Body, Frame, SizeHint};
-use member::config::Config;
 use member::errors;
 use member::shared::node_status::NodeStatus;
 use member::state::MemberState;
@@ -51,8 +50,8 @@ pub struct LeaderWait {
 }
 
 impl LeaderWait {
-    pub(crate) fn new(config: &Config, state: &MemberState) -> Self {
-        Self { node_status: Arc::clone(&state.node_status), election_timeout: config.election_timeout }
+    pub(crate) fn new(state: &MemberState) -> Self {
+        Self { node_status: Arc::clone(&state.node_status), election_timeout: state.config.election_timeout }
     }
 }
 

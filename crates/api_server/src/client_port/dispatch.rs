@@ -18,9 +18,7 @@ use api::v3lockpb::lock_server::LockServer;
 use base::limits;
 use http::{Request, Response};
 use hyper::body::Incoming;
-use member::access::Access;
 use member::access::caller::{CertificateName, Origin};
-use member::config::Config;
 use member::errors;
 use member::metrics::calls::{Call, Calls};
 use member::request::{Authorizer, RequestPath};
@@ -75,8 +73,8 @@ type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> HandlerFutur
 
 /// Everything a client thread serves.
 pub(crate) struct Services {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
-    access: Arc<Access>,
     common: Common,
     leader_wait: LeaderWait,
     slow_log: Arc<SlowLog>,
@@ -104,17 +102,12 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    pub(crate) fn new(
-        config: &Config,
-        state: &MemberState,
-        path: &RequestPath,
-        hub: &Arc<LocalHub>,
-        console: Console,
-    ) -> Self {
+    pub(crate) fn new(path: &RequestPath, hub: &Arc<LocalHub>, console: Console) -> Self {
+        let MemberState { config, clients, metrics, .. } = &*path.state;
         // gRPC itself refuses a larger message, as in etcd.
         let receive_max = config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
-        let kv_calls = KvService::new(state, path);
-        let lease_calls = LeaseService::new(state, path);
+        let kv_calls = KvService::new(path);
+        let lease_calls = LeaseService::new(path);
         let kv = pb::kv_server::KvServer::new(kv_calls.clone())
             .max_decoding_message_size(receive_max)
             .max_encoding_message_size(i32::MAX as usize)
@@ -122,34 +115,33 @@ impl Services {
         let lease = pb::lease_server::LeaseServer::new(lease_calls.clone())
             .max_encoding_message_size(i32::MAX as usize)
             .accept_compressed(GZIP);
-        let maintenance = pb::maintenance_server::MaintenanceServer::new(MaintenanceService::new(state, path))
-            .accept_compressed(GZIP);
-        let cluster = pb::cluster_server::ClusterServer::new(ClusterService::new(state, path)).accept_compressed(GZIP);
-        let lock = LockServer::new(LockService::new(state, path)).accept_compressed(GZIP);
-        let election = ElectionServer::new(ElectionService::new(state, path))
+        let maintenance =
+            pb::maintenance_server::MaintenanceServer::new(MaintenanceService::new(path)).accept_compressed(GZIP);
+        let cluster = pb::cluster_server::ClusterServer::new(ClusterService::new(path)).accept_compressed(GZIP);
+        let lock = LockServer::new(LockService::new(path)).accept_compressed(GZIP);
+        let election = ElectionServer::new(ElectionService::new(path))
             .max_decoding_message_size(receive_max)
             .accept_compressed(GZIP);
-        let auth = pb::auth_server::AuthServer::new(AuthService::new(state, path)).accept_compressed(GZIP);
-        let import = ImportServer::new(ImportService::new(config, state, path))
+        let auth = pb::auth_server::AuthServer::new(AuthService::new(path)).accept_compressed(GZIP);
+        let import = ImportServer::new(ImportService::new(path))
             .max_decoding_message_size(ImportService::request_bytes_max(config))
             .accept_compressed(GZIP);
-        let insight = InsightServer::new(InsightService::new(state, path)).accept_compressed(GZIP);
-        let partitions = PartitionsServer::new(PartitionsService::new(state, path)).accept_compressed(GZIP);
-        let nodes = NodesServer::new(NodesService::new(state, path)).accept_compressed(GZIP);
-        let jobs = JobsServer::new(JobsService::new(state, path))
-            .max_decoding_message_size(receive_max)
-            .accept_compressed(GZIP);
-        let calls = state.metrics.calls.for_thread();
-        let standard = StandardServices::new(Arc::new(Health::new(state, path)));
+        let insight = InsightServer::new(InsightService::new(path)).accept_compressed(GZIP);
+        let partitions = PartitionsServer::new(PartitionsService::new(path)).accept_compressed(GZIP);
+        let nodes = NodesServer::new(NodesService::new(path)).accept_compressed(GZIP);
+        let jobs =
+            JobsServer::new(JobsService::new(path)).max_decoding_message_size(receive_max).accept_compressed(GZIP);
+        let calls = metrics.calls.for_thread();
+        let standard = StandardServices::new(Arc::new(Health::new(path)));
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
-            access: Arc::clone(&state.access),
-            common: Common::new(&state.clients, &state.metrics, config.client_ping, receive_max),
-            leader_wait: LeaderWait::new(config, state),
-            slow_log: Arc::new(SlowLog::new(config, state)),
-            endpoints: Endpoints::new(state, path),
+            common: Common::new(clients, metrics, config.client_ping, receive_max),
+            leader_wait: LeaderWait::new(&path.state),
+            slow_log: Arc::new(SlowLog::new(&path.state)),
+            endpoints: Endpoints::new(path),
             console,
-            watches: Arc::new(WatchService::new(config, state, path, hub)),
+            watches: Arc::new(WatchService::new(path, hub)),
             calls,
             receive_max,
             kv_calls,
@@ -181,10 +173,10 @@ impl Service for Services {
     }
 
     fn identify(&self, request: &mut Request<Incoming>, address: SocketAddr, certificate: Option<&CertificateName>) {
-        if self.access.is_on() {
+        if self.state.access.is_on() {
             let call = request.uri().path().into();
             request.extensions_mut().insert(Origin { address, call });
-            if let Some(certificate) = certificate.filter(|_| self.access.certificates_name_users) {
+            if let Some(certificate) = certificate.filter(|_| self.state.access.certificates_name_users) {
                 request.extensions_mut().insert(certificate.clone());
             }
         }

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use api::etcdserverpb as pb;
 use bytes::Bytes;
 use http::Response;
-use member::config::Config;
 use member::convert;
 use member::metrics::Metrics;
 use member::metrics::calls::{self, Call};
@@ -36,8 +35,8 @@ pub(crate) struct SlowLog {
 }
 
 impl SlowLog {
-    pub(crate) fn new(config: &Config, state: &MemberState) -> Self {
-        Self { threshold: config.slow_request, metrics: Arc::clone(&state.metrics) }
+    pub(crate) fn new(state: &MemberState) -> Self {
+        Self { threshold: state.config.slow_request, metrics: Arc::clone(&state.metrics) }
     }
 }
 

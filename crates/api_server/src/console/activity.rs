@@ -33,7 +33,7 @@ pub(super) struct TopRequest {
 
 /// Reports what clients are doing.
 pub(super) struct Activity {
-    me: NodeId,
+    state: Arc<MemberState>,
     peers: Arc<Peers>,
     advisor: Advisor,
     insight: InsightService,
@@ -42,14 +42,14 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(super) fn new(path: &RequestPath) -> Self {
         Self {
-            me: state.member_list.me().id,
+            state: Arc::clone(&path.state),
             peers: Arc::clone(&path.peers),
-            advisor: Advisor::new(state, path),
-            insight: InsightService::new(state, path),
-            transactions: Transactions::new(state, path),
-            jobs: JobsService::new(state, path),
+            advisor: Advisor::new(path),
+            insight: InsightService::new(path),
+            transactions: Transactions::new(path),
+            jobs: JobsService::new(path),
         }
     }
 
@@ -61,7 +61,7 @@ impl Activity {
 
     pub(super) async fn top(&self, TopRequest { member }: TopRequest) -> Result<Value, Error> {
         let request = pb::TopRequest { limit: TOP_ENTRIES };
-        let Some(member) = member.filter(|member| *member != self.me.0) else {
+        let Some(member) = member.filter(|member| *member != self.state.me.0) else {
             return Ok(top(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner()));
         };
         let unreachable = |reason| Error::unavailable(format!("sinew: cannot reach member {member:x}: {reason}"));

@@ -8,9 +8,7 @@ use base::Revision;
 use bytes::Bytes;
 use member::errors::Error;
 use member::request::{Context, Reader, RequestPath};
-use member::shared::node_status::NodeStatus;
 use member::state::MemberState;
-use member::store::Stores;
 use mvcc::{EventBudget, KeyValue, RangeRequest, Reject, Span, end_of_prefix};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -65,18 +63,13 @@ struct Page {
 
 /// Reads keys on behalf of a user.
 pub(super) struct Keys {
+    state: Arc<MemberState>,
     reader: Arc<Reader>,
-    stores: Arc<Stores>,
-    node_status: Arc<NodeStatus>,
 }
 
 impl Keys {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            reader: Arc::clone(&path.reader),
-            stores: Arc::clone(&state.stores),
-            node_status: Arc::clone(&state.node_status),
-        }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), reader: Arc::clone(&path.reader) }
     }
 
     pub(super) async fn list(
@@ -110,7 +103,7 @@ impl Keys {
             "pairs": page.pairs,
             "next": page.next.as_deref().map(base64),
             "count": count,
-            "revision": revision.map_or_else(|| self.stores.revision(), Ok)?.0.to_string(),
+            "revision": revision.map_or_else(|| self.state.stores.revision(), Ok)?.0.to_string(),
             "stale": serializable,
         }))
     }
@@ -120,7 +113,7 @@ impl Keys {
         let (_, found) = self.get(context, &request.key, request.revision, is_stale).await?;
         Ok(json!({
             "pair": found.map(|found| pair(&found, VALUE_BYTES_MAX)),
-            "partition": self.stores.routing().map().partition_of(&request.key).0,
+            "partition": self.state.stores.routing().map().partition_of(&request.key).0,
             "stale": is_stale,
         }))
     }
@@ -129,7 +122,7 @@ impl Keys {
     pub(super) async fn history(&self, context: &Context, request: KeyRequest) -> Result<Value, Error> {
         let KeyRequest { key, revision: mut at } = request;
         let (is_stale, mut versions) = (self.is_stale(), Vec::new());
-        let floor = self.stores.held_state()?.compacted;
+        let floor = self.state.stores.held_state()?.compacted;
         let is_compacted = loop {
             let (revision, version) = match self.last_change(context, &key, at, floor, is_stale).await {
                 Err(Error::Rejected(Reject::Compacted)) => break true,
@@ -218,7 +211,7 @@ impl Keys {
 
     /// Whether this member can serve only its local state.
     fn is_stale(&self) -> bool {
-        self.node_status.is_learner() || self.node_status.look(|status| status.leader.is_none())
+        self.state.node_status.is_learner() || !self.state.node_status.has_leader()
     }
 }
 

@@ -33,10 +33,8 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use member::access::caller::{Origin, Repeated};
-use member::config::Config;
 use member::errors::Error;
 use member::request::{Authorizer, NodeClient, OnLearner, RequestPath};
-use member::state::MemberState;
 use mvcc::Reject;
 use serde_json::Value;
 use tonic::body::Body;
@@ -136,18 +134,18 @@ pub struct Console {
 }
 
 impl Console {
-    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath, shared: &Shared) -> Self {
+    pub(crate) fn new(path: &RequestPath, shared: &Shared) -> Self {
         Self {
             authorizer: Arc::clone(&path.authorizer),
             node: Arc::clone(&path.node),
-            polls: state.access.audit.is_some().then(|| Arc::clone(&shared.polls)),
-            sessions: Sessions::new(state, path),
-            surveyor: Surveyor::new(state, path, &shared.survey),
-            keys: Keys::new(state, path),
+            polls: path.state.access.audit.is_some().then(|| Arc::clone(&shared.polls)),
+            sessions: Sessions::new(path),
+            surveyor: Surveyor::new(path, &shared.survey),
+            keys: Keys::new(path),
             leases: LeasePages::new(path),
-            activity: Activity::new(state, path),
+            activity: Activity::new(path),
             // Enough for the longest key in base64.
-            request_bytes_max: 2 * config.max_request_bytes,
+            request_bytes_max: 2 * path.state.config.max_request_bytes,
         }
     }
 

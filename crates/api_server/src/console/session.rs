@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use member::access::Access;
 use member::errors::Error;
 use member::request::{Authorizer, Context, RequestPath};
-use member::shared::member_list::MemberList;
 use member::state::MemberState;
 use mvcc::{Auth, Need, Span};
 use serde_json::{Value, json};
@@ -57,18 +55,13 @@ impl Interval {
 
 /// Identifies users.
 pub(super) struct Sessions {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
-    access: Arc<Access>,
-    member_list: Arc<MemberList>,
 }
 
 impl Sessions {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            authorizer: Arc::clone(&path.authorizer),
-            access: Arc::clone(&state.access),
-            member_list: Arc::clone(&state.member_list),
-        }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), authorizer: Arc::clone(&path.authorizer) }
     }
 
     /// Fails unless the sender is authenticated, or authentication is disabled. It needs no leader.
@@ -79,7 +72,7 @@ impl Sessions {
             tokio::time::timeout(CATCH_UP_TIMEOUT, allowed).await.map_err(|_| refused)??;
         }
         let name = check()?.1.map(|identity| identity.user);
-        let (_, auth) = self.access.state.get();
+        let (_, auth) = self.state.access.state.get();
         let user = name.as_ref().and_then(|name| auth.user(name));
         let is_root = name.is_none() || user.is_some_and(Auth::is_root);
         let roles = user.into_iter().flat_map(|user| &user.roles).filter_map(|role| auth.role(role));
@@ -90,14 +83,14 @@ impl Sessions {
 
     pub(super) fn describe(&self, session: &Session) -> Value {
         let interval = |keys: &Interval| json!({ "key": base64(&keys.key), "end": keys.end.as_deref().map(base64) });
-        let me = self.member_list.me();
+        let me = self.state.member_list.me();
         json!({
             "auth_enabled": session.user.is_some(),
             "user": session.user,
             "root": session.is_root,
             "readable": session.readable.iter().map(interval).collect::<Value>(),
             "member": { "id": id(me.id.0), "name": me.name },
-            "cluster_id": id(self.member_list.cluster().0),
+            "cluster_id": id(self.state.member_list.cluster().0),
             "version": env!("CARGO_PKG_VERSION"),
         })
     }

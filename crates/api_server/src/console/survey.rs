@@ -15,14 +15,10 @@ use connect::assessment::{Assessment, Observed};
 use futures_util::future::join_all;
 use member::clock;
 use member::errors::{self, Error};
-use member::metrics::Metrics;
 use member::metrics::calls::kv::KvCalls;
 use member::request::{NodeClient, OnLearner, OtherMember, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
-use member::shared::member_list::MemberList;
-use member::shared::node_status::{NodeStatus, learns};
-use member::shared::quota::StorageQuota;
+use member::shared::node_status::learns;
 use member::state::MemberState;
-use member::store::Stores;
 use placement::Report;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -108,33 +104,25 @@ struct Responses {
 
 /// Surveys the cluster.
 pub(super) struct Surveyor {
+    state: Arc<MemberState>,
     cache: Arc<Cache>,
     node: Arc<NodeClient>,
     peers: Arc<Peers>,
     editor: Arc<TopologyEditor>,
     maintenance: MaintenanceService,
     list: NodeList,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    metrics: Arc<Metrics>,
-    quota: Arc<StorageQuota>,
-    stores: Arc<Stores>,
 }
 
 impl Surveyor {
-    pub(super) fn new(state: &MemberState, path: &RequestPath, cache: &Arc<Cache>) -> Self {
+    pub(super) fn new(path: &RequestPath, cache: &Arc<Cache>) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             cache: Arc::clone(cache),
             node: Arc::clone(&path.node),
             peers: Arc::clone(&path.peers),
             editor: Arc::clone(&path.topology_editor),
-            maintenance: MaintenanceService::new(state, path),
-            list: NodeList::new(state),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            metrics: Arc::clone(&state.metrics),
-            quota: Arc::clone(&state.quota),
-            stores: Arc::clone(&state.stores),
+            maintenance: MaintenanceService::new(path),
+            list: NodeList::new(&path.state),
         }
     }
 
@@ -153,7 +141,7 @@ impl Surveyor {
     async fn survey(&self, retained: &mut Retained) -> Survey {
         // If the request is cancelled, the connections are closed, so none is reused with a response outstanding.
         let mut open = std::mem::take(&mut retained.connections);
-        let ids: Vec<NodeId> = self.member_list.members().iter().map(|member| member.id).collect();
+        let ids: Vec<NodeId> = self.state.member_list.members().iter().map(|member| member.id).collect();
         let queries: Vec<_> =
             ids.iter().map(|id| timeout(RESPONSE_TIMEOUT, self.query(*id, open.remove(id)))).collect();
         let queries = ids.iter().zip(queries).map(|(id, query)| async move {
@@ -175,8 +163,8 @@ impl Surveyor {
                 Err(_) => (Err(format!("no response within {RESPONSE_TIMEOUT:?}")), None),
             };
             let load = calls.as_ref().and_then(|calls| retained.survey.as_ref()?.load_until(id, calls));
-            let is_learner = self.node_status.look(|status| learns(status, id));
-            let client_urls = self.member_list.client_urls(id);
+            let is_learner = self.state.node_status.look(|status| learns(status, id));
+            let client_urls = self.state.member_list.client_urls(id);
             members.insert(id.0, Member { is_learner, client_urls, status, calls, load });
         }
         let cluster = self.editor.cluster(reports);
@@ -187,14 +175,14 @@ impl Surveyor {
             members,
             reports: cluster.reports,
             is_stale: quorum.is_err(),
-            read_failure: quorum.err().or_else(|| self.quota.is_corrupt().then(|| errors::corrupt().to_string())),
+            read_failure: quorum.err().or_else(|| self.state.quota.is_corrupt().then(|| errors::corrupt().to_string())),
             placement,
-            is_standby: self.stores.is_importing(),
+            is_standby: self.state.stores.is_importing(),
         }
     }
 
     async fn confirm_quorum(&self) -> Result<(), String> {
-        if self.node_status.look(|status| status.leader.is_none()) {
+        if !self.state.node_status.has_leader() {
             return Err("this member has no leader".to_owned());
         }
         match timeout(RESPONSE_TIMEOUT, self.node.read_point(OnLearner::Serve)).await {
@@ -204,12 +192,12 @@ impl Surveyor {
     }
 
     async fn query(&self, id: NodeId, open: Option<OtherMember>) -> Result<Responses, String> {
-        if id == self.member_list.me().id {
+        if id == self.state.me {
             let status = self.maintenance.status(Request::new(StatusRequest {})).await;
             return Ok(Responses {
                 status: status.map_err(|status| status.message().to_owned())?.into_inner(),
-                report: Report::clone(&self.node_status.report()),
-                calls: Some((Instant::now(), self.metrics.calls.kv())),
+                report: Report::clone(&self.state.node_status.report()),
+                calls: Some((Instant::now(), self.state.metrics.calls.kv())),
                 connection: None,
             });
         }
@@ -225,7 +213,8 @@ impl Surveyor {
     async fn query_over(&self, id: NodeId, mut connection: OtherMember) -> Result<Responses, String> {
         let status = connection.call::<_, StatusResponse>("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
         let status = status.map_err(|error| error.to_string())?;
-        let report = fetch_report(&mut connection, id, self.member_list.level() < ClusterVersion::TOPOLOGY).await?;
+        let report =
+            fetch_report(&mut connection, id, self.state.member_list.level() < ClusterVersion::TOPOLOGY).await?;
         let calls = match connection.call::<_, KvCalls>(CALLS, ()).await {
             Ok(calls) => Some((Instant::now(), calls)),
             Err(Error::Foreign(status)) if status.code() == Code::Unimplemented => None,

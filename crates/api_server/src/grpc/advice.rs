@@ -10,9 +10,7 @@ use api::sinew::v1 as pb;
 use member::errors::Error;
 use member::request::{Inspector, Peers, Reports, RequestPath, TopologyEditor};
 use member::shared::hot_prefixes::HotPrefixes;
-use member::shared::member_list::MemberList;
 use member::state::MemberState;
-use member::store::Stores;
 use placement::admin::{Advice, Workload};
 use tracing::debug;
 
@@ -25,29 +23,26 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds out whether more partitions would help.
 pub(crate) struct Advisor {
+    state: Arc<MemberState>,
     editor: Arc<TopologyEditor>,
     inspector: Arc<Inspector>,
     peers: Arc<Peers>,
-    hot_prefixes: Arc<HotPrefixes>,
-    member_list: Arc<MemberList>,
-    stores: Arc<Stores>,
 }
 
 impl Advisor {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             editor: Arc::clone(&path.topology_editor),
             inspector: Arc::clone(&path.inspector),
             peers: Arc::clone(&path.peers),
-            hot_prefixes: Arc::clone(&state.hot_prefixes),
-            member_list: Arc::clone(&state.member_list),
-            stores: Arc::clone(&state.stores),
         }
     }
 
     pub(crate) async fn advise(&self) -> Option<Advice> {
-        let routing = self.stores.routing();
-        let can_grow = self.member_list.level() >= base::ClusterVersion::SPLITS && !self.stores.is_importing();
+        let routing = self.state.stores.routing();
+        let can_grow =
+            self.state.member_list.level() >= base::ClusterVersion::SPLITS && !self.state.stores.is_importing();
         if !can_grow || !self.editor.cluster(Reports::new()).may_need_advice(routing.map()) {
             return None;
         }
@@ -77,10 +72,11 @@ impl Advisor {
 
     /// The load of every member that responds.
     async fn loads(&self) -> Vec<pb::LoadResponse> {
-        let me = self.member_list.me().id;
-        let others = self.member_list.members().into_iter().map(|member| member.id).filter(|id| *id != me).collect();
+        let me = self.state.me;
+        let others =
+            self.state.member_list.members().into_iter().map(|member| member.id).filter(|id| *id != me).collect();
         let mut loads = self.peers.call_each(others, LOAD, &pb::LoadRequest {}).await;
-        loads.push(own_load(&self.hot_prefixes));
+        loads.push(own_load(&self.state.hot_prefixes));
         loads
     }
 }

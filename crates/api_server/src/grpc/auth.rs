@@ -15,25 +15,23 @@ use member::state::MemberState;
 use mvcc::{AuthChange, Need, Permission, Reject, Secret};
 use tonic::{Request, Response, Status};
 
-use super::Headers;
-
 type CallResult<M> = Result<Response<M>, Status>;
 type Header = Option<pb::ResponseHeader>;
 
 /// Serves `etcdserverpb.Auth`.
 #[derive(Clone)]
 pub(crate) struct AuthService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     authenticator: Arc<Authenticator>,
-    headers: Headers,
 }
 
 impl AuthService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             authenticator: Arc::clone(&path.authenticator),
-            headers: Headers::new(state),
         }
     }
 
@@ -41,7 +39,7 @@ impl AuthService {
     async fn change<M>(&self, request: Request<M>, change: impl FnOnce(M) -> AuthChange) -> Result<Header, Status> {
         let context = self.authorizer.context(&request);
         let revision = self.authenticator.change(&context, change(request.into_inner())).await?;
-        Ok(self.headers.at(revision))
+        Ok(self.state.header(revision))
     }
 }
 
@@ -67,12 +65,12 @@ impl pb::auth_server::Auth for AuthService {
         let context = self.authorizer.context(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.authenticator.authenticate(&context, name, password).await?;
-        Ok(Response::new(pb::AuthenticateResponse { header: self.headers.current()?, token }))
+        Ok(Response::new(pb::AuthenticateResponse { header: self.state.current_header()?, token }))
     }
 
     async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> CallResult<pb::AuthStatusResponse> {
         let (enabled, auth_revision) = self.authenticator.status().await?;
-        Ok(Response::new(pb::AuthStatusResponse { header: self.headers.current()?, enabled, auth_revision }))
+        Ok(Response::new(pb::AuthStatusResponse { header: self.state.current_header()?, enabled, auth_revision }))
     }
 
     async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> CallResult<pb::AuthEnableResponse> {
@@ -97,7 +95,7 @@ impl pb::auth_server::Auth for AuthService {
             false => Some(self.authenticator.hash_password(password).await?),
         };
         let revision = self.authenticator.change(&context, AuthChange::UserAdd(name, password)).await?;
-        Ok(Response::new(pb::AuthUserAddResponse { header: self.headers.at(revision) }))
+        Ok(Response::new(pb::AuthUserAddResponse { header: self.state.header(revision) }))
     }
 
     async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> CallResult<pb::AuthUserGetResponse> {
@@ -109,13 +107,13 @@ impl pb::auth_server::Auth for AuthService {
         }
         let user = auth.user(&name).ok_or(Error::Rejected(Reject::UserNotFound))?;
         let roles = user.roles.iter().cloned().collect();
-        Ok(Response::new(pb::AuthUserGetResponse { header: self.headers.current()?, roles }))
+        Ok(Response::new(pb::AuthUserGetResponse { header: self.state.current_header()?, roles }))
     }
 
     async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> CallResult<pb::AuthUserListResponse> {
         let (auth, _) = self.authenticator.latest(&self.authorizer.context(&request)).await?;
         let users = auth.users().map(str::to_owned).collect();
-        Ok(Response::new(pb::AuthUserListResponse { header: self.headers.current()?, users }))
+        Ok(Response::new(pb::AuthUserListResponse { header: self.state.current_header()?, users }))
     }
 
     async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> CallResult<pb::AuthUserDeleteResponse> {
@@ -136,7 +134,7 @@ impl pb::auth_server::Auth for AuthService {
             false => self.authenticator.hash_password(password).await?,
         };
         let revision = self.authenticator.change(&context, AuthChange::UserPassword(name, hash)).await?;
-        Ok(Response::new(pb::AuthUserChangePasswordResponse { header: self.headers.at(revision) }))
+        Ok(Response::new(pb::AuthUserChangePasswordResponse { header: self.state.header(revision) }))
     }
 
     async fn user_grant_role(
@@ -170,13 +168,13 @@ impl pb::auth_server::Auth for AuthService {
         }
         let role = auth.role(&name).ok_or(Error::Rejected(Reject::RoleNotFound))?;
         let perm = if name == mvcc::ROOT { vec![everything()] } else { role.iter().map(convert::permission).collect() };
-        Ok(Response::new(pb::AuthRoleGetResponse { header: self.headers.current()?, perm }))
+        Ok(Response::new(pb::AuthRoleGetResponse { header: self.state.current_header()?, perm }))
     }
 
     async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> CallResult<pb::AuthRoleListResponse> {
         let (auth, _) = self.authenticator.latest(&self.authorizer.context(&request)).await?;
         let roles = auth.roles().map(str::to_owned).collect();
-        Ok(Response::new(pb::AuthRoleListResponse { header: self.headers.current()?, roles }))
+        Ok(Response::new(pb::AuthRoleListResponse { header: self.state.current_header()?, roles }))
     }
 
     async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> CallResult<pb::AuthRoleDeleteResponse> {
@@ -195,7 +193,7 @@ impl pb::auth_server::Auth for AuthService {
             return Err(Error::Rejected(Reject::InvalidAuthManagement).into());
         }
         let revision = self.authenticator.change(&context, AuthChange::RoleGrant(name, permission(perm))).await?;
-        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header: self.headers.at(revision) }))
+        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header: self.state.header(revision) }))
     }
 
     async fn role_revoke_permission(

@@ -12,16 +12,13 @@ use member::request::{
     Authenticator, Authorizer, FORWARDED, Members, NodeClient, OnLearner, OtherMember, Peers, RequestPath,
     run_to_completion,
 };
-use member::shared::member_list::{Member, MemberList};
-use member::shared::node_status::{NodeStatus, is_becoming_voter};
-use member::shared::topology::SharedTopology;
+use member::shared::member_list::Member;
+use member::shared::node_status::is_becoming_voter;
 use member::state::MemberState;
 use mvcc::Need;
 use placement::{Intent, NodeRecord};
 use prost::Message;
 use tonic::{Request, Response, Status};
-
-use super::Headers;
 
 const ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
@@ -33,35 +30,29 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Serves `etcdserverpb.Cluster`.
 #[derive(Clone)]
 pub(crate) struct ClusterService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     authenticator: Arc<Authenticator>,
     members: Arc<Members>,
     node: Arc<NodeClient>,
     peers: Arc<Peers>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    topology: Arc<SharedTopology>,
-    headers: Headers,
 }
 
 impl ClusterService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             authenticator: Arc::clone(&path.authenticator),
             members: Arc::clone(&path.members),
             node: Arc::clone(&path.node),
             peers: Arc::clone(&path.peers),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            topology: Arc::clone(&state.topology),
-            headers: Headers::new(state),
         }
     }
 
     /// Connects to the leader; `None` if this member can make the change itself. On failure, nothing has been sent.
     async fn leader<M>(&self, request: &Request<M>) -> Result<Option<OtherMember>, Error> {
-        if self.topology.get().is_managed {
+        if self.state.topology.get().is_managed {
             return Ok(None);
         }
         let is_from_member = request.extensions().get::<FromMember>().is_some();
@@ -100,12 +91,12 @@ impl ClusterService {
 
     /// Connects to another member of a managed cluster: this one would stop before it could confirm its own removal.
     async fn reach_other_member(&self) -> Result<OtherMember, Error> {
-        let (topology, me) = (self.topology.get(), self.member_list.me().id);
+        let (topology, me) = (self.state.topology.get(), self.state.me);
         let serves =
             |(id, node): &(&NodeId, &NodeRecord)| **id != me && node.intent == Intent::Serve && node.has_started;
         let mut others: Vec<NodeId> = topology.nodes.iter().filter(serves).map(|(id, _)| *id).collect();
         // The leader is known to run.
-        let leader = self.node_status.look(|status| status.leader);
+        let leader = self.state.node_status.look(|status| status.leader);
         others.sort_by_key(|id| Some(*id) != leader);
         for id in others {
             if let Ok(other) = self.peers.connect(id).await {
@@ -116,8 +107,8 @@ impl ClusterService {
     }
 
     async fn reach_leader(&self) -> Result<Option<OtherMember>, Error> {
-        let leader = self.node_status.look(|status| status.leader).ok_or_else(errors::no_leader)?;
-        if leader == self.member_list.me().id {
+        let leader = self.state.node_status.look(|status| status.leader).ok_or_else(errors::no_leader)?;
+        if leader == self.state.me {
             return Ok(None);
         }
         self.peers.connect(leader).await.map(Some).map_err(|reason| {
@@ -156,8 +147,8 @@ impl ClusterService {
     }
 
     fn list(&self) -> Vec<pb::Member> {
-        let status = self.node_status.get();
-        let topology = self.topology.get();
+        let status = self.state.node_status.get();
+        let topology = self.state.topology.get();
         // A node that has not received the group's membership yet reports the members from its configuration.
         let all = status.membership.nodes.is_empty();
         let shown = |member: Member| {
@@ -167,7 +158,7 @@ impl ClusterService {
                 let belongs = all || status.membership.nodes.values().any(|node| *node == member.id);
                 belongs.then(|| is_becoming_voter(&status, member.id))?
             };
-            let client_urls = self.member_list.client_urls(member.id);
+            let client_urls = self.state.member_list.client_urls(member.id);
             Some(pb::Member {
                 id: member.id.0,
                 name: member.name,
@@ -176,12 +167,12 @@ impl ClusterService {
                 is_learner,
             })
         };
-        self.member_list.members().into_iter().filter_map(shown).collect()
+        self.state.member_list.members().into_iter().filter_map(shown).collect()
     }
 
     /// etcd leaves the revision of cluster responses at zero.
     fn header(&self) -> Option<pb::ResponseHeader> {
-        self.headers.at(Revision(0))
+        self.state.header(Revision(0))
     }
 }
 
@@ -225,8 +216,8 @@ impl pb::cluster_server::Cluster for ClusterService {
             return self.forward(leader, REMOVE, request).await;
         }
         let id = NodeId(request.get_ref().id);
-        if id == self.member_list.me().id {
-            let other = match self.topology.get().is_managed {
+        if id == self.state.me {
+            let other = match self.state.topology.get().is_managed {
                 true => self.reach_other_member().await?,
                 false => self.transfer_leadership().await?,
             };

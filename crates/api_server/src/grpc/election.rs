@@ -10,7 +10,7 @@ use bytes::Bytes;
 use member::convert;
 use member::errors::Error;
 use member::request::{Authorizer, Context, Kv, Reader, RequestPath};
-use member::shared::key_waits::{KeyWaits, On, read_when_available};
+use member::shared::key_waits::{On, read_when_available};
 use member::state::MemberState;
 use mvcc::{EventBudget, EventKind, KeyValue, Reject};
 use tokio::sync::mpsc;
@@ -19,7 +19,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::Headers;
 use super::lock::TOKEN;
 use super::lock_queue::{self, QueueBackend};
 use crate::grpc::recipe;
@@ -27,23 +26,21 @@ use crate::grpc::recipe;
 /// Serves `v3electionpb.Election`.
 #[derive(Clone)]
 pub(crate) struct ElectionService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     reader: Arc<Reader>,
     kv: Arc<Kv>,
     queues: Arc<QueueBackend>,
-    key_waits: Arc<KeyWaits>,
-    headers: Headers,
 }
 
 impl ElectionService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             reader: Arc::clone(&path.reader),
             kv: Arc::clone(&path.kv),
-            queues: Arc::new(QueueBackend::new(state, path)),
-            key_waits: Arc::clone(&state.key_waits),
-            headers: Headers::new(state),
+            queues: Arc::new(QueueBackend::new(path)),
         }
     }
 }
@@ -77,7 +74,7 @@ impl pb::election_server::Election for ElectionService {
             lock_queue::acquire(&queue, name.clone(), lease, value).await.map_err(Error::into_lock_status)?;
         let (entry, revision) = acquired.ok_or_else(not_leader)?;
         let leader = pb::LeaderKey { name, key: entry.key, rev: entry.created.0, lease: lease.0 };
-        let header = self.headers.at(revision);
+        let header = self.state.header(revision);
         let mut response = Response::new(pb::CampaignResponse { header, leader: Some(leader) });
         response.metadata_mut().insert(TOKEN, MetadataValue::from(entry.created.0));
         Ok(response)
@@ -89,7 +86,7 @@ impl pb::election_server::Election for ElectionService {
         let pb::LeaderKey { key, rev, lease, .. } = leader.ok_or_else(leader_missing)?;
         let done = lock_queue::proclaim(&queue, &key, Revision(rev), LeaseId(lease), value).await;
         match done.map_err(Error::into_lock_status)? {
-            (revision, true) => Ok(Response::new(pb::ProclaimResponse { header: self.headers.at(revision) })),
+            (revision, true) => Ok(Response::new(pb::ProclaimResponse { header: self.state.header(revision) })),
             (_, false) => Err(not_leader()),
         }
     }
@@ -99,7 +96,7 @@ impl pb::election_server::Election for ElectionService {
         let prefix = recipe::prefix_of(&request.into_inner().name);
         let response = self.reader.range(&context, recipe::first(&prefix)).await?.response;
         let kv = response.result.kvs.into_iter().next().ok_or_else(no_leader)?;
-        let header = self.headers.at(response.revision);
+        let header = self.state.header(response.revision);
         Ok(Response::new(pb::LeaderResponse { header, kv: Some(convert::key_value(kv)) }))
     }
 
@@ -109,8 +106,8 @@ impl pb::election_server::Election for ElectionService {
         let context = self.authorizer.context(&request);
         let prefix = recipe::prefix_of(&request.into_inner().name);
         let (sender, responses) = mpsc::channel(OBSERVED_AHEAD);
-        let (reader, key_waits) = (Arc::clone(&self.reader), Arc::clone(&self.key_waits));
-        let observer = Observer { reader, key_waits, headers: self.headers.clone(), context, prefix, sender };
+        let (state, reader) = (Arc::clone(&self.state), Arc::clone(&self.reader));
+        let observer = Observer { state, reader, context, prefix, sender };
         tokio::spawn(async move {
             let sender = observer.sender.clone();
             tokio::select! {
@@ -127,15 +124,14 @@ impl pb::election_server::Election for ElectionService {
         let leader = request.into_inner().leader.ok_or_else(leader_missing)?;
         let left = self.kv.txn(&context, recipe::leave(&leader.key, Revision(leader.rev))).await;
         let (revision, _) = left.map_err(Error::into_lock_status)?;
-        Ok(Response::new(pb::ResignResponse { header: self.headers.at(revision) }))
+        Ok(Response::new(pb::ResignResponse { header: self.state.header(revision) }))
     }
 }
 
 /// Reports the leader of one election: its value, each new value, then the next leader.
 struct Observer {
+    state: Arc<MemberState>,
     reader: Arc<Reader>,
-    key_waits: Arc<KeyWaits>,
-    headers: Headers,
     context: Context,
     prefix: Bytes,
     sender: mpsc::Sender<Result<pb::LeaderResponse, Status>>,
@@ -159,7 +155,7 @@ impl Observer {
 
     /// Waits until there is a leader. Returns its key, and the revision at which it was read.
     async fn find_leader(&self) -> Result<(KeyValue, Revision), Status> {
-        let wait = self.key_waits.register(On::Prefix(self.prefix.clone()))?;
+        let wait = self.state.key_waits.register(On::Prefix(self.prefix.clone()))?;
         loop {
             let response = self.reader.range(&self.context, recipe::first(&self.prefix)).await?.response;
             if let Some(kv) = response.result.kvs.into_iter().next() {
@@ -172,7 +168,7 @@ impl Observer {
     /// Reports every value put after revision `read_at`, until the key is deleted. Returns the revision of the last one
     /// reported. Starting after `reported` instead would fail again and again once that revision is compacted.
     async fn follow(&self, key: &Bytes, mut reported: Revision, read_at: Revision) -> Result<Revision, Status> {
-        let wait = self.key_waits.register(On::Key(key.clone()))?;
+        let wait = self.state.key_waits.register(On::Key(key.clone()))?;
         let mut from = Revision(read_at.0 + 1);
         loop {
             let page = match read_when_available(|| self.reader.key_history(&self.context, key, from, PAGE)).await {
@@ -196,7 +192,7 @@ impl Observer {
     }
 
     async fn report(&self, kv: KeyValue) -> Result<(), Status> {
-        let header = self.headers.at(kv.mod_revision);
+        let header = self.state.header(kv.mod_revision);
         let response = pb::LeaderResponse { header, kv: Some(convert::key_value(kv)) };
         self.sender.send(Ok(response)).await.map_err(|_| Status::cancelled("the observer has disconnected"))
     }

@@ -21,7 +21,6 @@ use mvcc::{
 };
 use tonic::{Request, Response, Status};
 
-use super::Headers;
 use super::auth::permission;
 
 type StepResult = Result<Response<pb::ImportResponse>, Status>;
@@ -29,19 +28,17 @@ type StepResult = Result<Response<pb::ImportResponse>, Status>;
 /// Serves `sinew.v1.Import`.
 #[derive(Clone)]
 pub(crate) struct ImportService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     importer: Arc<Importer>,
-    headers: Headers,
-    request_bytes_max: usize,
 }
 
 impl ImportService {
-    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             importer: Arc::clone(&path.importer),
-            headers: Headers::new(state),
-            request_bytes_max: Self::request_bytes_max(config),
         }
     }
 
@@ -54,7 +51,11 @@ impl ImportService {
     async fn execute<M>(&self, request: Request<M>, step: fn(M) -> Result<Import, Error>) -> StepResult {
         let context = self.authorizer.context(&request);
         let ImportCursor { revision, events } = self.importer.execute(context, step(request.into_inner())?).await?;
-        Ok(Response::new(pb::ImportResponse { header: self.headers.at(revision), cursor: revision.0, offset: events }))
+        Ok(Response::new(pb::ImportResponse {
+            header: self.state.header(revision),
+            cursor: revision.0,
+            offset: events,
+        }))
     }
 
     async fn describe(&self, serializable: bool) -> Result<pb::ImportStatusResponse, Error> {
@@ -63,12 +64,12 @@ impl ImportService {
         let finished = ImportCursor::after(mvcc::imported_revision(&*view)?.unwrap_or_default());
         let cursor = import.map_or(finished, |import| import.cursor);
         Ok(pb::ImportStatusResponse {
-            header: self.headers.current()?,
+            header: self.state.current_header()?,
             importing: import.is_some(),
             cursor: cursor.revision.0,
             offset: cursor.events,
             auth_revision: import.map_or(0, |import| import.auth_revision),
-            request_bytes_max: self.request_bytes_max as u64,
+            request_bytes_max: Self::request_bytes_max(&self.state.config) as u64,
         })
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use base::NodeId;
 use member::request::{Insight, Inspector, RequestPath};
 use member::state::MemberState;
 use tonic::{Request, Response, Status};
@@ -15,13 +14,13 @@ const ENTRIES_MAX: usize = 100;
 
 /// Serves `sinew.v1.Insight`.
 pub(crate) struct InsightService {
+    state: Arc<MemberState>,
     inspector: Arc<Inspector>,
-    me: NodeId,
 }
 
 impl InsightService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self { inspector: Arc::clone(&path.inspector), me: state.member_list.me().id }
+    pub(crate) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), inspector: Arc::clone(&path.inspector) }
     }
 }
 
@@ -33,7 +32,7 @@ impl pb::insight_server::Insight for InsightService {
             limit => ENTRIES_MAX.min(limit as usize),
         };
         let found = self.inspector.report(limit).await?;
-        Ok(Response::new(top_response(self.me.0, found, limit)))
+        Ok(Response::new(top_response(self.state.me.0, found, limit)))
     }
 }
 

@@ -7,8 +7,6 @@ use api::etcdserverpb as pb;
 use base::Revision;
 use member::convert;
 use member::errors::{self, Error};
-use member::host::maintenance::Maintenance;
-use member::metrics::Metrics;
 use member::request::{Authorizer, BlockingReads, Fences, Kv, Reader, RequestPath, Writer};
 use member::state::MemberState;
 use mvcc::{Command, Op, OpResult, OutcomeResult};
@@ -17,7 +15,6 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::Headers;
 use crate::grpc::range_stream;
 
 /// Chunks of a range stream read ahead of the client.
@@ -26,27 +23,23 @@ const STREAM_AHEAD: usize = 2;
 /// Serves `etcdserverpb.KV`.
 #[derive(Clone)]
 pub(crate) struct KvService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     reader: Arc<Reader>,
     writer: Arc<Writer>,
     kv: Arc<Kv>,
     blocking: Arc<BlockingReads>,
-    maintenance: Arc<Maintenance>,
-    metrics: Arc<Metrics>,
-    headers: Headers,
 }
 
 impl KvService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             reader: Arc::clone(&path.reader),
             writer: Arc::clone(&path.writer),
             kv: Arc::clone(&path.kv),
             blocking: Arc::clone(&path.blocking),
-            maintenance: Arc::clone(&state.maintenance),
-            metrics: Arc::clone(&state.metrics),
-            headers: Headers::new(state),
         }
     }
 
@@ -64,10 +57,10 @@ impl KvService {
 #[tonic::async_trait]
 impl pb::kv_server::Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        self.metrics.ranges.add(1);
+        self.state.metrics.ranges.add(1);
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
         let ranged = self.reader.range(&context, convert::range_request(request.into_inner())).await?;
-        let header = self.headers.at(ranged.response.revision);
+        let header = self.state.header(ranged.response.revision);
         let mut response = Response::new(convert::range_response(header, ranged.response.result));
         if let Some(permit) = ranged.permit {
             response.extensions_mut().insert(permit);
@@ -81,16 +74,16 @@ impl pb::kv_server::Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.metrics.ranges.add(1);
+        self.state.metrics.ranges.add(1);
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
         let cursor = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await?;
         let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
-        tokio::spawn(range_stream::send(Arc::clone(&self.reader), self.headers.clone(), cursor, sender));
+        tokio::spawn(range_stream::send(Arc::clone(&self.reader), Arc::clone(&self.state), cursor, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        self.metrics.puts.add(1);
+        self.state.metrics.puts.add(1);
         let context = self.authorizer.context(&request).for_write(request.metadata())?;
         let fences = Fences::read(request.metadata())?;
         let put = convert::put_request(request.into_inner());
@@ -106,14 +99,14 @@ impl pb::kv_server::Kv for KvService {
                 _ => return Err(errors::mismatched_response().into()),
             }
         };
-        Ok(Response::new(convert::put_response(self.headers.at(revision), result)))
+        Ok(Response::new(convert::put_response(self.state.header(revision), result)))
     }
 
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        self.metrics.deletes.add(1);
+        self.state.metrics.deletes.add(1);
         let context = self.authorizer.context(&request).for_write(request.metadata())?;
         let fences = Fences::read(request.metadata())?;
         let delete = convert::delete_request(request.into_inner());
@@ -129,12 +122,12 @@ impl pb::kv_server::Kv for KvService {
                 _ => return Err(errors::mismatched_response().into()),
             }
         };
-        let response = convert::delete_response(self.headers.at(revision), result);
+        let response = convert::delete_response(self.state.header(revision), result);
         self.permitted(response).await.map_err(|_| Error::ResponseDropped(revision).into())
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        self.metrics.txns.add(1);
+        self.state.metrics.txns.add(1);
         let context = self.authorizer.context(&request);
         let (metadata, _, request) = request.into_parts();
         let fences = Fences::read(&metadata)?;
@@ -148,7 +141,7 @@ impl pb::kv_server::Kv for KvService {
         } else {
             self.kv.fenced_txn(&context, txn, &fences).await?
         };
-        let response = convert::txn_response(self.headers.at(revision), result);
+        let response = convert::txn_response(self.state.header(revision), result);
         // If the response does not fit, the write was applied nevertheless, and the error must report that.
         self.permitted(response)
             .await
@@ -163,11 +156,11 @@ impl pb::kv_server::Kv for KvService {
         let request = request.into_inner();
         let (revision, _) = self.writer.write(&context, &convert::compact_request(&request)).await?;
         if request.physical {
-            let maintenance = &self.maintenance;
+            let maintenance = &self.state.maintenance;
             maintenance.swept(Revision(request.revision)).await;
             // The sweep only writes tombstones. The rows occupy disk space until the engine has compacted them.
             maintenance.made_room(maintenance.make_room()).await;
         }
-        Ok(Response::new(pb::CompactionResponse { header: self.headers.at(revision) }))
+        Ok(Response::new(pb::CompactionResponse { header: self.state.header(revision) }))
     }
 }

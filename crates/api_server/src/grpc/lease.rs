@@ -6,7 +6,6 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use base::LeaseId;
 use member::errors::{self, Error};
-use member::metrics::Metrics;
 use member::request::{Authorizer, Context, Leases, RequestPath};
 use member::state::MemberState;
 use mvcc::Need;
@@ -16,36 +15,32 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Headers;
-
 /// The maximum number of renewals in flight on one stream. Responses are sent in order.
 const RENEWALS_AHEAD: usize = 256;
 
 /// Serves `etcdserverpb.Lease`.
 #[derive(Clone)]
 pub(crate) struct LeaseService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     leases: Arc<Leases>,
-    metrics: Arc<Metrics>,
-    headers: Headers,
 }
 
 impl LeaseService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             leases: Arc::clone(&path.leases),
-            metrics: Arc::clone(&state.metrics),
-            headers: Headers::new(state),
         }
     }
 
     /// Renews one lease.
     async fn keep_alive(&self, context: &Context, id: i64) -> Result<pb::LeaseKeepAliveResponse, Error> {
         // Read before the renewal, so that it is not above the revision at which the lease expires.
-        let header = self.headers.current()?;
+        let header = self.state.current_header()?;
         let times = self.leases.renew(context, LeaseId(id)).await?;
-        self.metrics.leases_renewed.add(u64::from(times.is_some()));
+        self.state.metrics.leases_renewed.add(u64::from(times.is_some()));
         // An unknown lease is not an error: it is reported with a TTL of 0.
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: times.map_or(0, |times| times.ttl_s) })
     }
@@ -79,7 +74,7 @@ impl pb::lease_server::Lease for LeaseService {
         let request = request.into_inner();
         let (revision, granted) = self.leases.grant(&context, LeaseId(request.id), request.ttl).await?;
         Ok(Response::new(pb::LeaseGrantResponse {
-            header: self.headers.at(revision),
+            header: self.state.header(revision),
             id: granted.id.0,
             ttl: granted.ttl_s,
             error: String::new(),
@@ -92,7 +87,7 @@ impl pb::lease_server::Lease for LeaseService {
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let context = self.authorizer.context(&request).for_write(request.metadata())?;
         let revision = self.leases.revoke(&context, LeaseId(request.into_inner().id)).await?;
-        Ok(Response::new(pb::LeaseRevokeResponse { header: self.headers.at(revision) }))
+        Ok(Response::new(pb::LeaseRevokeResponse { header: self.state.header(revision) }))
     }
 
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
@@ -127,13 +122,13 @@ impl pb::lease_server::Lease for LeaseService {
             self.authorizer.allow(&context, || vec![Need::User]).await?;
         }
         let Some(times) = self.leases.time_to_live(LeaseId(id)).await? else {
-            return Ok(Response::new(unknown(self.headers.current()?)));
+            return Ok(Response::new(unknown(self.state.current_header()?)));
         };
         let (header, keys) = if want_keys {
             let (revision, keys) = self.leases.attached(&context, LeaseId(id)).await?;
-            (self.headers.at(revision), keys)
+            (self.state.header(revision), keys)
         } else {
-            (self.headers.current()?, Some(vec![]))
+            (self.state.current_header()?, Some(vec![]))
         };
         // The lease expired or was revoked between the two requests.
         let Some(keys) = keys else { return Ok(Response::new(unknown(header))) };
@@ -148,7 +143,7 @@ impl pb::lease_server::Lease for LeaseService {
         let context = self.authorizer.context(&request);
         let (revision, leases) = self.leases.list(&context).await?;
         Ok(Response::new(pb::LeaseLeasesResponse {
-            header: self.headers.at(revision),
+            header: self.state.header(revision),
             leases: leases.into_iter().map(|lease| pb::LeaseStatus { id: lease.id.0 }).collect(),
         }))
     }

@@ -11,7 +11,6 @@ use mvcc::{Command, DeleteRange};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::Headers;
 use super::lock_queue::{self, QueueBackend};
 
 /// The response metadata that carries a new holder's fencing token; see `request::fence`.
@@ -20,19 +19,19 @@ pub(crate) const TOKEN: &str = "sinew-fence-token";
 /// Serves `v3lockpb.Lock`.
 #[derive(Clone)]
 pub(crate) struct LockService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     writer: Arc<Writer>,
     queues: Arc<QueueBackend>,
-    headers: Headers,
 }
 
 impl LockService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             writer: Arc::clone(&path.writer),
-            queues: Arc::new(QueueBackend::new(state, path)),
-            headers: Headers::new(state),
+            queues: Arc::new(QueueBackend::new(path)),
         }
     }
 }
@@ -46,7 +45,7 @@ impl pb::lock_server::Lock for LockService {
         let acquired = lock_queue::acquire(&queue, name, lease, Bytes::new()).await.map_err(Error::into_lock_status)?;
         // etcd's message, and the code that etcd sends by accident.
         let (entry, revision) = acquired.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
-        let header = self.headers.at(revision);
+        let header = self.state.header(revision);
         let mut response = Response::new(pb::LockResponse { header, key: entry.key });
         response.metadata_mut().insert(TOKEN, MetadataValue::from(entry.created.0));
         Ok(response)
@@ -57,6 +56,6 @@ impl pb::lock_server::Lock for LockService {
         let delete = DeleteRange { key: request.into_inner().key, ..DeleteRange::default() };
         let deleted = self.writer.write(&context, &Command::DeleteRange(delete)).await;
         let (revision, _) = deleted.map_err(Error::into_lock_status)?;
-        Ok(Response::new(pb::UnlockResponse { header: self.headers.at(revision) }))
+        Ok(Response::new(pb::UnlockResponse { header: self.state.header(revision) }))
     }
 }

@@ -6,9 +6,9 @@ use base::{LeaseId, Revision};
 use bytes::Bytes;
 use member::errors::Error;
 use member::request::{Context, Kv, Leases, Reader, RequestPath, run_to_completion};
-use member::shared::key_waits::{KeyWaits, On, Wakeup, read_when_available};
+use member::shared::key_waits::{On, Wakeup, read_when_available};
 use member::state::MemberState;
-use member::store::{StoreError, Stores};
+use member::store::StoreError;
 use mvcc::{ReadError, Reject, Txn, TxnResult};
 
 use crate::grpc::recipe::{self, QueueEntry, Store};
@@ -28,7 +28,7 @@ impl Store for Queue {
     }
 
     async fn gone(&self, key: &Bytes, created: Revision) -> Result<(), Error> {
-        let wait = self.backend.key_waits.register(On::Key(key.clone()))?;
+        let wait = self.backend.state.key_waits.register(On::Key(key.clone()))?;
         let mut wakeup = Wakeup::Change;
         while !self.backend.is_gone(key, created, wakeup).await? {
             wakeup = wait.changed_or_poll().await;
@@ -39,21 +39,19 @@ impl Store for Queue {
 
 /// The components that the queues of all clients share.
 pub(super) struct QueueBackend {
+    state: Arc<MemberState>,
     kv: Arc<Kv>,
     reader: Arc<Reader>,
     leases: Arc<Leases>,
-    stores: Arc<Stores>,
-    key_waits: Arc<KeyWaits>,
 }
 
 impl QueueBackend {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(super) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             kv: Arc::clone(&path.kv),
             reader: Arc::clone(&path.reader),
             leases: Arc::clone(&path.leases),
-            stores: Arc::clone(&state.stores),
-            key_waits: Arc::clone(&state.key_waits),
         }
     }
 
@@ -65,8 +63,8 @@ impl QueueBackend {
     /// Whether the key that was created at this revision is deleted. The client's permission is checked by the query
     /// for its position, which follows.
     async fn is_gone(&self, key: &Bytes, created: Revision, wakeup: Wakeup) -> Result<bool, Error> {
-        if wakeup == Wakeup::Change && !self.key_waits.has_feed() {
-            match self.stores.latest(self.stores.routing().map().partitions_of(key, b"")) {
+        if wakeup == Wakeup::Change && !self.state.key_waits.has_feed() {
+            match self.state.stores.latest(self.state.stores.routing().map().partitions_of(key, b"")) {
                 Err(StoreError::NotHere(_) | StoreError::Moved) => {}
                 view => match recipe::is_gone(&*view?, key, created) {
                     // The read below waits for the end of the split.

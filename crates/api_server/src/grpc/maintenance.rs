@@ -9,19 +9,14 @@ use api::etcdserverpb::downgrade_request::DowngradeAction;
 use base::{GroupId, NodeId, Revision};
 use member::config::API_VERSION;
 use member::errors::{self, Error};
-use member::host::maintenance::Maintenance;
 use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, Writer};
-use member::shared::certificates::Certificates;
 use member::shared::node_status::{NodeStatus, votes};
-use member::shared::quota::StorageQuota;
 use member::state::MemberState;
-use member::store::Stores;
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
 use placement::Reach;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use super::Headers;
 use super::snapshot::{STORAGE_VERSION, Snapshots};
 
 const fn wire(kind: AlarmKind) -> AlarmType {
@@ -72,43 +67,31 @@ fn alarm_text(alarm: Alarm) -> String {
 /// Serves `etcdserverpb.Maintenance`.
 #[derive(Clone)]
 pub(crate) struct MaintenanceService {
-    me: NodeId,
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     node: Arc<NodeClient>,
     inspection: Arc<Inspection>,
     writer: Arc<Writer>,
     snapshots: Snapshots,
-    stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
-    node_status: Arc<NodeStatus>,
-    maintenance: Arc<Maintenance>,
-    certificates: Arc<Certificates>,
-    headers: Headers,
 }
 
 impl MaintenanceService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
-            me: state.member_list.me().id,
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             node: Arc::clone(&path.node),
             inspection: Arc::clone(&path.inspection),
             writer: Arc::clone(&path.writer),
-            snapshots: Snapshots::new(state, path),
-            stores: Arc::clone(&state.stores),
-            quota: Arc::clone(&state.quota),
-            node_status: Arc::clone(&state.node_status),
-            maintenance: Arc::clone(&state.maintenance),
-            certificates: Arc::clone(&state.certificates),
-            headers: Headers::new(state),
+            snapshots: Snapshots::new(path),
         }
     }
 
     /// Refuses a member that clients see as a voter, but that has no vote in group 0. The node checks all others.
     fn require_voter(&self, target: NodeId) -> Result<(), Error> {
-        let membership = self.node_status.meta_membership();
+        let membership = self.state.node_status.meta_membership();
         let voters: Vec<NodeId> = membership.all_voters().filter_map(|id| membership.nodes.get(&id).copied()).collect();
-        if voters.contains(&target) || !self.node_status.look(|status| votes(status, target)) {
+        if voters.contains(&target) || !self.state.node_status.look(|status| votes(status, target)) {
             return Ok(());
         }
         let voters: Vec<String> = voters.iter().map(|id| format!("{:x}", id.0)).collect();
@@ -143,21 +126,22 @@ impl MaintenanceService {
 #[tonic::async_trait]
 impl pb::maintenance_server::Maintenance for MaintenanceService {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        let header = self.headers.at(self.inspection.revision().await?);
-        let size = self.stores.stored_bytes();
-        let leaderless = self.node_status.look(|status| status.leader.is_none());
+        let MemberState { stores, node_status, quota, certificates, .. } = &*self.state;
+        let header = self.state.header(self.inspection.revision().await?);
+        let size = stores.stored_bytes();
+        let leaderless = !node_status.has_leader();
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
-        let alarms = self.quota.alarms().into_iter().map(alarm_text);
-        let problems = partition_problems(&self.node_status, &self.stores.groups(Reach::All), self.stores.holds_all());
-        let settings = self.certificates.expired().into_iter().chain(self.node_status.address_problem());
+        let alarms = quota.alarms().into_iter().map(alarm_text);
+        let problems = partition_problems(node_status, &stores.groups(Reach::All), stores.holds_all());
+        let settings = certificates.expired().into_iter().chain(node_status.address_problem());
         let errors = no_leader.into_iter().chain(problems).chain(alarms).chain(settings).collect();
-        let is_learner = self.node_status.is_learner();
-        Ok(Response::new(self.node_status.look(|status| pb::StatusResponse {
+        let is_learner = node_status.is_learner();
+        Ok(Response::new(node_status.look(|status| pb::StatusResponse {
             header,
             version: API_VERSION.into(),
             db_size: i64::try_from(size).unwrap_or(i64::MAX),
             db_size_in_use: i64::try_from(size).unwrap_or(i64::MAX),
-            db_size_quota: self.quota.quota_for_etcd(),
+            db_size_quota: quota.quota_for_etcd(),
             leader: status.leader.unwrap_or_default().0,
             raft_index: status.commit.0,
             raft_term: status.ballot.round,
@@ -173,12 +157,12 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        if self.node_status.look(|status| status.leader) != Some(self.me) {
+        if self.state.node_status.look(|status| status.leader) != Some(self.state.me) {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
         let target = NodeId(request.into_inner().target_id);
         self.require_voter(target)?;
-        if target != self.me {
+        if target != self.state.me {
             self.node.move_leader(Some(target)).await?;
         }
         // etcd sends this response without a header.
@@ -191,7 +175,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let alarms = match request.action() {
             pb::alarm_request::AlarmAction::Get => {
                 self.node.read_point(OnLearner::Reject).await?;
-                let alarms = self.quota.alarms();
+                let alarms = self.state.quota.alarms();
                 let is_requested =
                     |alarm: &Alarm| request.alarm() == AlarmType::None || request.alarm() == wire(alarm.kind);
                 alarms.into_iter().filter(is_requested).collect()
@@ -200,12 +184,12 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
             pb::alarm_request::AlarmAction::Deactivate => self.change_alarm(&context, &request, false).await?,
         };
         let alarms = alarms.into_iter().map(alarm_member).collect();
-        Ok(Response::new(pb::AlarmResponse { header: self.headers.current()?, alarms }))
+        Ok(Response::new(pb::AlarmResponse { header: self.state.current_header()?, alarms }))
     }
 
     /// The engine reclaims disk space continuously. This call waits until all reclaimable space is freed.
     async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let maintenance = &self.maintenance;
+        let maintenance = &self.state.maintenance;
         maintenance.made_room(maintenance.make_room()).await;
         // etcd sends this response without a header.
         Ok(Response::new(pb::DefragmentResponse { header: None }))
@@ -215,13 +199,13 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
     /// so no client can depend on the value.
     async fn hash(&self, _: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         let hash = self.inspection.hash(Revision(0)).await?;
-        Ok(Response::new(pb::HashResponse { header: self.headers.at(hash.current), hash: hash.hash }))
+        Ok(Response::new(pb::HashResponse { header: self.state.header(hash.current), hash: hash.hash }))
     }
 
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         let hash = self.inspection.hash(Revision(request.into_inner().revision)).await?;
         Ok(Response::new(pb::HashKvResponse {
-            header: self.headers.at(hash.current),
+            header: self.state.header(hash.current),
             hash: hash.hash,
             compact_revision: hash.compacted.0,
             hash_revision: hash.revision.0,

@@ -7,15 +7,12 @@ use api::etcdserverpb::maintenance_server::Maintenance as _;
 use api::sinew::v1::insight_server::Insight as _;
 use api::sinew::v1::partitions_server::Partitions as _;
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse, ClockResponse};
-use base::{NodeId, Revision};
+use base::Revision;
 use bytes::Bytes;
 use member::access::caller::FromMember;
 use member::clock;
-use member::metrics::Metrics;
 use member::peer::call::{ADMIT, Asked};
 use member::request::{Acks, CATCH_UP, Enrolment, REPORT, RequestPath, own_report};
-use member::shared::hot_prefixes::HotPrefixes;
-use member::shared::node_status::NodeStatus;
 use member::state::MemberState;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -30,31 +27,25 @@ pub(crate) const TOP: &str = "/sinew.v1.Insight/Top";
 
 /// Serves the calls of other members, which have authorized them already, and the requests of joining nodes.
 pub(crate) struct MemberCalls {
+    state: Arc<MemberState>,
     cluster: ClusterService,
     partitions: PartitionsService,
     maintenance: MaintenanceService,
     insight: InsightService,
-    metrics: Arc<Metrics>,
     acks: Arc<Acks>,
     enrolment: Arc<Enrolment>,
-    me: NodeId,
-    node_status: Arc<NodeStatus>,
-    hot_prefixes: Arc<HotPrefixes>,
 }
 
 impl MemberCalls {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
-            cluster: ClusterService::new(state, path),
-            partitions: PartitionsService::new(state, path),
-            maintenance: MaintenanceService::new(state, path),
-            insight: InsightService::new(state, path),
-            metrics: Arc::clone(&state.metrics),
+            state: Arc::clone(&path.state),
+            cluster: ClusterService::new(path),
+            partitions: PartitionsService::new(path),
+            maintenance: MaintenanceService::new(path),
+            insight: InsightService::new(path),
             acks: Arc::clone(&path.acks),
             enrolment: Arc::clone(&path.enrolment),
-            me: state.member_list.me().id,
-            node_status: Arc::clone(&state.node_status),
-            hot_prefixes: Arc::clone(&state.hot_prefixes),
         }
     }
 
@@ -71,7 +62,7 @@ impl MemberCalls {
     }
 
     async fn dispatch(&self, method: &str, message: Bytes, has_certificate: bool) -> Result<Bytes, Status> {
-        let Self { cluster, partitions, maintenance, acks, enrolment, me, node_status, hot_prefixes, .. } = self;
+        let Self { cluster, partitions, maintenance, acks, enrolment, state, .. } = self;
         match method {
             "/etcdserverpb.Cluster/MemberAdd" => encode_response(cluster.member_add(decode_request(message)?).await),
             "/etcdserverpb.Cluster/MemberRemove" => {
@@ -94,9 +85,9 @@ impl MemberCalls {
                 acks.catch_up(Revision(decode_request::<CatchUpRequest>(message)?.get_ref().revision)).await?;
                 encode_response(Ok(Response::new(CatchUpResponse {})))
             }
-            REPORT => encode_response(Ok(Response::new(own_report(*me, node_status)))),
-            LOAD => encode_response(Ok(Response::new(own_load(hot_prefixes)))),
-            CALLS => encode_response(Ok(Response::new(self.metrics.calls.kv()))),
+            REPORT => encode_response(Ok(Response::new(own_report(state.me, &state.node_status)))),
+            LOAD => encode_response(Ok(Response::new(own_load(&state.hot_prefixes)))),
+            CALLS => encode_response(Ok(Response::new(self.state.metrics.calls.kv()))),
             TOP => encode_response(self.insight.top(decode_request(message)?).await),
             ADMIT => {
                 let admitted = enrolment.admit(decode_request(message)?.get_ref(), has_certificate).await?;

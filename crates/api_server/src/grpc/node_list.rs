@@ -8,10 +8,7 @@ use std::sync::Arc;
 use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
 use member::errors::Error;
-use member::shared::member_list::MemberList;
-use member::shared::node_status::NodeStatus;
 use member::state::MemberState;
-use member::store::Stores;
 use pb::node::{Role, State};
 use pb::partition_placement::Health;
 use placement::admin::{self, Cluster, Move};
@@ -19,31 +16,25 @@ use placement::{BadFactor, Factor, Growth, Intent, NodeRecord, PartitionId, Repl
 
 /// Describes the nodes and partitions.
 pub(crate) struct NodeList {
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    stores: Arc<Stores>,
+    state: Arc<MemberState>,
 }
 
 impl NodeList {
-    pub(crate) fn new(state: &MemberState) -> Self {
-        Self {
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            stores: Arc::clone(&state.stores),
-        }
+    pub(crate) fn new(state: &Arc<MemberState>) -> Self {
+        Self { state: Arc::clone(state) }
     }
 
     pub(crate) fn describe(&self, cluster: &Cluster) -> pb::ListNodesResponse {
         let topology = &cluster.topology;
         let moves = if topology.is_managed { cluster.forecast(topology).moves } else { Vec::new() };
         // The routing may be a switch ahead of the topology, or behind it. The node stops on splits that do not fit.
-        let routing = self.stores.routing();
+        let routing = self.state.stores.routing();
         let map = routing.map().with_splits(&topology.splits).unwrap_or_else(|_| routing.map().clone());
         let groups: Vec<GroupId> = map.partitions().map(PartitionId::group).collect();
         let is_growing = topology.growth.as_ref().is_some_and(|growth| !growth.is_stopped());
         let partitions: Vec<_> = groups.iter().map(|group| self.partition(cluster, *group, &moves)).collect();
         let records = if topology.is_managed { topology.nodes.clone() } else { cluster.manage().nodes };
-        let leader = self.node_status.look(|status| status.leader);
+        let leader = self.state.node_status.look(|status| status.leader);
         let mut nodes: Vec<_> =
             records.iter().map(|(id, record)| self.node(cluster, (*id, record), leader, &partitions)).collect();
         nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
@@ -51,7 +42,7 @@ impl NodeList {
         let has_orders = topology.rows.values().any(|row| row.order().is_some());
         let has_departures = nodes.iter().any(|node| matches!(node.state(), State::Draining | State::Leaving));
         pb::ListNodesResponse {
-            member_id: self.member_list.me().id.0,
+            member_id: self.state.me.0,
             version: topology.version,
             settings: Some(settings(topology)),
             waiting: cluster.waiting().map(|waiting| waiting.to_string()).unwrap_or_default(),
@@ -85,7 +76,7 @@ impl NodeList {
         let count = |is: fn(&pb::PartitionPlacement, u64) -> bool| {
             partitions.iter().filter(|partition| is(partition, id.0)).count() as u32
         };
-        let (name, peer_urls) = self.member_list.member(id).map(|member| (member.name, member.peer_urls)).unzip();
+        let (name, peer_urls) = self.state.member_list.member(id).map(|member| (member.name, member.peer_urls)).unzip();
         pb::Node {
             id: id.0,
             name: name.unwrap_or_default(),
@@ -99,7 +90,7 @@ impl NodeList {
             bytes: report.map_or(0, |report| report.used_bytes),
             quota_bytes: report.map_or(0, |report| report.quota_bytes),
             peer_urls: peer_urls.unwrap_or_default(),
-            client_urls: self.member_list.client_urls(id),
+            client_urls: self.state.member_list.client_urls(id),
         }
     }
 
@@ -139,8 +130,8 @@ impl NodeList {
     /// The leader according to the local replica, if it is reachable. Its report may be older, or of an older release.
     fn known_leader(&self, cluster: &Cluster, group: GroupId) -> Option<NodeId> {
         let leader = match group {
-            GroupId::META => self.node_status.look(|status| status.leader),
-            _ => self.node_status.leaders().into_iter().find(|(found, _)| *found == group)?.1,
+            GroupId::META => self.state.node_status.look(|status| status.leader),
+            _ => self.state.node_status.leaders().into_iter().find(|(found, _)| *found == group)?.1,
         };
         leader.filter(|leader| cluster.reports.contains_key(leader))
     }

@@ -12,9 +12,9 @@ use member::access::join_token;
 use member::clock::unix_ms;
 use member::errors::{self, Error};
 use member::request::{Authorizer, Context, NodeClient, Partitioned, Proposal, Reports, RequestPath, TopologyEditor};
-use member::shared::member_list::{Member, MemberList};
+use member::shared::member_list::Member;
 use member::state::MemberState;
-use member::store::{Layout, Stores};
+use member::store::Layout;
 use placement::admin::{Cluster, Refusal};
 use placement::{JoinToken, Role, Topology};
 use tonic::{Request, Response, Status};
@@ -30,12 +30,11 @@ const TOKEN_TTL_MS: u64 = 24 * 3600 * 1000;
 /// Serves `sinew.v1.Nodes`.
 #[derive(Clone)]
 pub(crate) struct NodesService {
+    state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     editor: Arc<TopologyEditor>,
     node: Arc<NodeClient>,
     partitioned: Arc<Partitioned>,
-    member_list: Arc<MemberList>,
-    stores: Arc<Stores>,
     list: Arc<NodeList>,
     advisor: Arc<Advisor>,
 }
@@ -49,16 +48,15 @@ struct Change {
 }
 
 impl NodesService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             editor: Arc::clone(&path.topology_editor),
             node: Arc::clone(&path.node),
             partitioned: Arc::clone(&path.partitioned),
-            member_list: Arc::clone(&state.member_list),
-            stores: Arc::clone(&state.stores),
-            list: Arc::new(NodeList::new(state)),
-            advisor: Arc::new(Advisor::new(state, path)),
+            list: Arc::new(NodeList::new(&path.state)),
+            advisor: Arc::new(Advisor::new(path)),
         }
     }
 
@@ -117,7 +115,7 @@ impl NodesService {
         decide: impl Fn(&Cluster, NodeId) -> Result<Topology, Refusal>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         self.editor.catch_up().await?;
-        let member = select(self.member_list.members(), selector)?;
+        let member = select(self.state.member_list.members(), selector)?;
         let change = Change { context, action: format!("{verb} {selector}"), is_dry_run };
         let response = self.apply_with_forecast(&change, Some(member.id), |cluster| decide(cluster, member.id)).await?;
         Ok(Response::new(pb::NodeChangeResponse { node_id: member.id.0, node_name: member.name, ..response }))
@@ -147,7 +145,7 @@ impl pb::nodes_server::Nodes for NodesService {
         let context = self.authorizer.context(&request);
         let change = Change { context, action: String::from("create a join token"), is_dry_run: false };
         self.apply(&change, Reports::new(), |cluster| Ok((cluster.add_token(stored, now_ms)?, ()))).await?;
-        let me = self.member_list.member(self.member_list.me().id);
+        let me = self.state.member_list.member(self.state.me);
         let peer_urls = me.map(|me| me.peer_urls).unwrap_or_default();
         Ok(Response::new(pb::JoinTokenResponse { token, expires_unix_ms: stored.expires_unix_ms, peer_urls }))
     }
@@ -197,7 +195,7 @@ impl pb::nodes_server::Nodes for NodesService {
     ) -> Result<Response<pb::RecoverPartitionResponse>, Status> {
         let context = self.authorizer.context(&request);
         let pb::RecoverPartitionRequest { partition, dry_run } = request.into_inner();
-        if partition == 0 || matches!(self.stores.layout(), Layout::Single) {
+        if partition == 0 || matches!(self.state.stores.layout(), Layout::Single) {
             let advice = "sinew: only a partition of a cluster with several can be recovered; if group 0 has lost its \
                           majority, use `sinew recover`";
             return Err(Error::invalid(advice).into());
@@ -205,8 +203,11 @@ impl pb::nodes_server::Nodes for NodesService {
         self.editor.catch_up().await?;
         let reports = self.editor.reports().await;
         // The new floor must be above every revision that a watcher may resume from, or it would miss the loss.
-        let revision =
-            if dry_run { self.stores.revision().map_err(Error::from)? } else { self.node.skip_revisions().await? };
+        let revision = if dry_run {
+            self.state.stores.revision().map_err(Error::from)?
+        } else {
+            self.node.skip_revisions().await?
+        };
         let change = Change { context, action: format!("recover partition {partition}"), is_dry_run: dry_run };
         let decide = |cluster: &Cluster| cluster.recover_partition(GroupId(partition.into()), revision);
         let (_, Proposal { topology, detail: loss, .. }) = self.apply(&change, reports, decide).await?;
@@ -216,7 +217,7 @@ impl pb::nodes_server::Nodes for NodesService {
         Ok(Response::new(pb::RecoverPartitionResponse {
             version: topology.version,
             node_id: loss.node.0,
-            node_name: self.member_list.member(loss.node).map(|member| member.name).unwrap_or_default(),
+            node_name: self.state.member_list.member(loss.node).map(|member| member.name).unwrap_or_default(),
             has_survivor: loss.survivor.is_some(),
             last_index: loss.last_index.0,
             bytes: loss.bytes,
@@ -232,15 +233,15 @@ impl pb::nodes_server::Nodes for NodesService {
         let change = Change { context, action: growth.action(), is_dry_run };
         self.editor.catch_up().await?;
         let is_cancellation = matches!(growth, GrowthRequest::Cancel);
-        if self.stores.is_importing() && !is_cancellation {
+        if self.state.stores.is_importing() && !is_cancellation {
             let advice = "the cluster is a standby: finish its import with `sinew migrate --finish` first";
             return Err(Error::precondition(format!("sinew: cannot {}: {advice}", change.action)).into());
         }
-        if !is_cancellation && !is_dry_run && matches!(self.stores.layout(), Layout::Partitioned(_)) {
+        if !is_cancellation && !is_dry_run && matches!(self.state.stores.layout(), Layout::Partitioned(_)) {
             // No split begins while a rule is undecided.
             self.partitioned.decide_proposed_rule().await?;
         }
-        let decide = |cluster: &Cluster| growth.decide(cluster, self.stores.routing().map());
+        let decide = |cluster: &Cluster| growth.decide(cluster, self.state.stores.routing().map());
         let (_, proposal) = self.apply(&change, self.editor.reports().await, decide).await?;
         Ok(Response::new(proposal.detail))
     }

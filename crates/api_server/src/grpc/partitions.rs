@@ -8,12 +8,8 @@ use base::{GroupId, NodeId};
 use member::access::caller::FromMember;
 use member::errors::Error;
 use member::request::{FORWARDED, Partitioned, Peers, RequestPath, run_to_completion};
-use member::shared::locator::SharedLocator;
-use member::shared::member_list::MemberList;
-use member::shared::node_status::NodeStatus;
-use member::shared::topology::SharedTopology;
 use member::state::MemberState;
-use member::store::{StoreError, Stores};
+use member::store::StoreError;
 use placement::{BadRule, Reach};
 use tonic::{Request, Response, Status};
 
@@ -22,34 +18,26 @@ use super::transactions::Transactions;
 /// Serves `sinew.v1.Partitions`.
 #[derive(Clone)]
 pub(crate) struct PartitionsService {
+    state: Arc<MemberState>,
     transactions: Arc<Transactions>,
     partitioned: Arc<Partitioned>,
     peers: Arc<Peers>,
-    stores: Arc<Stores>,
-    locator: Arc<SharedLocator>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    topology: Arc<SharedTopology>,
 }
 
 impl PartitionsService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
-            transactions: Arc::new(Transactions::new(state, path)),
+            state: Arc::clone(&path.state),
+            transactions: Arc::new(Transactions::new(path)),
             partitioned: Arc::clone(&path.partitioned),
             peers: Arc::clone(&path.peers),
-            stores: Arc::clone(&state.stores),
-            locator: Arc::clone(&state.locator),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            topology: Arc::clone(&state.topology),
         }
     }
 
     /// What this member's replica of a partition shows, if it has one.
     fn describe(&self, group: GroupId, leader: NodeId) -> Result<pb::Partition, Error> {
         let number = u32::try_from(group.0).unwrap_or(u32::MAX);
-        let view = match self.stores.view(group) {
+        let view = match self.state.stores.view(group) {
             Err(StoreError::NotHere(_) | StoreError::Moved) => {
                 return Ok(pb::Partition { number, unreachable: true, ..Default::default() });
             }
@@ -61,8 +49,8 @@ impl PartitionsService {
             leader: leader.0,
             keys: state.keys,
             revision: state.revision.0,
-            missing: self.node_status.missing_in(group).iter().map(|node| node.0).collect(),
-            leader_answered: leader == self.member_list.me().id,
+            missing: self.state.node_status.missing_in(group).iter().map(|node| node.0).collect(),
+            leader_answered: leader == self.state.me,
             unreachable: false,
         })
     }
@@ -71,7 +59,7 @@ impl PartitionsService {
     async fn query_others(&self, partitions: &mut [pb::Partition]) {
         let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
         let mut members: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
-        if let Some(table) = self.locator.placement() {
+        if let Some(table) = self.state.locator.placement() {
             let absent = partitions.iter().filter(|partition| partition.unreachable);
             members.extend(absent.flat_map(|partition| table.holders(GroupId(partition.number.into()))));
         }
@@ -87,20 +75,21 @@ impl pb::partitions_server::Partitions for PartitionsService {
         &self,
         request: Request<pb::ListPartitionsRequest>,
     ) -> Result<Response<pb::ListPartitionsResponse>, Status> {
-        let leaders = self.node_status.leaders();
-        let first = self.node_status.look(|status| status.leader);
+        let leaders = self.state.node_status.leaders();
+        let first = self.state.node_status.look(|status| status.leader);
         let leader = |group| {
             let known = leaders.iter().find(|(found, _)| *found == group);
             known.map_or(first, |(_, leader)| *leader).unwrap_or_default()
         };
-        let described = self.stores.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
+        let described =
+            self.state.stores.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
         let mut partitions = described.collect::<Result<Vec<_>, _>>()?;
         if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(FORWARDED) {
             self.query_others(&mut partitions).await;
         }
-        let routing = self.stores.routing();
+        let routing = self.state.stores.routing();
         Ok(Response::new(pb::ListPartitionsResponse {
-            member_id: self.member_list.me().id.0,
+            member_id: self.state.me.0,
             rules: routing.map().rules().map(ToString::to_string).collect(),
             partial_rules: partial_rules(routing.map()),
             partitions,
@@ -109,7 +98,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
     }
 
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateResponse>, Status> {
-        let routing = self.stores.routing();
+        let routing = self.state.stores.routing();
         let map = routing.map();
         let locate = |key: &bytes::Bytes| {
             let (rule, directory) = map.placement_of(key);
@@ -127,7 +116,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         let text = request.into_inner().rule;
         let rule = text.parse().map_err(|error: BadRule| Status::invalid_argument(format!("sinew: {error}")))?;
         // The rule would abort the split in progress.
-        if self.topology.get().growth.is_some() {
+        if self.state.topology.get().growth.is_some() {
             let advice = "wait until the growth has finished, or drop it with `sinew partition grow --cancel`";
             return Err(
                 Error::precondition(format!("sinew: cannot add a rule while the cluster grows: {advice}")).into()

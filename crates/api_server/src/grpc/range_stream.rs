@@ -5,11 +5,10 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use member::convert;
 use member::request::{Cursor, Reader};
+use member::state::MemberState;
 use mvcc::Chunk;
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
-
-use super::Headers;
 
 /// Key-value pairs in the first chunk, which is small so that it arrives quickly.
 const FIRST_CHUNK_KEYS: usize = 10;
@@ -19,7 +18,7 @@ const CHUNK_KEYS: usize = 16_384;
 /// Sends the chunks of a range until its end, an error, or the disconnection of the client.
 pub(super) async fn send(
     reader: Arc<Reader>,
-    headers: Headers,
+    state: Arc<MemberState>,
     mut cursor: Cursor,
     sender: Sender<Result<pb::RangeStreamResponse, Status>>,
 ) {
@@ -33,18 +32,18 @@ pub(super) async fn send(
         };
         keys_max = CHUNK_KEYS;
         // Backpressure: this waits while the channel to the client is full.
-        if sender.send(Ok(response(&headers, chunk))).await.is_err() {
+        if sender.send(Ok(response(&state, chunk))).await.is_err() {
             return;
         }
     }
 }
 
 /// Only the last chunk has the header, `more` and `count`.
-fn response(headers: &Headers, chunk: Chunk) -> pb::RangeStreamResponse {
+fn response(state: &MemberState, chunk: Chunk) -> pb::RangeStreamResponse {
     let mut response =
         pb::RangeResponse { kvs: chunk.kvs.into_iter().map(convert::key_value).collect(), ..Default::default() };
     if let Some(end) = chunk.end {
-        response.header = headers.at(end.revision);
+        response.header = state.header(end.revision);
         response.more = end.more;
         response.count = end.count;
     }

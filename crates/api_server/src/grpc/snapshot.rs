@@ -8,10 +8,8 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use base::{Fault, limits};
 use member::errors::{self, Error};
-use member::host::maintenance::Maintenance;
 use member::request::{Backups, Contents, RemoteBackup, RequestPath};
 use member::state::MemberState;
-use member::store::Stores;
 use node::backup::Backup;
 use node::remote::snapshot::Rows;
 use node::revision_oracle::WINDOW;
@@ -32,28 +30,23 @@ type Piece = Result<pb::SnapshotResponse, Status>;
 /// Serves snapshots to clients.
 #[derive(Clone)]
 pub(super) struct Snapshots {
+    state: Arc<MemberState>,
     backups: Arc<Backups>,
-    stores: Arc<Stores>,
-    maintenance: Arc<Maintenance>,
 }
 
 impl Snapshots {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            backups: Arc::clone(&path.backups),
-            stores: Arc::clone(&state.stores),
-            maintenance: Arc::clone(&state.maintenance),
-        }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), backups: Arc::clone(&path.backups) }
     }
 
     /// The pieces of a snapshot, produced at the client's pace.
     pub(super) async fn stream(&self) -> Result<ReceiverStream<Piece>, Error> {
         let contents = self.backups.open().await?;
         let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
-        let file = FileEncoder { frames: SnapshotFrames::default(), bytes_left: self.maintenance.sizes.taken() };
+        let file = FileEncoder { frames: SnapshotFrames::default(), bytes_left: self.state.maintenance.sizes.taken() };
         match contents {
             Contents::Local { cluster, partitions, permit } => {
-                let (founded, runtime) = (self.stores.partitioning(), Handle::current());
+                let (founded, runtime) = (self.state.stores.partitioning(), Handle::current());
                 tokio::task::spawn_blocking(move || {
                     let backup = Backup::new(cluster, partitions, &founded, WINDOW);
                     if let Err(fault) = backup.and_then(|backup| send_local(backup, file, &sender, &runtime)) {

@@ -15,8 +15,6 @@ use base::time::micros;
 use base::{GroupId, NodeId, Revision};
 use member::errors::Error;
 use member::request::{NodeClient, Peers, RequestPath};
-use member::shared::locator::SharedLocator;
-use member::shared::member_list::MemberList;
 use member::state::MemberState;
 use node::{TxnPartView, TxnProgress, TxnQuery, TxnView};
 use pb::transaction_part::State;
@@ -30,10 +28,9 @@ const FOLLOW_UPS_MAX: usize = 16;
 
 /// Lists and ends transactions.
 pub(crate) struct Transactions {
+    state: Arc<MemberState>,
     node: Arc<NodeClient>,
     peers: Arc<Peers>,
-    member_list: Arc<MemberList>,
-    locator: Arc<SharedLocator>,
 }
 
 /// The responses to one query.
@@ -53,13 +50,8 @@ impl Reports {
 }
 
 impl Transactions {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            node: Arc::clone(&path.node),
-            peers: Arc::clone(&path.peers),
-            member_list: Arc::clone(&state.member_list),
-            locator: Arc::clone(&state.locator),
-        }
+    pub(crate) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), node: Arc::clone(&path.node), peers: Arc::clone(&path.peers) }
     }
 
     /// Lists what this member alone knows of the requested transactions.
@@ -67,7 +59,7 @@ impl Transactions {
         &self,
         request: &pb::ListTransactionsRequest,
     ) -> Result<pb::ListTransactionsResponse, Error> {
-        let me = self.member_list.me().id;
+        let me = self.state.me;
         let views = self.node.transactions(read_query(request)?).await?;
         let transactions = views.into_iter().map(|view| transaction(view, me)).collect();
         Ok(pb::ListTransactionsResponse { member_id: me.0, transactions, silent: Vec::new() })
@@ -83,7 +75,7 @@ impl Transactions {
         let (mut transactions, mut silent) = reports.merged();
         self.require_holders(&silent)?;
         // Only a query by id finds a transaction on a member where it is not open, or not yet committed.
-        let is_placed = self.locator.placement().is_some();
+        let is_placed = self.state.locator.placement().is_some();
         let query = read_query(&request)?;
         let may_lack_reports = |txn: &pb::Transaction| match query {
             TxnQuery::Open => is_placed && is_partial(txn),
@@ -98,7 +90,7 @@ impl Transactions {
             silent = still_silent;
         }
         let silent = silent.into_iter().map(|id| id.0).collect();
-        Ok(pb::ListTransactionsResponse { member_id: self.member_list.me().id.0, transactions, silent })
+        Ok(pb::ListTransactionsResponse { member_id: self.state.me.0, transactions, silent })
     }
 
     /// Recovers a transaction. If this member lacks partitions and does not know the id, another one that does is to
@@ -107,7 +99,7 @@ impl Transactions {
         if self.node.end_transaction(read_id(&request.id)?).await? {
             return Ok(());
         }
-        if !is_from_member && self.locator.placement().is_some() {
+        if !is_from_member && self.state.locator.placement().is_some() {
             let Reports { others, silent, .. } = self.gather(&by_id(&request.id), &BTreeSet::new()).await?;
             if let Some(response) = others.iter().find(|response| !response.transactions.is_empty()) {
                 let member = NodeId(response.member_id);
@@ -126,7 +118,7 @@ impl Transactions {
     /// Queries all members, except those that are known to be `silent`.
     async fn gather(&self, request: &pb::ListTransactionsRequest, silent: &BTreeSet<NodeId>) -> Result<Reports, Error> {
         let own = self.list_local(request).await?;
-        let mut members: BTreeSet<_> = self.member_list.members().iter().map(|member| member.id).collect();
+        let mut members: BTreeSet<_> = self.state.member_list.members().iter().map(|member| member.id).collect();
         members.remove(&NodeId(own.member_id));
         let others: Vec<pb::ListTransactionsResponse> = self.peers.call_each(&members - silent, LIST, request).await;
         members.retain(|id| others.iter().all(|response| response.member_id != id.0));
@@ -135,7 +127,7 @@ impl Transactions {
 
     /// Fails unless some holder of each partition has responded. Without a placement, this member is one.
     fn require_holders(&self, silent: &BTreeSet<NodeId>) -> Result<(), Error> {
-        match self.locator.placement().and_then(|table| unreported(&table, silent)) {
+        match self.state.locator.placement().and_then(|table| unreported(&table, silent)) {
             Some(GroupId(partition)) => Err(Error::unavailable(format!(
                 "sinew: the transactions of partition {partition} are unknown: no member that holds it has responded"
             ))),

@@ -14,10 +14,8 @@ use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
 use base::{Revision, limits};
 use bytes::Bytes;
-use member::config::Config;
 use member::convert;
 use member::errors::{self, Error};
-use member::metrics::Metrics;
 use member::request::{self, Authorizer, BlockingReads, Feeds, RequestPath};
 use member::shared::clients::ConnectionId;
 use member::state::MemberState;
@@ -28,7 +26,6 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
-use super::Headers;
 use super::input_readiness::InputReadiness;
 use super::watch_fragments::fragments;
 
@@ -46,25 +43,21 @@ type PendingVerdict = Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Resul
 
 /// What the watch streams of one client thread share.
 pub(crate) struct WatchService {
+    state: Arc<MemberState>,
     hub: Arc<LocalHub>,
     authorizer: Arc<Authorizer>,
     blocking: Arc<BlockingReads>,
     feeds: Arc<Feeds>,
-    metrics: Arc<Metrics>,
-    headers: Headers,
-    max_request_bytes: usize,
 }
 
 impl WatchService {
-    pub(crate) fn new(config: &Config, state: &MemberState, path: &RequestPath, hub: &Arc<LocalHub>) -> Self {
+    pub(crate) fn new(path: &RequestPath, hub: &Arc<LocalHub>) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             hub: Arc::clone(hub),
             authorizer: Arc::clone(&path.authorizer),
             blocking: Arc::clone(&path.blocking),
             feeds: Arc::clone(&path.feeds),
-            metrics: Arc::clone(&state.metrics),
-            headers: Headers::new(state),
-            max_request_bytes: config.max_request_bytes,
         }
     }
 }
@@ -176,7 +169,7 @@ impl WatchStream {
         match verdict {
             Ok(present) => self.create(&create, present)?,
             Err(refused) => {
-                let header = self.service.headers.at(self.state()?.revision);
+                let header = self.service.state.header(self.state()?.revision);
                 self.pieces.push_back(convert::watch_refused(header, &refused));
             }
         }
@@ -209,7 +202,7 @@ impl WatchStream {
 
     fn start_read(&mut self, read: PageRead) {
         let (service, hub) = (Arc::clone(&self.service), Arc::clone(&self.hub));
-        self.service.metrics.watch_history_reads.add(1);
+        self.service.state.metrics.watch_history_reads.add(1);
         self.read = Some(Box::pin(async move {
             let page = loop {
                 if hub.has_feed() {
@@ -243,10 +236,10 @@ impl WatchStream {
             match next {
                 Next::Response(response) => {
                     let may_split = matches!(response.kind, ResponseKind::Events { fragment: true, .. });
-                    let header = self.service.headers.at(response.revision);
+                    let header = self.service.state.header(response.revision);
                     let response = convert::watch_response(header, response);
                     if may_split {
-                        let bytes_max = self.service.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
+                        let bytes_max = self.service.state.config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
                         self.pieces = fragments(response, bytes_max);
                     } else {
                         return Poll::Ready(Ok(response));

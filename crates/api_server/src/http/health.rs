@@ -6,21 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Consistency, NodeId};
+use base::Consistency;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
 use member::errors::Error;
 use member::metrics::Metrics;
 use member::request::{NodeClient, OnLearner, Reader, RequestPath};
-use member::shared::node_status::NodeStatus;
-use member::shared::quota::StorageQuota;
-use member::shared::readiness::{Readiness, depends_on_partitions};
-use member::shared::topology::SharedTopology;
+use member::shared::readiness::depends_on_partitions;
 use member::state::MemberState;
-use member::store::{Layout, Stores};
+use member::store::Layout;
 use mvcc::AlarmKind;
-use tokio::sync::watch;
 
 use super::{Probe, Query, health_response, text};
 
@@ -59,36 +55,20 @@ impl Check {
 
 /// Runs health checks.
 pub(crate) struct Health {
-    me: NodeId,
+    state: Arc<MemberState>,
     node: Arc<NodeClient>,
     reader: Arc<Reader>,
-    stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
-    node_status: Arc<NodeStatus>,
-    topology: Arc<SharedTopology>,
-    metrics: Arc<Metrics>,
-    readiness: watch::Sender<Readiness>,
 }
 
 impl Health {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            me: state.member_list.me().id,
-            node: Arc::clone(&path.node),
-            reader: Arc::clone(&path.reader),
-            stores: Arc::clone(&state.stores),
-            quota: Arc::clone(&state.quota),
-            node_status: Arc::clone(&state.node_status),
-            topology: Arc::clone(&state.topology),
-            metrics: Arc::clone(&state.metrics),
-            readiness: state.readiness.clone(),
-        }
+    pub(crate) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), node: Arc::clone(&path.node), reader: Arc::clone(&path.reader) }
     }
 
     /// Serves `/health`, and counts the result.
     pub(super) async fn serve_health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
         let response = self.health(query).await;
-        let Metrics { healthy_answers, unhealthy_answers, .. } = &*self.metrics;
+        let Metrics { healthy_answers, unhealthy_answers, .. } = &*self.state.metrics;
         (if response.status().is_success() { healthy_answers } else { unhealthy_answers }).add(1);
         response
     }
@@ -143,7 +123,7 @@ impl Health {
             // Stay ready: load balancers must keep sending reads here.
             lines.push_str("[+]reads only: alarm NOSPACE is active, and writes that need space are refused\n");
         }
-        if !failed && checks == READYZ && self.stores.is_importing() {
+        if !failed && checks == READYZ && self.state.stores.is_importing() {
             lines.push_str(
                 "[+]reads only: this cluster is a standby, and refuses writes until its import is finished\n",
             );
@@ -157,9 +137,9 @@ impl Health {
 
     async fn health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
         let excluded = |name: &str| query.all("exclude").any(|excluded| excluded == name);
-        for alarm in self.quota.alarms() {
+        for alarm in self.state.quota.alarms() {
             let name = match alarm.kind {
-                AlarmKind::NoSpace if alarm.member != self.me && !self.has_full_partition() => continue,
+                AlarmKind::NoSpace if alarm.member != self.state.me && !self.has_full_partition() => continue,
                 AlarmKind::NoSpace => "NOSPACE",
                 AlarmKind::Corrupt => "CORRUPT",
             };
@@ -168,7 +148,7 @@ impl Health {
             }
         }
         let serializable = query.all("serializable").any(|value| value == "true");
-        if !serializable && self.node_status.look(|status| status.leader.is_none()) {
+        if !serializable && !self.state.node_status.has_leader() {
             return unhealthy("RAFT NO LEADER");
         }
         let check = if serializable { Check::SerializableRead } else { Check::LinearizableRead };
@@ -177,22 +157,22 @@ impl Health {
 
     /// Whether a partition that this member holds refuses writes for lack of space.
     fn has_full_partition(&self) -> bool {
-        self.quota.is_alarmed_in(&self.topology.get(), &self.stores.held())
+        self.state.quota.is_alarmed_in(&self.state.topology.get(), &self.state.stores.held())
     }
 
     async fn run(&self, check: Check) -> Result<(), String> {
         match check {
-            Check::DataCorruption if self.quota.is_corrupt() => Err(String::from("alarm CORRUPT is active")),
+            Check::DataCorruption if self.state.quota.is_corrupt() => Err(String::from("alarm CORRUPT is active")),
             // A damaged engine or log stops the node; while it runs, its own state can be read.
             Check::DataCorruption | Check::SerializableRead => {
-                self.stores.held_state().map(drop).map_err(|fault| fault.to_string())
+                self.state.stores.held_state().map(drop).map_err(|fault| fault.to_string())
             }
             Check::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, self.read()).await {
-                Ok(Ok(())) if let count @ 1.. = self.node_status.lagging().len() => {
+                Ok(Ok(())) if let count @ 1.. = self.state.node_status.lagging().len() => {
                     Err(format!("this member stays behind the leader in {count} partitions"))
                 }
-                Ok(Ok(())) if !depends_on_partitions(&self.topology.get()) => Ok(()),
-                Ok(Ok(())) => match self.node_status.leaderless().len() {
+                Ok(Ok(())) if !depends_on_partitions(&self.state.topology.get()) => Ok(()),
+                Ok(Ok(())) => match self.state.node_status.leaderless().len() {
                     0 => Ok(()),
                     count => Err(format!("no leader in {count} partitions")),
                 },
@@ -205,7 +185,7 @@ impl Health {
                 Err(_) => Err(String::from("etcdserver: request timed out")),
             },
             Check::NonLearner => {
-                if self.node_status.is_learner() {
+                if self.state.node_status.is_learner() {
                     Err(String::from("this member is a learner"))
                 } else {
                     Ok(())
@@ -218,10 +198,10 @@ impl Health {
     async fn read(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
         if !self.has_started()
-            && depends_on_partitions(&self.topology.get())
-            && let Layout::Partitioned(_) = self.stores.layout()
+            && depends_on_partitions(&self.state.topology.get())
+            && let Layout::Partitioned(_) = self.state.stores.layout()
         {
-            self.node.read_barrier(self.stores.held(), OnLearner::Reject).await?;
+            self.node.read_barrier(self.state.stores.held(), OnLearner::Reject).await?;
         }
         Ok(())
     }
@@ -236,7 +216,7 @@ impl Health {
 
 impl Probe for Health {
     fn has_started(&self) -> bool {
-        self.readiness.borrow().is_reached()
+        self.state.readiness.borrow().is_reached()
     }
 
     async fn serves(&self, level: Consistency) -> bool {

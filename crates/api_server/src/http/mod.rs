@@ -11,7 +11,6 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use member::config::API_VERSION;
 use member::request::RequestPath;
-use member::state::MemberState;
 use serde_json::json;
 
 use metrics::Exporter;
@@ -75,8 +74,8 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self { health: Health::new(state, path), metrics: Exporter::new(state, path) }
+    pub(crate) fn new(path: &RequestPath) -> Self {
+        Self { health: Health::new(path), metrics: Exporter::new(path) }
     }
 }
 

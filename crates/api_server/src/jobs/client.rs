@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use base::{LeaseId, NodeId, Revision};
 use jobs::JobRecord;
-use member::access::Access;
 use member::errors::Error;
 use member::request::{Authorizer, Context, Kv, Leases, RequestPath, Writer};
-use member::shared::key_waits::{KeyWaits, On, Wait};
-use member::shared::node_status::NodeStatus;
+use member::shared::key_waits::{On, Wait};
 use member::state::MemberState;
-use member::store::{StoreError, Stores};
+use member::store::StoreError;
 use mvcc::{
     Auth, Command, LeaseGrant, LeaseRevoke, Op, RangeRequest, RangeResponse, ReadError, Reject, Txn, TxnResult,
 };
@@ -20,31 +18,23 @@ use super::space::{Space, Usage};
 
 /// The parts of a member that jobs use.
 pub(super) struct Backend {
-    me: NodeId,
+    state: Arc<MemberState>,
     kv: Arc<Kv>,
     writer: Arc<Writer>,
     leases: Arc<Leases>,
     authorizer: Arc<Authorizer>,
-    access: Arc<Access>,
-    stores: Arc<Stores>,
     space: Space,
-    key_waits: Arc<KeyWaits>,
-    node_status: Arc<NodeStatus>,
 }
 
 impl Backend {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(super) fn new(path: &RequestPath) -> Self {
         Self {
-            me: state.member_list.me().id,
+            state: Arc::clone(&path.state),
             kv: Arc::clone(&path.kv),
             writer: Arc::clone(&path.writer),
             leases: Arc::clone(&path.leases),
             authorizer: Arc::clone(&path.authorizer),
-            access: Arc::clone(&state.access),
-            stores: Arc::clone(&state.stores),
-            space: Space::new(state, path),
-            key_waits: Arc::clone(&state.key_waits),
-            node_status: Arc::clone(&state.node_status),
+            space: Space::new(path),
         }
     }
 }
@@ -67,7 +57,7 @@ impl Client {
     /// Reads the local replicas as they are, without a permission check; `None` if this member lacks one of them, or
     /// if one is sealed.
     pub(super) fn range_unchecked(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
-        let stores = &self.backend.stores;
+        let stores = &self.backend.state.stores;
         match stores.latest(stores.routing().reach(&request.key, &request.range_end, request.revision)) {
             Err(StoreError::NotHere(_) | StoreError::Moved) => Ok(None),
             view => match mvcc::range(&*view?, request) {
@@ -79,7 +69,7 @@ impl Client {
 
     /// Makes serializable reads recent enough to show every change for which a [`Wait`] was woken.
     pub(super) fn after_wait(&self, mut reads: Txn) -> Txn {
-        if self.backend.key_waits.has_feed() {
+        if self.backend.state.key_waits.has_feed() {
             for op in &mut reads.success {
                 if let Op::Range(range) = op {
                     range.serializable = false;
@@ -91,7 +81,7 @@ impl Client {
 
     /// Subscribes to changes of keys.
     pub(super) fn wait_for(&self, on: On) -> Result<Wait, Error> {
-        self.backend.key_waits.register(on)
+        self.backend.state.key_waits.register(on)
     }
 
     pub(super) fn next_lease_id(&self) -> LeaseId {
@@ -120,21 +110,21 @@ impl Client {
 
     /// Users and roles as this member has applied them.
     pub(super) fn auth(&self) -> Arc<Auth> {
-        self.backend.access.state.get().1
+        self.backend.state.access.state.get().1
     }
 
     /// The id of this member.
     pub(super) fn member(&self) -> NodeId {
-        self.backend.me
+        self.backend.state.me
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {
-        self.backend.node_status.look(|status| status.leader)
+        self.backend.state.node_status.look(|status| status.leader)
     }
 
     /// Whether the cluster is a standby, whose jobs still run on its source.
     pub(super) fn is_standby(&self) -> bool {
-        self.backend.stores.is_importing()
+        self.backend.state.stores.is_importing()
     }
 
     /// See [`Space::usage`].

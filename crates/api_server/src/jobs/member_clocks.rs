@@ -9,8 +9,7 @@ use base::{Instant, NodeId};
 use jobs::Clock;
 use member::clock::{self, unix_ms};
 use member::request::{Peers, RequestPath};
-use member::shared::member_list::MemberList;
-use member::shared::node_status::{NodeStatus, votes};
+use member::shared::node_status::votes;
 use member::state::MemberState;
 use tokio::task::JoinSet;
 
@@ -23,30 +22,24 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last comparison of the members' clocks.
 pub(super) struct MemberClocks {
+    state: Arc<MemberState>,
     peers: Arc<Peers>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
     clock: Option<Clock>,
     /// When to compare again.
     next: Option<Instant>,
 }
 
 impl MemberClocks {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            peers: Arc::clone(&path.peers),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            clock: None,
-            next: None,
-        }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), peers: Arc::clone(&path.peers), clock: None, next: None }
     }
 
     /// The time that most members agree on, refreshed periodically; `None` until enough of them have responded.
     pub(super) async fn current(&mut self) -> Option<Clock> {
-        let me = self.member_list.me().id;
-        let voters = || self.member_list.members().into_iter().map(|member| member.id);
-        let voters: Vec<NodeId> = self.node_status.look(|status| voters().filter(|id| votes(status, *id)).collect());
+        let me = self.state.me;
+        let voters = || self.state.member_list.members().into_iter().map(|member| member.id);
+        let voters: Vec<NodeId> =
+            self.state.node_status.look(|status| voters().filter(|id| votes(status, *id)).collect());
         // A single voter skips the cache, so that it follows a change of its clock at once.
         if voters.len() > 1 && self.next.is_some_and(|next| clock::now() < next) {
             return self.clock;

@@ -19,7 +19,6 @@ use member::clock::{self, unix_ms};
 use member::errors::{Denial, Error};
 use member::request::{Context, RequestPath};
 use member::shared::key_waits::{On, Wait};
-use member::state::MemberState;
 use mvcc::{KeyValue, RangeRequest, Right, Span, User};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -38,12 +37,8 @@ const TASK_BYTES_MAX: usize = 1_000_000;
 const SCHEDULES_ROLE: &str = "sinew-schedules";
 
 /// Returns the task that does the housekeeping until `stop` changes.
-pub(crate) fn task(
-    state: &MemberState,
-    path: &RequestPath,
-    stop: watch::Receiver<bool>,
-) -> impl Future<Output = ()> + use<> {
-    run(Client::new(Arc::new(Backend::new(state, path)), Context::MEMBER), MemberClocks::new(state, path), stop)
+pub(crate) fn task(path: &RequestPath, stop: watch::Receiver<bool>) -> impl Future<Output = ()> + use<> {
+    run(Client::new(Arc::new(Backend::new(path)), Context::MEMBER), MemberClocks::new(path), stop)
 }
 
 async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver<bool>) {

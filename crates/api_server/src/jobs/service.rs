@@ -16,7 +16,6 @@ use member::clock::{self, unix_ms};
 use member::convert;
 use member::errors::Error;
 use member::request::{Authorizer, Context, RequestPath};
-use member::state::MemberState;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -47,12 +46,12 @@ pub(crate) struct JobsService {
 }
 
 impl JobsService {
-    pub(crate) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             authorizer: Arc::clone(&path.authorizer),
-            backend: Arc::new(Backend::new(state, path)),
+            backend: Arc::new(Backend::new(path)),
             pools: Arc::default(),
-            clocks: tokio::sync::Mutex::new(MemberClocks::new(state, path)),
+            clocks: tokio::sync::Mutex::new(MemberClocks::new(path)),
             next: AtomicU64::new(0),
         }
     }

@@ -4,14 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::etcdserverpb::{StatusRequest, StatusResponse};
-use base::{NodeId, Revision};
+use base::Revision;
 use jobs::{JobRecord, txn};
 use member::errors::Error;
 use member::request::{Peers, RequestPath};
-use member::shared::locator::SharedLocator;
-use member::shared::quota::StorageQuota;
 use member::state::MemberState;
-use member::store::{Layout, Stores};
+use member::store::Layout;
 
 /// The size of one member's state, and its limit.
 #[derive(Debug, Clone, Copy)]
@@ -34,29 +32,21 @@ impl Usage {
 
 /// Finds out how full the members are.
 pub(super) struct Space {
-    me: NodeId,
+    state: Arc<MemberState>,
     peers: Arc<Peers>,
-    locator: Arc<SharedLocator>,
-    stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
 }
 
 impl Space {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            me: state.member_list.me().id,
-            peers: Arc::clone(&path.peers),
-            locator: Arc::clone(&state.locator),
-            stores: Arc::clone(&state.stores),
-            quota: Arc::clone(&state.quota),
-        }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), peers: Arc::clone(&path.peers) }
     }
 
     /// The usage of the fullest member that holds a lane of the job and responds. If all members hold everything, this
     /// member stands for all.
     pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
-        let local = Usage::new(self.stores.stored_bytes(), self.quota.quota_for_etcd());
-        let (Layout::Partitioned(routing), Some(table)) = (self.stores.layout(), self.locator.placement()) else {
+        let local = Usage::new(self.state.stores.stored_bytes(), self.state.quota.quota_for_etcd());
+        let (Layout::Partitioned(routing), Some(table)) = (self.state.stores.layout(), self.state.locator.placement())
+        else {
             return Ok(local);
         };
         let mut holders = BTreeSet::new();
@@ -64,7 +54,7 @@ impl Space {
             let reach = routing.reach(&lane.all(), &txn::end_of(&lane.all()), Revision(0));
             holders.extend(routing.groups(reach).into_iter().flat_map(|partition| table.holders(partition)).copied());
         }
-        let local = holders.remove(&self.me).then_some(local);
+        let local = holders.remove(&self.state.me).then_some(local);
         let statuses: Vec<StatusResponse> =
             self.peers.call_each(holders, "/etcdserverpb.Maintenance/Status", &StatusRequest {}).await;
         let others = statuses.iter().map(|status| Usage::new(status.db_size.unsigned_abs(), status.db_size_quota));

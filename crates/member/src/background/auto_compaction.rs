@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Instant, NodeId, Revision};
+use base::{Instant, Revision};
 use mvcc::{Command, Compact, Reject};
 use tokio::sync::watch;
 use tracing::{debug, info};
@@ -16,9 +16,8 @@ use crate::clock;
 use crate::config::AutoCompaction;
 use crate::errors::Error;
 use crate::request::{Context, Inspection, RequestPath, Writer};
-use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// History is compacted once per retention, or once per this time if that is shorter. Revisions are recorded ten times
 /// as often.
@@ -83,33 +82,29 @@ impl AutoCompactor {
 
 /// The task that compacts history.
 pub(super) struct CompactionTask {
-    me: NodeId,
+    state: Arc<MemberState>,
     writer: Arc<Writer>,
     inspection: Arc<Inspection>,
-    stores: Arc<Stores>,
-    node_status: Arc<NodeStatus>,
 }
 
 impl CompactionTask {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(super) fn new(path: &RequestPath) -> Self {
         Self {
-            me: state.member_list.me().id,
+            state: Arc::clone(&path.state),
             writer: Arc::clone(&path.writer),
             inspection: Arc::clone(&path.inspection),
-            stores: Arc::clone(&state.stores),
-            node_status: Arc::clone(&state.node_status),
         }
     }
 
     /// Compacts by the policy until `stop` changes.
     pub(super) async fn run(self, policy: AutoCompaction, mut stop: watch::Receiver<bool>) {
-        let me = self.me;
+        let me = self.state.me;
         let mut compactor = AutoCompactor::new(policy, clock::now());
         loop {
             // A fault of the engine is reported elsewhere, and stops the node. An outdated revision only retains more.
             if let Ok(current) = self.inspection.revision().await {
                 let due = compactor.poll(clock::now(), current);
-                let is_leader = self.node_status.look(|status| status.leader == Some(me));
+                let is_leader = self.state.node_status.look(|status| status.leader == Some(me));
                 if let Some(due) = due.filter(|_| is_leader)
                     && let Some(revision) = self.without_gaps(policy, due).await
                 {
@@ -136,7 +131,7 @@ impl CompactionTask {
     /// The revision to compact in place of `due`. With several partitions revisions have gaps, which must not count as
     /// retained revisions.
     async fn without_gaps(&self, policy: AutoCompaction, due: Revision) -> Option<Revision> {
-        let (AutoCompaction::Revisions(kept), Layout::Partitioned(_)) = (policy, self.stores.layout()) else {
+        let (AutoCompaction::Revisions(kept), Layout::Partitioned(_)) = (policy, self.state.stores.layout()) else {
             return Some(due);
         };
         let counted = self.inspection.revision_before_last(kept);

@@ -8,15 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::NodeId;
 use node::{Condition, Event};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::request::{NodeClient, RequestPath};
-use crate::shared::disk_space::{DiskSpace, SpaceLevel};
+use crate::shared::disk_space::SpaceLevel;
 use crate::shared::mailbox::Mailbox;
-use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 
 /// How long the log must have lacked space. Another member may be no better off, so leadership moves at most this
@@ -25,41 +23,33 @@ const TRANSFER_DELAY: Duration = Duration::from_secs(2);
 
 /// The task that transfers leadership when the disk is full.
 pub(super) struct LeaderTransfer {
-    me: NodeId,
+    state: Arc<MemberState>,
     node: Arc<NodeClient>,
     mailbox: Arc<Mailbox>,
-    disk: Arc<DiskSpace>,
-    node_status: Arc<NodeStatus>,
 }
 
 impl LeaderTransfer {
-    pub(super) fn new(state: &MemberState, path: &RequestPath, mailbox: &Arc<Mailbox>) -> Self {
-        Self {
-            me: state.member_list.me().id,
-            node: Arc::clone(&path.node),
-            mailbox: Arc::clone(mailbox),
-            disk: Arc::clone(&state.disk),
-            node_status: Arc::clone(&state.node_status),
-        }
+    pub(super) fn new(path: &RequestPath, mailbox: &Arc<Mailbox>) -> Self {
+        Self { state: Arc::clone(&path.state), node: Arc::clone(&path.node), mailbox: Arc::clone(mailbox) }
     }
 
     /// Monitors the log's disk space until `stop` changes.
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let me = self.me;
+        let me = self.state.me;
         let (mut was_full, mut reported) = (false, Condition::Healthy);
         loop {
             tokio::select! {
                 () = tokio::time::sleep(TRANSFER_DELAY) => {}
                 _ = stop.changed() => return,
             }
-            let is_full = !self.disk.log_has_space();
-            let refuses_writes = is_full || self.disk.room() == SpaceLevel::Short;
+            let is_full = !self.state.disk.log_has_space();
+            let refuses_writes = is_full || self.state.disk.room() == SpaceLevel::Short;
             let condition = if refuses_writes { Condition::DiskFull } else { Condition::Healthy };
             if std::mem::replace(&mut reported, condition) != condition {
                 self.mailbox.notify(Event::ConditionChanged(condition));
             }
             let is_leader =
-                self.node_status.look(|status| status.leader == Some(me) && status.membership.nodes.len() > 1);
+                self.state.node_status.look(|status| status.leader == Some(me) && status.membership.nodes.len() > 1);
             if is_full && was_full && is_leader {
                 warn!("no disk space for the log: transferring leadership to another member");
                 if let Err(status) = self.node.move_leader(None).await {

@@ -9,9 +9,8 @@ use tokio::sync::watch;
 use tracing::{debug, info};
 
 use crate::request::{NodeClient, RequestPath};
-use crate::shared::member_list::{Member, MemberList};
-use crate::shared::node_status::{NodeStatus, learns};
-use crate::shared::topology::SharedTopology;
+use crate::shared::member_list::Member;
+use crate::shared::node_status::learns;
 use crate::state::MemberState;
 
 /// How often the leader checks for learners to promote.
@@ -19,40 +18,33 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The task that promotes learners.
 pub(super) struct Promoter {
+    state: Arc<MemberState>,
     node: Arc<NodeClient>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    topology: Arc<SharedTopology>,
 }
 
 impl Promoter {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            node: Arc::clone(&path.node),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            topology: Arc::clone(&state.topology),
-        }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), node: Arc::clone(&path.node) }
     }
 
     /// Promotes learners that were added as future voters, while this member leads, until `stop` changes or the
     /// cluster is managed.
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let me = self.member_list.me().id;
+        let me = self.state.me;
         loop {
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = stop.changed() => return,
             }
-            if self.topology.get().is_managed {
+            if self.state.topology.get().is_managed {
                 return;
             }
             let idle = |status: &GroupStatus| status.leader != Some(me) || status.membership.learners.is_empty();
-            if self.node_status.look(idle) {
+            if self.state.node_status.look(idle) {
                 continue;
             }
-            for Member { id, .. } in self.member_list.members().into_iter().filter(|member| member.promotes) {
-                if self.node_status.look(|status| learns(status, id)) {
+            for Member { id, .. } in self.state.member_list.members().into_iter().filter(|member| member.promotes) {
+                if self.state.node_status.look(|status| learns(status, id)) {
                     match self.node.reconfigure(Reconfiguration::Promote(id)).await {
                         Ok(()) => info!(id = %format_args!("{:x}", id.0), "the new member was promoted to voter"),
                         // Retried in the next iteration.

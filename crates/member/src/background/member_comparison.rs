@@ -25,13 +25,8 @@ use tokio::sync::watch;
 use tracing::{debug, error, warn};
 
 use crate::errors::Error;
-use crate::metrics::Metrics;
 use crate::request::{Context, Inspection, NodeClient, OnLearner, Peers, RequestPath, Writer};
-use crate::shared::member_list::MemberList;
-use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
-use crate::store::Stores;
 
 /// A member that does not respond within this time is skipped until the next round.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -118,35 +113,27 @@ impl Mismatch {
 
 /// The task that compares the members' data.
 pub(super) struct Comparer {
+    state: Arc<MemberState>,
     node: Arc<NodeClient>,
     inspection: Arc<Inspection>,
     writer: Arc<Writer>,
     peers: Arc<Peers>,
-    stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    metrics: Arc<Metrics>,
 }
 
 impl Comparer {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
+    pub(super) fn new(path: &RequestPath) -> Self {
         Self {
+            state: Arc::clone(&path.state),
             node: Arc::clone(&path.node),
             inspection: Arc::clone(&path.inspection),
             writer: Arc::clone(&path.writer),
             peers: Arc::clone(&path.peers),
-            stores: Arc::clone(&state.stores),
-            quota: Arc::clone(&state.quota),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            metrics: Arc::clone(&state.metrics),
         }
     }
 
     /// Compares every `interval`, while this member leads, until `stop` changes.
     pub(super) async fn run(self, interval: Duration, mut stop: watch::Receiver<bool>) {
-        let me = self.member_list.me().id;
+        let me = self.state.me;
         let mut mismatches = BTreeMap::<Option<GroupId>, Mismatch>::new();
         loop {
             let pause = mismatches.values().map(|mismatch| mismatch.pause(interval)).min().unwrap_or(interval);
@@ -154,7 +141,7 @@ impl Comparer {
                 () = tokio::time::sleep(pause) => {}
                 _ = stop.changed() => return,
             }
-            if self.node_status.look(|status| status.leader != Some(me)) {
+            if self.state.node_status.look(|status| status.leader != Some(me)) {
                 mismatches.clear();
                 continue;
             }
@@ -171,7 +158,7 @@ impl Comparer {
                         let step = mismatch.step(Instant::now(), &comparison.replies, comparison.holders);
                         self.act(step, was_known, &comparison).await;
                     }
-                    self.metrics.member_comparisons.add(1);
+                    self.state.metrics.member_comparisons.add(1);
                 }
                 Err(status) => debug!(%status, "cannot compare the members' data"),
             }
@@ -186,7 +173,7 @@ impl Comparer {
         // Read after the revision was seen, so a member that has applied as much must have reached the revision.
         let reached_at = self.applied()?;
         let mut replies = BTreeMap::from([(me, HashReply::Hash { hash: own.hash, compacted: own.compacted })]);
-        for member in self.member_list.members().into_iter().filter(|member| member.id != me) {
+        for member in self.state.member_list.members().into_iter().filter(|member| member.id != me) {
             match tokio::time::timeout(REQUEST_TIMEOUT, self.request_hash(member.id, revision, reached_at)).await {
                 Ok(Ok(reply)) => drop(replies.insert(member.id, reply)),
                 // The member lags or is down, which is reported elsewhere.
@@ -199,7 +186,7 @@ impl Comparer {
         if self.inspection.table().is_some() {
             return Err(Error::conflict("the partitions were placed during the comparison"));
         }
-        Ok(Comparison { partition: None, revision, replies, holders: self.member_list.members().len() })
+        Ok(Comparison { partition: None, revision, replies, holders: self.state.member_list.members().len() })
     }
 
     /// Requests the hash of every replica of every partition.
@@ -220,7 +207,7 @@ impl Comparer {
 
     /// The applied index of this member's engine.
     fn applied(&self) -> Result<Index, Error> {
-        let mark = mvcc::mark(&*self.stores.cluster())?;
+        let mark = mvcc::mark(&*self.state.stores.cluster())?;
         let mark = mark.ok_or_else(|| Error::unavailable("no entry has been applied yet"))?;
         let mark = kernel::wire::decode_mark(mark).map_err(|error| Error::damaged(error.to_string()))?;
         Ok(mark.position.index)
@@ -246,7 +233,7 @@ impl Comparer {
     async fn act(&self, step: ComparisonStep, was_known: bool, comparison: &Comparison) {
         let Comparison { revision, replies, .. } = comparison;
         let partition = comparison.partition.map(|partition| partition.0);
-        let raised = self.quota.alarms();
+        let raised = self.state.quota.alarms();
         let is_raised = |member| raised.contains(&Alarm { member, kind: AlarmKind::Corrupt });
         match step {
             ComparisonStep::Nothing => {}

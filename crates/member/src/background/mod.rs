@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::config::Config;
 use crate::request::RequestPath;
 use crate::shared::mailbox::Mailbox;
-use crate::state::MemberState;
 
 pub mod auto_compaction;
 pub mod certificates;
@@ -22,29 +20,24 @@ mod readiness;
 mod revision_gaps;
 
 /// Spawns the background tasks of a member on the current runtime. They run until `stop` changes.
-pub fn spawn_all(
-    config: &Config,
-    state: &MemberState,
-    path: &RequestPath,
-    mailbox: &Arc<Mailbox>,
-    stop: &watch::Receiver<bool>,
-) {
+pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Receiver<bool>) {
+    let (state, config) = (&path.state, &path.state.config);
     tokio::spawn(readiness::Startup::new(state, mailbox).follow(stop.clone()));
     tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
-    tokio::spawn(quota_alarm::QuotaAlarm::new(state, path).run(stop.clone()));
+    tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
-    tokio::spawn(disk_full_handover::LeaderTransfer::new(state, path, mailbox).run(stop.clone()));
+    tokio::spawn(disk_full_handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));
-    tokio::spawn(peer_address::AddressCheck::new(config, state).run(stop.clone()));
+    tokio::spawn(peer_address::AddressCheck::new(state).run(stop.clone()));
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(stop.clone()));
     }
     tokio::spawn(copiers::run(Arc::clone(&path.split), Arc::clone(&state.stores), stop.clone()));
-    tokio::spawn(learners::Promoter::new(state, path).run(stop.clone()));
+    tokio::spawn(learners::Promoter::new(path).run(stop.clone()));
     if let Some(policy) = config.auto_compaction {
-        tokio::spawn(auto_compaction::CompactionTask::new(state, path).run(policy, stop.clone()));
+        tokio::spawn(auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));
     }
     if let Some(interval) = config.corrupt_check_interval {
-        tokio::spawn(member_comparison::Comparer::new(state, path).run(interval, stop.clone()));
+        tokio::spawn(member_comparison::Comparer::new(path).run(interval, stop.clone()));
     }
 }

@@ -8,40 +8,25 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::config::{Address, Config, Listen, TlsMode};
-use crate::metrics::Metrics;
+use crate::config::{Address, Listen, TlsMode};
 use crate::peer::survey;
-use crate::shared::certificates::Certificates;
-use crate::shared::member_list::MemberList;
-use crate::shared::node_status::NodeStatus;
 use crate::shared::peer_url::overlap;
 use crate::state::MemberState;
 
 /// Peers retry their connections more often than this.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The task that publishes [`NodeStatus::address_problem`].
+/// The task that publishes [`crate::shared::node_status::NodeStatus::address_problem`].
 pub(super) struct AddressCheck {
+    state: Arc<MemberState>,
     /// The URLs at which this member may be: those that it advertises, or else those on which it listens.
     candidates: [Vec<String>; 2],
-    incarnation: u64,
-    member_list: Arc<MemberList>,
-    certificates: Arc<Certificates>,
-    node_status: Arc<NodeStatus>,
-    metrics: Arc<Metrics>,
 }
 
 impl AddressCheck {
-    pub(super) fn new(config: &Config, state: &MemberState) -> Self {
-        let listened = config.listen_peer.iter().filter_map(url_of).collect();
-        Self {
-            candidates: [config.initial_advertise_peer_urls.clone(), listened],
-            incarnation: state.incarnation,
-            member_list: Arc::clone(&state.member_list),
-            certificates: Arc::clone(&state.certificates),
-            node_status: Arc::clone(&state.node_status),
-            metrics: Arc::clone(&state.metrics),
-        }
+    pub(super) fn new(state: &Arc<MemberState>) -> Self {
+        let listened = state.config.listen_peer.iter().filter_map(url_of).collect();
+        Self { state: Arc::clone(state), candidates: [state.config.initial_advertise_peer_urls.clone(), listened] }
     }
 
     /// Checks the address until a peer has used it, or `stop` changes.
@@ -51,18 +36,19 @@ impl AddressCheck {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = stop.changed() => return,
             }
-            if self.node_status.was_dialled() {
+            if self.state.node_status.was_dialled() {
                 return;
             }
-            self.node_status.publish_address_problem(self.problem().await);
+            self.state.node_status.publish_address_problem(self.problem().await);
         }
     }
 
     async fn problem(&self) -> Option<String> {
-        let id = self.member_list.me().id;
-        let (mine, others): (Vec<_>, Vec<_>) = self.member_list.members().into_iter().partition(|it| it.id == id);
+        let id = self.state.me;
+        let (mine, others): (Vec<_>, Vec<_>) = self.state.member_list.members().into_iter().partition(|it| it.id == id);
         let registered = &mine.first()?.peer_urls;
-        if !others.iter().any(|other| self.metrics.traffic.is_connected(other.id)) || self.leads_here(registered).await
+        if !others.iter().any(|other| self.state.metrics.traffic.is_connected(other.id))
+            || self.leads_here(registered).await
         {
             return None;
         }
@@ -90,7 +76,7 @@ impl AddressCheck {
     }
 
     async fn leads_here(&self, urls: &[String]) -> bool {
-        survey::verify_address(&self.certificates, urls, self.incarnation).await.is_ok()
+        survey::verify_address(&self.state.certificates, urls, self.state.incarnation).await.is_ok()
     }
 }
 

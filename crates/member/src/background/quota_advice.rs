@@ -16,10 +16,7 @@ use tracing::warn;
 use super::auto_compaction::PERIOD_MAX;
 use crate::clock;
 use crate::config::AutoCompaction;
-use crate::metrics::Metrics;
-use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
-use crate::store::Stores;
 use load::{Load, Sample, Samples};
 
 /// How often the store is sampled.
@@ -167,20 +164,18 @@ impl fmt::Display for FlagDuration {
 
 /// The task that predicts the growth of the store.
 pub(super) struct QuotaAdvisor {
-    stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
-    metrics: Arc<Metrics>,
+    state: Arc<MemberState>,
 }
 
 impl QuotaAdvisor {
-    pub(super) fn new(state: &MemberState) -> Self {
-        Self { stores: Arc::clone(&state.stores), quota: Arc::clone(&state.quota), metrics: Arc::clone(&state.metrics) }
+    pub(super) fn new(state: &Arc<MemberState>) -> Self {
+        Self { state: Arc::clone(state) }
     }
 
     /// Samples the load, and warns at most once a day, until `stop` changes.
     pub(super) async fn run(self, kept: Option<AutoCompaction>, mut stop: watch::Receiver<bool>) {
-        let Some(quota) = self.quota.quota_bytes else { return };
-        let (mut samples, mut held) = (Samples::default(), self.stores.held());
+        let Some(quota) = self.state.quota.quota_bytes else { return };
+        let (mut samples, mut held) = (Samples::default(), self.state.stores.held());
         let mut warned: Option<Instant> = None;
         loop {
             tokio::select! {
@@ -188,7 +183,7 @@ impl QuotaAdvisor {
                 _ = stop.changed() => return,
             }
             // Samples of different partitions cannot be compared.
-            if std::mem::replace(&mut held, self.stores.held()) != held || held.is_empty() {
+            if std::mem::replace(&mut held, self.state.stores.held()) != held || held.is_empty() {
                 samples = Samples::default();
                 continue;
             }
@@ -198,7 +193,7 @@ impl QuotaAdvisor {
             if warned.is_some_and(|warned| at.since(warned) < DAY) {
                 continue;
             }
-            let stored = self.quota.sizes.taken();
+            let stored = self.state.quota.sizes.taken();
             if let Some(overrun) = samples.load(kept).and_then(|load| predict_overrun(stored, load, kept, quota)) {
                 warn!("{overrun}");
                 warned = Some(at);
@@ -207,11 +202,11 @@ impl QuotaAdvisor {
     }
 
     fn sample(&self) -> Result<Sample, Fault> {
-        let (mvcc::State { compacted, keys, .. }, revision) = (self.stores.held_state()?, self.stores.revision()?);
+        let MemberState { stores, metrics, .. } = &*self.state;
+        let (mvcc::State { compacted, keys, .. }, revision) = (stores.held_state()?, stores.revision()?);
         // Revisions also count the changes to partitions that are stored elsewhere.
-        let changes =
-            if self.stores.holds_all() { revision.0.unsigned_abs() } else { self.metrics.commands_applied.get() };
-        let command_bytes = self.metrics.command_bytes.get();
+        let changes = if stores.holds_all() { revision.0.unsigned_abs() } else { metrics.commands_applied.get() };
+        let command_bytes = metrics.command_bytes.get();
         Ok(Sample { at: clock::now(), revision, compacted, keys, changes, command_bytes })
     }
 }

@@ -19,8 +19,7 @@ use tracing::{debug, info, warn};
 
 use crate::host::maintenance::Maintenance;
 use crate::request::{Context, RequestPath, Writer};
-use crate::shared::disk_space::{DiskSpace, SpaceLevel};
-use crate::shared::member_list::MemberList;
+use crate::shared::disk_space::SpaceLevel;
 use crate::shared::node_status::NodeStatus;
 use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
@@ -89,33 +88,20 @@ fn step_of_quota(taken: u64, quota: u64, is_raised: bool, warned: bool) -> Alarm
 
 /// The task that maintains this member's `NOSPACE` alarm.
 pub(super) struct QuotaAlarm {
-    me: NodeId,
-    member_list: Arc<MemberList>,
+    state: Arc<MemberState>,
     writer: Arc<Writer>,
-    quota: Arc<StorageQuota>,
-    disk: Arc<DiskSpace>,
-    maintenance: Arc<Maintenance>,
-    node_status: Arc<NodeStatus>,
 }
 
 impl QuotaAlarm {
-    pub(super) fn new(state: &MemberState, path: &RequestPath) -> Self {
-        Self {
-            me: state.member_list.me().id,
-            member_list: Arc::clone(&state.member_list),
-            writer: Arc::clone(&path.writer),
-            quota: Arc::clone(&state.quota),
-            disk: Arc::clone(&state.disk),
-            maintenance: Arc::clone(&state.maintenance),
-            node_status: Arc::clone(&state.node_status),
-        }
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self { state: Arc::clone(&path.state), writer: Arc::clone(&path.writer) }
     }
 
     /// Raises and clears the alarm of this member until `stop` changes.
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
-        let (storage, maintenance) = (&self.quota, &self.maintenance);
+        let (storage, maintenance) = (&self.state.quota, &self.state.maintenance);
         let quota = storage.quota_bytes;
-        let own_alarm = Alarm { member: self.me, kind: AlarmKind::NoSpace };
+        let own_alarm = Alarm { member: self.state.me, kind: AlarmKind::NoSpace };
         let mut state = CheckState::default();
         loop {
             let is_exceeded = tokio::select! {
@@ -127,9 +113,9 @@ impl QuotaAlarm {
             // A write that does not fit means that the quota is used up.
             let taken = match is_exceeded {
                 true => quota,
-                false => state.is_size_known(storage, &self.node_status).then(|| storage.sizes.taken()),
+                false => state.is_size_known(storage, &self.state.node_status).then(|| storage.sizes.taken()),
             };
-            let disk = self.disk.room();
+            let disk = self.state.disk.room();
             match step(disk, taken, quota, is_raised, state.warned) {
                 AlarmAction::Nothing => {}
                 AlarmAction::Warn => {
@@ -153,11 +139,13 @@ impl QuotaAlarm {
 
     /// Each member clears its own alarm, so the leader must do it for one that has left.
     async fn clear_for_removed_members(&self) {
-        if !self.quota.is_out_of_space() || self.node_status.look(|status| status.leader != Some(self.me)) {
+        if !self.state.quota.is_out_of_space()
+            || self.state.node_status.look(|status| status.leader != Some(self.state.me))
+        {
             return;
         }
-        for alarm in self.quota.alarms() {
-            if alarm.kind == AlarmKind::NoSpace && self.member_list.was_removed(alarm.member) {
+        for alarm in self.state.quota.alarms() {
+            if alarm.kind == AlarmKind::NoSpace && self.state.member_list.was_removed(alarm.member) {
                 self.change(alarm, false, SpaceLevel::Ample).await;
             }
         }

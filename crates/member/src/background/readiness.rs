@@ -16,12 +16,10 @@ use tokio::sync::watch;
 
 use super::revision_gaps;
 use crate::shared::mailbox::{Answer, Mailbox};
-use crate::shared::member_list::MemberList;
-use crate::shared::node_status::{NodeStatus, learns, votes};
+use crate::shared::node_status::{learns, votes};
 use crate::shared::readiness::{Readiness, depends_on_partitions};
-use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// Reads that must succeed one after the other. The first waits until the member has caught up, which may take seconds;
 /// the second for what was written meanwhile, which is what the first client would have to wait for.
@@ -33,24 +31,13 @@ const PARTITIONS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that follows the member's startup.
 pub(super) struct Startup {
+    state: Arc<MemberState>,
     mailbox: Arc<Mailbox>,
-    stores: Arc<Stores>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    topology: Arc<SharedTopology>,
-    readiness: watch::Sender<Readiness>,
 }
 
 impl Startup {
-    pub(super) fn new(state: &MemberState, mailbox: &Arc<Mailbox>) -> Self {
-        Self {
-            mailbox: Arc::clone(mailbox),
-            stores: Arc::clone(&state.stores),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            topology: Arc::clone(&state.topology),
-            readiness: state.readiness.clone(),
-        }
+    pub(super) fn new(state: &Arc<MemberState>, mailbox: &Arc<Mailbox>) -> Self {
+        Self { state: Arc::clone(state), mailbox: Arc::clone(mailbox) }
     }
 
     /// Follows the start of the member until it is ready or `stop` changes.
@@ -60,13 +47,13 @@ impl Startup {
         loop {
             let now = tokio::select! {
                 now = &mut reached => now,
-                () = tokio::time::sleep(POLL_INTERVAL) => match self.node_status.look(|status| status.leader) {
+                () = tokio::time::sleep(POLL_INTERVAL) => match self.state.node_status.look(|status| status.leader) {
                     None => Readiness::NoLeader,
                     Some(_) => Readiness::CatchingUp,
                 },
                 _ = stop.changed() => return,
             };
-            self.readiness.send_if_modified(|known| std::mem::replace(known, now) != now);
+            self.state.readiness.send_if_modified(|known| std::mem::replace(known, now) != now);
             if now.is_reached() {
                 return;
             }
@@ -94,15 +81,15 @@ impl Startup {
     async fn has_caught_up(&self) -> bool {
         let answer = self.mailbox.ask(Request::Read { group: GroupId::META }).answer().await;
         matches!(answer, Some(Answer::Node(Response::ReadReady)))
-            && match self.stores.layout() {
+            && match self.state.stores.layout() {
                 Layout::Single => true,
                 Layout::Partitioned(_) => self.have_partitions_caught_up().await,
             }
     }
 
     async fn have_partitions_caught_up(&self) -> bool {
-        let passed = revision_gaps::pass(&self.stores, &self.mailbox, self.stores.held());
-        if depends_on_partitions(&self.topology.get()) {
+        let passed = revision_gaps::pass(&self.state.stores, &self.mailbox, self.state.stores.held());
+        if depends_on_partitions(&self.state.topology.get()) {
             return passed.await;
         }
         // Requests for a partition that is still behind wait for it, or report that it is unavailable.
@@ -112,12 +99,12 @@ impl Startup {
 
     /// The member's readiness, if its role is final; `None` if it has yet to become a voter.
     fn final_readiness(&self) -> Option<Readiness> {
-        let me = self.member_list.me().id;
-        let (votes, learns) = self.node_status.look(|status| (votes(status, me), learns(status, me)));
-        let topology = self.topology.get();
+        let me = self.state.me;
+        let (votes, learns) = self.state.node_status.look(|status| (votes(status, me), learns(status, me)));
+        let topology = self.state.topology.get();
         let is_promoted = || match topology.is_managed {
             true => !matches!(topology.nodes.get(&me), Some(NodeRecord { intent: Intent::Learn, .. })),
-            false => self.member_list.member(me).is_some_and(|member| member.promotes),
+            false => self.state.member_list.member(me).is_some_and(|member| member.promotes),
         };
         match (votes, learns) {
             (true, false) => Some(Readiness::Ready),

@@ -16,14 +16,10 @@ use parking_lot::Mutex;
 use placement::{Intent, NodeRecord};
 
 use super::other_member::OtherMember;
-use super::{Peers, Shared, Views, reaches_version};
+use super::{Peers, Views, reaches_version};
 use crate::errors::{self, Error};
-use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
-use crate::shared::member_list::MemberList;
-use crate::shared::node_status::NodeStatus;
-use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 
 /// The method that confirms a revision, at the peer port.
@@ -50,36 +46,21 @@ struct Link {
 /// Collects confirmations of writes from all members.
 #[derive(Clone)]
 pub struct Acks {
-    links: Arc<AckLinks>,
-    views: Arc<Views>,
-    peers: Arc<Peers>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    topology: Arc<SharedTopology>,
-    metrics: Arc<Metrics>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) links: Arc<AckLinks>,
+    pub(super) views: Arc<Views>,
+    pub(super) peers: Arc<Peers>,
 }
 
 impl Acks {
-    pub(super) fn new(state: &MemberState, shared: &Shared, views: &Arc<Views>, peers: &Arc<Peers>) -> Self {
-        Self {
-            links: Arc::clone(&shared.ack_links),
-            views: Arc::clone(views),
-            peers: Arc::clone(peers),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            topology: Arc::clone(&state.topology),
-            metrics: Arc::clone(&state.metrics),
-        }
-    }
-
     /// Refuses a write that could not be confirmed. Only members that are not known to be responsive are contacted.
     pub(super) async fn require_all_members(&self) -> Result<(), Error> {
-        if !reaches_version(&self.member_list, ClusterVersion::PEER_PORT_REQUESTS).await {
-            return Err(self.metrics.refusals.counted(Reason::MemberMissing, errors::acks_not_supported()));
+        if !reaches_version(&self.state.member_list, ClusterVersion::PEER_PORT_REQUESTS).await {
+            return Err(self.state.metrics.refusals.counted(Reason::MemberMissing, errors::acks_not_supported()));
         }
         let missing = self.unconfirmed(Revision(0), |link| !link.is_responsive.load(Ordering::Acquire)).await;
         missing.map_or(Ok(()), |missing| {
-            Err(self.metrics.refusals.counted(Reason::MemberMissing, errors::members_missing(&missing)))
+            Err(self.state.metrics.refusals.counted(Reason::MemberMissing, errors::members_missing(&missing)))
         })
     }
 
@@ -120,7 +101,7 @@ impl Acks {
 
     /// The links to the current members.
     fn links(&self) -> BTreeMap<NodeId, Arc<Link>> {
-        let members = self.node_status.look(|status| status.membership.nodes.clone());
+        let members = self.state.node_status.look(|status| status.membership.nodes.clone());
         let mut links = self.links.0.lock();
         *links = members.into_values().map(|id| (id, links.get(&id).cloned().unwrap_or_default())).collect();
         links.clone()
@@ -133,11 +114,11 @@ impl Acks {
             |node: &NodeRecord| !node.has_started || matches!(node.intent, Intent::Leave | Intent::Remove);
         loop {
             let Err(reason) = self.confirm_at(id, link, revision).await else { return Ok(()) };
-            let topology = self.topology.get();
+            let topology = self.state.topology.get();
             if !topology.is_managed || topology.nodes.get(&id).is_some_and(|node| !is_changing(node)) {
                 return Err(reason);
             }
-            if !self.node_status.look(|status| status.membership.nodes.values().any(|member| *member == id)) {
+            if !self.state.node_status.look(|status| status.membership.nodes.values().any(|member| *member == id)) {
                 return Ok(());
             }
             tokio::time::sleep(RETRY_BACKOFF).await;
@@ -145,7 +126,7 @@ impl Acks {
     }
 
     async fn confirm_at(&self, id: NodeId, link: &Link, revision: Revision) -> Result<(), String> {
-        if id == self.member_list.me().id {
+        if id == self.state.me {
             return self.catch_up(revision).await.map_err(|error| error.to_string());
         }
         link.wanted.fetch_max(revision.0, Ordering::AcqRel);

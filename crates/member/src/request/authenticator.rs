@@ -10,65 +10,47 @@ use bytes::Bytes;
 use mvcc::{Auth, AuthChange, Command, Identity, Secret};
 
 use super::{Authorizer, Context, NodeClient, OnLearner, Writer, reaches_version};
-use crate::access::Access;
 use crate::errors::{self, Error};
-use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 
 const SECRET_BYTES: usize = 32;
 
 /// Serves authentication, and the administration of users and roles.
 pub struct Authenticator {
-    node: Arc<NodeClient>,
-    authorizer: Arc<Authorizer>,
-    writer: Arc<Writer>,
-    access: Arc<Access>,
-    member_list: Arc<MemberList>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) writer: Arc<Writer>,
 }
 
 impl Authenticator {
-    pub(super) fn new(
-        state: &MemberState,
-        node: &Arc<NodeClient>,
-        authorizer: &Arc<Authorizer>,
-        writer: &Arc<Writer>,
-    ) -> Self {
-        Self {
-            node: Arc::clone(node),
-            authorizer: Arc::clone(authorizer),
-            writer: Arc::clone(writer),
-            access: Arc::clone(&state.access),
-            member_list: Arc::clone(&state.member_list),
-        }
-    }
-
     /// Checks the user's password and issues a token.
     pub async fn authenticate(&self, context: &Context, user: String, password: String) -> Result<String, Error> {
         // A learner serves this too, because its readers need a token.
         self.node.read_point(OnLearner::Serve).await?;
-        let (_, auth) = self.access.state.get();
+        let (_, auth) = self.state.access.state.get();
         if !auth.is_enabled() {
             return Err(errors::auth_not_enabled());
         }
-        let passwords = &self.access.passwords;
+        let passwords = &self.state.access.passwords;
         // The token is bound to the state in which the password was valid.
         let address = self.authorizer.client_address(context);
         let (authorizer, context, name) = (Arc::clone(&self.authorizer), context.clone(), user.clone());
         let audit = move |succeeded| authorizer.audit_authentication(&context, &name, succeeded);
         let identity = passwords.check(&auth, user, password, address, audit).await?;
         let auth = self.with_secret().await?;
-        self.access.sign(&auth, &identity)
+        self.state.access.sign(&auth, &identity)
     }
 
     /// Hashes a password for storage.
     pub async fn hash_password(&self, password: String) -> Result<Secret, Error> {
-        self.access.passwords.hash(password).await
+        self.state.access.passwords.hash(password).await
     }
 
     /// Whether authentication is enabled, and the auth revision, by a linearizable read that needs no identity.
     pub async fn status(&self) -> Result<(bool, u64), Error> {
         self.node.read_point(OnLearner::Reject).await?;
-        let (_, auth) = self.access.state.get();
+        let (_, auth) = self.state.access.state.get();
         Ok((auth.is_enabled(), auth.revision()))
     }
 
@@ -76,12 +58,12 @@ impl Authenticator {
     pub async fn token_for_members(&self, context: &Context) -> Result<Option<String>, Error> {
         let Some(identity) = self.authorizer.identity(context)? else { return Ok(None) };
         let auth = self.with_secret().await?;
-        self.access.sign_for_members(&auth, &identity).map(Some)
+        self.state.access.sign_for_members(&auth, &identity).map(Some)
     }
 
     /// Users and roles, after creating the secret for signing tokens if there is none.
     async fn with_secret(&self) -> Result<Arc<Auth>, Error> {
-        let (_, auth) = self.access.state.get();
+        let (_, auth) = self.state.access.state.get();
         if auth.secret().is_some() {
             return Ok(auth);
         }
@@ -92,12 +74,12 @@ impl Authenticator {
         // If two members do this, the first one wins.
         self.writer.write(&Context::MEMBER, &Command::Auth(change)).await?;
         self.node.read_point(OnLearner::Reject).await?;
-        Ok(self.access.state.get().1)
+        Ok(self.state.access.state.get().1)
     }
 
     /// Changes users or roles, on behalf of the caller.
     pub async fn change(&self, context: &Context, change: AuthChange) -> Result<Revision, Error> {
-        if !reaches_version(&self.member_list, ClusterVersion::USERS).await {
+        if !reaches_version(&self.state.member_list, ClusterVersion::USERS).await {
             return Err(errors::users_not_supported());
         }
         self.writer.write(context, &Command::Auth(change)).await.map(|(revision, _)| revision)
@@ -107,6 +89,6 @@ impl Authenticator {
     pub async fn latest(&self, context: &Context) -> Result<(Arc<Auth>, Option<Identity>), Error> {
         self.node.read_point(OnLearner::Reject).await?;
         let identity = self.authorizer.identity(context)?;
-        Ok((self.access.state.get().1, identity))
+        Ok((self.state.access.state.get().1, identity))
     }
 }

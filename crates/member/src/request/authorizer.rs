@@ -19,10 +19,9 @@ use super::context::Sender;
 use super::{Context, NodeClient, OnLearner, Partitioned, retry_moved};
 use crate::access::audit::{self, Entry};
 use crate::access::caller::{Caller, FromMember};
-use crate::access::{Access, rules};
+use crate::access::rules;
 use crate::errors::{self, Denial, Error};
 use crate::state::MemberState;
-use crate::store::Stores;
 
 /// The audit log truncates the user name of an authentication attempt to this many characters.
 const NAME_CHARS_MAX: usize = 256;
@@ -40,22 +39,12 @@ pub struct Verdict {
 
 /// Checks permissions, and writes the audit log.
 pub struct Authorizer {
-    node: Arc<NodeClient>,
-    partitioned: Arc<Partitioned>,
-    access: Arc<Access>,
-    stores: Arc<Stores>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) partitioned: Arc<Partitioned>,
 }
 
 impl Authorizer {
-    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, partitioned: &Arc<Partitioned>) -> Self {
-        Self {
-            node: Arc::clone(node),
-            partitioned: Arc::clone(partitioned),
-            access: Arc::clone(&state.access),
-            stores: Arc::clone(&state.stores),
-        }
-    }
-
     /// The context of a client's request, with default options.
     pub fn context<M>(&self, request: &tonic::Request<M>) -> Context {
         self.context_of(request.metadata().as_ref(), request.extensions())
@@ -65,21 +54,21 @@ impl Authorizer {
     pub fn context_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Context {
         Context::of(match extensions.get::<FromMember>() {
             Some(FromMember) => Sender::Member,
-            None if self.access.is_on() => Sender::Client(Arc::new(Caller::of(headers, extensions))),
+            None if self.state.access.is_on() => Sender::Client(Arc::new(Caller::of(headers, extensions))),
             None => Sender::Anonymous,
         })
     }
 
     /// A number that changes whenever users or roles change.
     pub fn generation(&self) -> u64 {
-        self.access.state.generation()
+        self.state.access.state.generation()
     }
 
     /// The calling client, if authentication or auditing is on.
     fn caller<'a>(&self, context: &'a Context) -> Option<&'a Caller> {
         match &context.sender {
-            Sender::Client(caller) if self.access.is_on() => Some(caller),
-            Sender::Anonymous if self.access.is_on() => Some(&ANONYMOUS),
+            Sender::Client(caller) if self.state.access.is_on() => Some(caller),
+            Sender::Anonymous if self.state.access.is_on() => Some(&ANONYMOUS),
             Sender::Client(_) | Sender::Anonymous | Sender::Member => None,
         }
     }
@@ -102,7 +91,7 @@ impl Authorizer {
         match rules::rule(path).map(rules::Rule::need) {
             Some(Some(need)) => self.allow(context, || vec![need]).await.map(drop),
             Some(None) => Ok(()),
-            None if self.access.state.is_enabled() => Err(errors::unknown_method(path)),
+            None if self.state.access.state.is_enabled() => Err(errors::unknown_method(path)),
             None => Ok(()),
         }
     }
@@ -110,7 +99,7 @@ impl Authorizer {
     /// Checks that the client has the permissions in `needs`. After a read, pass the verdict to [`Self::confirm`].
     pub async fn allow(&self, context: &Context, needs: impl FnOnce() -> Vec<Need>) -> Result<Verdict, Error> {
         let Some(caller) = self.caller(context) else {
-            return Ok(Verdict { generation: self.access.state.generation(), needs: None });
+            return Ok(Verdict { generation: self.state.access.state.generation(), needs: None });
         };
         let needs = needs();
         let checked = self.check_fresh(context, &needs).await;
@@ -129,12 +118,12 @@ impl Authorizer {
 
     /// Checks that data read under `verdict` may still be returned.
     pub(crate) fn confirm(&self, context: &Context, verdict: &Verdict) -> Result<(), Error> {
-        if matches!(context.sender, Sender::Member) || verdict.generation == self.access.state.generation() {
+        if matches!(context.sender, Sender::Member) || verdict.generation == self.state.access.state.generation() {
             return Ok(());
         }
         match &verdict.needs {
             Some(needs) => self.check(context, needs).map(drop),
-            None if !self.access.state.is_enabled() => Ok(()),
+            None if !self.state.access.state.is_enabled() => Ok(()),
             // Authentication was enabled during the read.
             None => Err(Reject::OldAuthRevision.into()),
         }
@@ -160,10 +149,10 @@ impl Authorizer {
                 _ => false,
             };
             if !needs.iter().any(depends_on_keys) {
-                return Ok(self.stores.cluster());
+                return Ok(self.state.stores.cluster());
             }
             // The keys of a lease may be in any partition. A retired one would show none.
-            let view = self.stores.latest(Reach::All)?;
+            let view = self.state.stores.latest(Reach::All)?;
             mvcc::state(&*view)?.check_readable()?;
             Ok(view)
         })
@@ -176,7 +165,7 @@ impl Authorizer {
         needs: &[Need],
         view: impl FnOnce(&Auth, Option<&Identity>) -> Result<Box<dyn View>, Error>,
     ) -> Result<(u64, Option<Identity>), Error> {
-        let access = &self.access;
+        let access = &self.state.access;
         let (generation, auth) = access.state.get();
         let Some(caller) = self.caller(context).filter(|_| auth.is_enabled()) else { return Ok((generation, None)) };
         let identity = access.identify(&auth, caller)?;
@@ -188,11 +177,12 @@ impl Authorizer {
 
     /// Whether an existing watch may continue. That depends on the user's permissions, not on the age of the token.
     pub fn may_keep_watching(&self, context: &Context, span: &Span) -> bool {
-        let access = &self.access;
+        let access = &self.state.access;
         let (_, auth) = access.state.get();
         let Some(caller) = self.caller(context).filter(|_| auth.is_enabled()) else { return true };
         let needs = [Need::Keys(Right::Read, span.clone())];
-        let is_allowed = |who: Option<Identity>| auth.check(who.as_ref(), &needs, &*self.stores.cluster()).is_ok();
+        let is_allowed =
+            |who: Option<Identity>| auth.check(who.as_ref(), &needs, &*self.state.stores.cluster()).is_ok();
         access.identify_again(&auth, caller).is_ok_and(is_allowed)
     }
 
@@ -215,7 +205,7 @@ impl Authorizer {
                 }
             };
             // Boxed to keep the future of the common case small.
-            Box::pin(retry_moved(&self.stores, attempt)).await
+            Box::pin(retry_moved(&self.state.stores, attempt)).await
         })
     }
 
@@ -229,7 +219,7 @@ impl Authorizer {
     ) -> Result<(u64, Option<Identity>), Error> {
         for _ in 0..LEASE_CHECK_ATTEMPTS_MAX {
             // Group 0 has no keys, so this checks everything else.
-            let check = || self.check_in(context, needs, |_, _| Ok(self.stores.cluster()));
+            let check = || self.check_in(context, needs, |_, _| Ok(self.state.stores.cluster()));
             let (generation, identity) = self.retry_if_refused(context, check).await?;
             let Some(identity) = identity else { return Ok((generation, None)) };
             match self.partitioned.authorize_leases(&identity, needs).await {
@@ -263,7 +253,7 @@ impl Authorizer {
 
     /// Writes an authentication attempt to the audit log, under the name that the client sent.
     pub(super) fn audit_authentication(&self, context: &Context, name: &str, succeeded: bool) {
-        let (Some(log), Some(caller)) = (&self.access.audit, self.caller(context)) else { return };
+        let (Some(log), Some(caller)) = (&self.state.access.audit, self.caller(context)) else { return };
         // An unauthenticated client can send a name of any length.
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
         let refused = (!succeeded).then(|| errors::authentication_failed().to_string());
@@ -282,13 +272,13 @@ impl Authorizer {
     }
 
     fn audit_about(&self, caller: &Caller, about: &[&str], needs: &[Need], refused: Option<&Error>) {
-        let Some(log) = &self.access.audit else { return };
+        let Some(log) = &self.state.access.audit else { return };
         if caller.is_repeated && refused.is_none() {
             return;
         }
-        let (_, auth) = self.access.state.get();
+        let (_, auth) = self.state.access.state.get();
         // A certificate identifies its owner even if authentication is disabled or the call is refused.
-        let identity = self.access.identify(&auth, caller).ok().flatten();
+        let identity = self.state.access.identify(&auth, caller).ok().flatten();
         let refused = refused.map(Error::to_string);
         log.note(&Entry {
             user: identity.as_ref().map(|identity| identity.user.as_str()),

@@ -17,13 +17,11 @@ use parking_lot::Mutex;
 use placement::Reach;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared, retry_moved};
+use super::{BlockingReads, NodeClient, OnLearner, Remote, retry_moved};
 use crate::clock;
 use crate::errors::{self, Error};
-use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
-use crate::store::{Layout, Parts, StoreError, Stores};
+use crate::store::{Layout, Parts, StoreError};
 
 /// The maximum number of attempts for a snapshot whose revision is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
@@ -59,13 +57,11 @@ struct Expiring {
 
 /// Opens snapshots for clients, and serves pages to other members.
 pub struct Backups {
-    node: Arc<NodeClient>,
-    remote: Arc<Remote>,
-    blocking: Arc<BlockingReads>,
-    pinned_views: Arc<PinnedViews>,
-    stores: Arc<Stores>,
-    node_status: Arc<NodeStatus>,
-    quota: Arc<StorageQuota>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) blocking: Arc<BlockingReads>,
+    pub(super) pinned_views: Arc<PinnedViews>,
 }
 
 /// The host of one snapshot, or of one call.
@@ -75,47 +71,35 @@ struct BackupHost {
 }
 
 impl Backups {
-    pub(super) fn new(state: &MemberState, shared: &Shared, node: &Arc<NodeClient>, remote: &Arc<Remote>) -> Self {
-        Self {
-            node: Arc::clone(node),
-            remote: Arc::clone(remote),
-            blocking: Arc::clone(&shared.blocking),
-            pinned_views: Arc::clone(&shared.pinned_views),
-            stores: Arc::clone(&state.stores),
-            node_status: Arc::clone(&state.node_status),
-            quota: Arc::clone(&state.quota),
-        }
-    }
-
     /// Opens a snapshot. With several partitions and a leader, it has everything that was acknowledged before the call.
     /// Otherwise it has the local state.
     pub async fn open(self: &Arc<Self>) -> Result<Contents, Error> {
-        retry_moved(&self.stores, || self.open_once()).await
+        retry_moved(&self.state.stores, || self.open_once()).await
     }
 
     async fn open_once(self: &Arc<Self>) -> Result<Contents, Error> {
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
-        let saves_own = self.quota.is_corrupt() && self.stores.holds_all();
-        let is_remote = || self.has_leader() && self.has_remote_partitions();
+        let saves_own = self.state.quota.is_corrupt() && self.state.stores.holds_all();
+        let is_remote = || self.state.node_status.has_leader() && self.has_remote_partitions();
         if saves_own || !is_remote() {
             match self.open_local().await {
                 // A replica has left this member in the meantime.
-                Err(_) if !self.stores.holds_all() && is_remote() => {}
+                Err(_) if !self.state.stores.holds_all() && is_remote() => {}
                 contents => return contents,
             }
         }
         // Not a permit for a large read: the pages of the local replicas need those.
         let permit = self.blocking.merge_permit().await?;
         let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Reject };
-        let download = Download::open(&host, clock::random(), &self.stores.partitioning(), WINDOW).await?;
+        let download = Download::open(&host, clock::random(), &self.state.stores.partitioning(), WINDOW).await?;
         Ok(Contents::Remote(RemoteBackup { host, download, permit }))
     }
 
     async fn open_local(&self) -> Result<Contents, Error> {
         let permit = self.blocking.read_permit().await?;
-        let (cluster, partitions) = match self.stores.layout() {
+        let (cluster, partitions) = match self.state.stores.layout() {
             // A store that is only sealed has all its keys, so a member without a leader can save them too.
-            Layout::Single => match self.stores.cluster() {
+            Layout::Single => match self.state.stores.cluster() {
                 cluster if mvcc::state(&*cluster)?.is_retired() => return Err(Reject::Moved.into()),
                 cluster => (cluster, None),
             },
@@ -132,22 +116,22 @@ impl Backups {
 
     /// The local replicas of all partitions at one revision.
     async fn parts(&self) -> Result<Parts, Error> {
-        if !self.stores.holds_all() {
+        if !self.state.stores.holds_all() {
             return Err(Error::unavailable(
                 "sinew: cannot save a snapshot: this member has no leader, and holds only some of the partitions; use \
                  a member that has a leader, or restart members until a majority is running",
             ));
         }
         for _ in 0..ATTEMPTS_MAX {
-            if !self.has_leader() {
-                return Ok(self.stores.salvaged()?);
+            if !self.state.node_status.has_leader() {
+                return Ok(self.state.stores.salvaged()?);
             }
-            let epoch = self.stores.epoch();
-            let revision = self.node.read_barrier(self.stores.groups(Reach::All), OnLearner::Reject).await?;
+            let epoch = self.state.stores.epoch();
+            let revision = self.node.read_barrier(self.state.stores.groups(Reach::All), OnLearner::Reject).await?;
             // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
             self.node.read_point(OnLearner::Reject).await?;
-            match self.stores.parts_at(revision) {
-                _ if self.stores.epoch() != epoch => return Err(Reject::Moved.into()),
+            match self.state.stores.parts_at(revision) {
+                _ if self.state.stores.epoch() != epoch => return Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => {}
                 parts => return Ok(parts?),
             }
@@ -155,12 +139,8 @@ impl Backups {
         Err(errors::overloaded())
     }
 
-    fn has_leader(&self) -> bool {
-        self.node_status.look(|status| status.leader.is_some())
-    }
-
     fn has_remote_partitions(&self) -> bool {
-        let partitions = self.stores.groups(Reach::All);
+        let partitions = self.state.stores.groups(Reach::All);
         self.remote.is_enabled() && self.remote.locator(|locator| partitions.iter().any(|id| locator.is_remote(*id)))
     }
 }
@@ -212,7 +192,7 @@ impl Host for BackupHost {
     }
 
     fn has_leader(&self) -> bool {
-        self.member.has_leader()
+        self.member.state.node_status.has_leader()
     }
 
     fn page_bytes(&self) -> usize {
@@ -220,7 +200,7 @@ impl Host for BackupHost {
     }
 
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Error> {
-        Ok(self.member.stores.view(group)?)
+        Ok(self.member.state.stores.view(group)?)
     }
 
     fn pins<T>(&self, with: impl FnOnce(&mut Pins) -> T) -> T {

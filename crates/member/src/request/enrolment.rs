@@ -16,11 +16,8 @@ use super::topology::{Proposal, Reports};
 use super::{Context, TopologyEditor, Writer, members};
 use crate::access::join_token;
 use crate::clock::{random, unix_ms};
-use crate::config::Config;
 use crate::errors::Error;
 use crate::peer::survey;
-use crate::shared::certificates::Certificates;
-use crate::shared::member_list::MemberList;
 use crate::shared::peer_url;
 use crate::state::MemberState;
 
@@ -49,37 +46,17 @@ impl From<Error> for NotAdmitted {
 
 /// Admits new nodes.
 pub struct Enrolment {
-    editor: Arc<TopologyEditor>,
-    writer: Arc<Writer>,
-    member_list: Arc<MemberList>,
-    certificates: Arc<Certificates>,
-    /// Whether a peer's certificate was verified against `--peer-trusted-ca-file`, not against the system's CAs.
-    verifies_peers: bool,
-    /// The hash of the token that all nodes share with `--initial-cluster-state auto`. It does not expire.
-    shared_token: Option<[u8; 32]>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) editor: Arc<TopologyEditor>,
+    pub(super) writer: Arc<Writer>,
 }
 
 impl Enrolment {
-    pub(super) fn new(
-        config: &Config,
-        state: &MemberState,
-        editor: &Arc<TopologyEditor>,
-        writer: &Arc<Writer>,
-    ) -> Self {
-        let shared_token = config.join_token.as_deref().filter(|_| config.initial_cluster_state.is_auto());
-        Self {
-            editor: Arc::clone(editor),
-            writer: Arc::clone(writer),
-            member_list: Arc::clone(&state.member_list),
-            certificates: Arc::clone(&state.certificates),
-            verifies_peers: config.peer_tls.as_ref().is_some_and(|settings| settings.trusted.is_some()),
-            shared_token: shared_token.map(join_token::hash),
-        }
-    }
-
     /// Admits or refuses a node. Every error invites a retry, which is safe even if the node has been admitted.
     pub async fn admit(&self, request: &AdmitRequest, has_certificate: bool) -> Result<AdmitResponse, Error> {
-        match self.try_admit(request, has_certificate && self.verifies_peers).await {
+        // A certificate counts only if it was verified against `--peer-trusted-ca-file`, not against the system's CAs.
+        let verifies_peers = self.state.config.peer_tls.as_ref().is_some_and(|settings| settings.trusted.is_some());
+        match self.try_admit(request, has_certificate && verifies_peers).await {
             Ok(admitted) => Ok(admitted),
             Err(NotAdmitted::Refused(refusal)) => {
                 warn!(reason = %refusal, "join request refused");
@@ -93,15 +70,16 @@ impl Enrolment {
     async fn try_admit(&self, request: &AdmitRequest, is_verified: bool) -> Result<AdmitResponse, NotAdmitted> {
         let peer_urls = validate(request).map_err(NotAdmitted::Refused)?;
         self.editor.catch_up().await?;
-        self.member_list
+        self.state
+            .member_list
             .check_version_of_joiner(ClusterVersion(request.cluster_version))
             .map_err(NotAdmitted::Refused)?;
         let topology = self.editor.current();
         if let Some(id) = admin::node_of(&topology, request.incarnation) {
             return self.readmit(&topology, id, request, peer_urls).await;
         }
-        authenticate(&topology, self.shared_token, &request.token, is_verified).map_err(NotAdmitted::Refused)?;
-        let id = self.member_list.new_id(&peer_urls, random());
+        authenticate(&topology, self.shared_token(), &request.token, is_verified).map_err(NotAdmitted::Refused)?;
+        let id = self.state.member_list.new_id(&peer_urls, random());
         let record = MemberRecord { id, name: request.name.clone(), peer_urls, promotes: true, removed: false };
         if let Err(unreachable) = self.verify_address(request, &record.peer_urls).await {
             // The address of another member is the more useful explanation.
@@ -117,6 +95,12 @@ impl Enrolment {
             warn!("{notice}");
         }
         Ok(AdmitResponse { member_id: id.0, refusal: String::new(), notices })
+    }
+
+    /// The hash of the token that all nodes share with `--initial-cluster-state auto`. It does not expire.
+    fn shared_token(&self) -> Option<[u8; 32]> {
+        let config = &self.state.config;
+        config.join_token.as_deref().filter(|_| config.initial_cluster_state.is_auto()).map(join_token::hash)
     }
 
     fn decide(
@@ -150,8 +134,9 @@ impl Enrolment {
             )));
         }
         self.verify_address(request, &urls).await?;
-        if self.member_list.member(id).is_some_and(|member| member.peer_urls != urls) {
-            let change = MemberChange { founders: self.member_list.records(), step: MemberStep::Update(id, urls) };
+        if self.state.member_list.member(id).is_some_and(|member| member.peer_urls != urls) {
+            let change =
+                MemberChange { founders: self.state.member_list.records(), step: MemberStep::Update(id, urls) };
             self.writer.write(&Context::MEMBER, &Command::Member(change)).await?;
         }
         Ok(AdmitResponse { member_id: id.0, ..AdmitResponse::default() })
@@ -162,18 +147,18 @@ impl Enrolment {
         if ClusterVersion(request.cluster_version) < LISTENS_WHILE_JOINING {
             return Ok(());
         }
-        survey::verify_address(&self.certificates, urls, request.incarnation).await.map_err(|reason| {
+        survey::verify_address(&self.state.certificates, urls, request.incarnation).await.map_err(|reason| {
             NotAdmitted::Unreachable(format!(
                 "member {} cannot connect to the joining node at {} ({reason}): check --initial-advertise-peer-urls, \
                  --listen-peer-urls, the peer certificates and the firewall",
-                self.member_list.me().name,
+                self.state.member_list.me().name,
                 urls.join(",")
             ))
         })
     }
 
     fn refuse_duplicate(&self, new: &MemberRecord) -> Result<(), String> {
-        let members = self.member_list.members();
+        let members = self.state.member_list.members();
         if let Some(old) = members.iter().find(|member| peer_url::overlap(&member.peer_urls, &new.peer_urls)) {
             let (id, urls) = (old.id.0, old.peer_urls.join(","));
             return Err(match old.name.as_str() {
@@ -202,7 +187,7 @@ impl Enrolment {
 
     /// Warns if the new node is probably on another machine, and cannot connect to some member.
     fn address_notice(&self, urls: &[String]) -> Option<String> {
-        let members = self.member_list.members();
+        let members = self.state.member_list.members();
         let local = members.iter().find(|member| peer_url::are_local(&member.peer_urls))?;
         (!peer_url::are_local(urls)).then(|| {
             format!(

@@ -18,15 +18,9 @@ use tracing::{debug, warn};
 use watch_hub::PageRead;
 
 use super::{BlockingReads, NodeClient, OnLearner, Remote};
-use crate::access::Access;
 use crate::clock;
 use crate::errors::Error;
-use crate::shared::feed::SharedFeed;
-use crate::shared::key_waits::KeyWaits;
-use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
-use crate::store::Stores;
-use crate::watch::Publisher;
 
 /// The minimum time between two warnings about failed fetches.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -35,16 +29,10 @@ const WAITER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Fetches changes and history from holders, and serves such calls.
 pub struct Feeds {
-    me: NodeId,
-    feed: Arc<SharedFeed>,
-    remote: Arc<Remote>,
-    node: Arc<NodeClient>,
-    blocking: Arc<BlockingReads>,
-    stores: Arc<Stores>,
-    node_status: Arc<NodeStatus>,
-    access: Arc<Access>,
-    publisher: Arc<Publisher>,
-    key_waits: Arc<KeyWaits>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) blocking: Arc<BlockingReads>,
 }
 
 /// The host of the calls that the member makes.
@@ -54,52 +42,32 @@ struct FeedHost {
 }
 
 impl Feeds {
-    pub(super) fn new(
-        state: &MemberState,
-        node: &Arc<NodeClient>,
-        remote: &Arc<Remote>,
-        blocking: &Arc<BlockingReads>,
-    ) -> Self {
-        Self {
-            me: state.member_list.me().id,
-            feed: Arc::clone(&state.feed),
-            remote: Arc::clone(remote),
-            node: Arc::clone(node),
-            blocking: Arc::clone(blocking),
-            stores: Arc::clone(&state.stores),
-            node_status: Arc::clone(&state.node_status),
-            access: Arc::clone(&state.access),
-            publisher: Arc::clone(&state.publisher),
-            key_waits: Arc::clone(&state.key_waits),
-        }
-    }
-
     /// Sends the fetches of the member's feed, from when it starts until `stop` changes. One client thread runs this.
     pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         tokio::select! {
-            () = self.feed.started() => self.key_waits.join_feed(&self.feed),
+            () = self.state.feed.started() => self.state.key_waits.join_feed(&self.state.feed),
             _ = stop.changed() => return,
         }
-        let mut moved = self.stores.held_changed();
+        let mut moved = self.state.stores.held_changed();
         let (mut fetches, mut next_warning, mut epoch) = (JoinSet::new(), Instant::default(), 0);
         loop {
             let now = clock::now();
-            let (planned, deadline, followed) = self.feed.with(|feed| {
+            let (planned, deadline, followed) = self.state.feed.with(|feed| {
                 let planned = self.remote.locator(|locator| feed.plan(locator, now));
-                (planned, feed.deadline(), self.stores.epoch())
+                (planned, feed.deadline(), self.state.stores.epoch())
             });
             if std::mem::replace(&mut epoch, followed) != followed {
                 // See `Feed::switch`.
-                self.key_waits.anything();
+                self.state.key_waits.anything();
             }
             for fetch in planned {
                 let host = self.host();
                 fetches.spawn(async move { feed::fetch(&host, fetch).await });
             }
-            self.feed.advanced.notify_waiters();
+            self.state.feed.advanced.notify_waiters();
             let backoff = deadline.map(|deadline| deadline.since(now));
             tokio::select! {
-                () = self.feed.changed.notified() => {}
+                () = self.state.feed.changed.notified() => {}
                 Ok(()) = moved.changed() => {}
                 () = tokio::time::sleep(backoff.unwrap_or_default()), if backoff.is_some() => {}
                 Some(fetched) = fetches.join_next() => {
@@ -119,8 +87,8 @@ impl Feeds {
     /// partition may hold back the changes of theirs. One client thread runs this.
     pub async fn poll_waiters(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         while tokio::time::timeout(WAITER_POLL_INTERVAL, stop.changed()).await.is_err() {
-            if self.key_waits.any() && self.remote.locator(|locator| locator.has_unavailable_partition()) {
-                self.key_waits.poll();
+            if self.state.key_waits.any() && self.remote.locator(|locator| locator.has_unavailable_partition()) {
+                self.state.key_waits.poll();
             }
         }
     }
@@ -151,9 +119,10 @@ impl Feeds {
     ) -> Result<Bytes, HolderError> {
         let deadline = tokio::time::Instant::now() + POLL_TIMEOUT;
         let mut poll = Poll::start(&**self, from, partitions, body)?;
-        self.publisher.polls_changed.notify_waiters();
+        self.state.publisher.polls_changed.notify_waiters();
         loop {
-            let (applied, changed) = (self.stores.advanced.notified(), self.publisher.polls_changed.notified());
+            let (applied, changed) =
+                (self.state.stores.advanced.notified(), self.state.publisher.polls_changed.notified());
             let next = poll.next(&**self);
             if next == Next::Respond || tokio::time::Instant::now() >= deadline {
                 return poll.finish(&**self);
@@ -180,21 +149,21 @@ impl Feeds {
             debug!(%partition, %error, "cannot settle a partition for watches");
         }
         self.holder(|holder| holder.barrier_ended(partition));
-        self.publisher.polls_changed.notify_waiters();
+        self.state.publisher.polls_changed.notify_waiters();
     }
 
     /// Passes the result of a fetch to the hubs and to the requests that wait for a key.
     fn publish(&self, fetched: Fetched) {
-        let steps = self.feed.with(|feed| {
+        let steps = self.state.feed.with(|feed| {
             let steps: Vec<_> = feed.receive(fetched).into_iter().map(Arc::new).collect();
-            steps.iter().for_each(|step| self.publisher.publish_step(step));
+            steps.iter().for_each(|step| self.state.publisher.publish_step(step));
             steps
         });
         if steps.iter().any(|step| step.changes.is_none()) {
-            self.key_waits.anything();
-        } else if self.key_waits.any() {
+            self.state.key_waits.anything();
+        } else if self.state.key_waits.any() {
             for change in steps.iter().flat_map(|step| step.changes.iter().flatten()) {
-                self.key_waits.changed(std::slice::from_ref(&**change));
+                self.state.key_waits.changed(std::slice::from_ref(&**change));
             }
         }
     }
@@ -206,27 +175,28 @@ impl Feeds {
 
 impl Replicas for Feeds {
     fn holder<T>(&self, with: impl FnOnce(&mut feed::Holder) -> T) -> T {
-        with(&mut self.publisher.holder.lock())
+        with(&mut self.state.publisher.holder.lock())
     }
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
-        self.stores.watched(partition).ok()
+        self.state.stores.watched(partition).ok()
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {
-        self.stores.freshness(|freshness| freshness.complete_to(&[partition]))
+        self.state.stores.freshness(|freshness| freshness.complete_to(&[partition]))
     }
 
     fn leaderless(&self) -> BTreeSet<GroupId> {
-        self.node_status.leaders().into_iter().filter(|(_, leader)| leader.is_none()).map(|(group, _)| group).collect()
+        let leaders = self.state.node_status.leaders();
+        leaders.into_iter().filter(|(_, leader)| leader.is_none()).map(|(group, _)| group).collect()
     }
 
     fn newest_rule(&self) -> u32 {
-        self.stores.newest_rule()
+        self.state.stores.newest_rule()
     }
 
     fn checks_permissions(&self) -> bool {
-        self.access.state.is_enabled()
+        self.state.access.state.is_enabled()
     }
 }
 
@@ -244,7 +214,7 @@ impl Caller for FeedHost {
     }
 
     async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        if to != self.member.me {
+        if to != self.member.state.me {
             return self.member.remote.send(to, call).await;
         }
         Ok(Reply { leaders: Vec::new(), result: self.member.serve(to, &call.partitions, call.body.clone()).await })
@@ -257,7 +227,7 @@ impl Caller for FeedHost {
 
 impl Host for FeedHost {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
-        self.member.feed.with(with)
+        self.member.state.feed.with(with)
     }
 
     fn checks_permissions(&self) -> bool {

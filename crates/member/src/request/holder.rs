@@ -10,54 +10,24 @@ use bytes::Bytes;
 use node::remote::{Call, HolderError, Reply, Service};
 
 use super::{Backups, Feeds, Inspection, Partitioned, RemoteReads, SplitHost};
-use crate::metrics::Metrics;
 use crate::peer::remote::Handler;
-use crate::shared::locator::SharedLocator;
-use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
-use crate::store::Stores;
 
 /// Serves remote calls.
 pub struct Holder {
-    partitioned: Arc<Partitioned>,
-    reads: Arc<RemoteReads>,
-    feeds: Arc<Feeds>,
-    inspection: Arc<Inspection>,
-    backups: Arc<Backups>,
-    split: Arc<SplitHost>,
-    locator: Arc<SharedLocator>,
-    member_list: Arc<MemberList>,
-    stores: Arc<Stores>,
-    metrics: Arc<Metrics>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) partitioned: Arc<Partitioned>,
+    pub(super) reads: Arc<RemoteReads>,
+    pub(super) feeds: Arc<Feeds>,
+    pub(super) inspection: Arc<Inspection>,
+    pub(super) backups: Arc<Backups>,
+    pub(super) split: Arc<SplitHost>,
 }
 
 impl Holder {
-    pub(super) fn new(
-        state: &MemberState,
-        partitioned: &Arc<Partitioned>,
-        reads: &Arc<RemoteReads>,
-        feeds: &Arc<Feeds>,
-        inspection: &Arc<Inspection>,
-        backups: &Arc<Backups>,
-        split: &Arc<SplitHost>,
-    ) -> Self {
-        Self {
-            partitioned: Arc::clone(partitioned),
-            reads: Arc::clone(reads),
-            feeds: Arc::clone(feeds),
-            inspection: Arc::clone(inspection),
-            backups: Arc::clone(backups),
-            split: Arc::clone(split),
-            locator: Arc::clone(&state.locator),
-            member_list: Arc::clone(&state.member_list),
-            stores: Arc::clone(&state.stores),
-            metrics: Arc::clone(&state.metrics),
-        }
-    }
-
     async fn serve(&self, from: NodeId, call: &Call) -> Result<Bytes, HolderError> {
         // A connection may outlast the membership of the member that opened it.
-        if self.member_list.was_removed(from) {
+        if self.state.member_list.was_removed(from) {
             return Err(HolderError::Unavailable(
                 "etcdserver: the member has been removed from the cluster".to_owned(),
             ));
@@ -89,8 +59,8 @@ impl Holder {
     /// and the target of a split is not readable yet.
     fn accepts(&self, call: &Call) -> bool {
         let is_held = || {
-            call.partitions.iter().all(|partition| self.stores.is_complete(*partition))
-                && !self.locator.with(|locator| locator.has_lost_any(&call.partitions))
+            call.partitions.iter().all(|partition| self.state.stores.is_complete(*partition))
+                && !self.state.locator.with(|locator| locator.has_lost_any(&call.partitions))
         };
         !call.partitions.contains(&GroupId::META)
             && (matches!(call.service, Service::Snapshot | Service::Split) || is_held())
@@ -99,9 +69,9 @@ impl Holder {
 
 impl Handler for Holder {
     async fn handle(&self, from: NodeId, call: Call) -> Reply {
-        self.metrics.remote_calls.count_served(call.service);
+        self.state.metrics.remote_calls.count_served(call.service);
         let result = self.serve(from, &call).await;
-        self.locator.with(|locator| Reply {
+        self.state.locator.with(|locator| Reply {
             leaders: locator.leaders(&call.partitions),
             result: result.map_err(|error| match call.service {
                 Service::Split => error,

@@ -11,36 +11,32 @@ use placement::Reach;
 use super::{Context, NodeClient, OnLearner, Writer, run_to_completion};
 use crate::errors::{self, Error};
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// Serves the requests of an importer.
 pub struct Importer {
-    node: Arc<NodeClient>,
-    writer: Arc<Writer>,
-    stores: Arc<Stores>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) writer: Arc<Writer>,
 }
 
 impl Importer {
-    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, writer: &Arc<Writer>) -> Self {
-        Self { node: Arc::clone(node), writer: Arc::clone(writer), stores: Arc::clone(&state.stores) }
-    }
-
     /// A view of group 0, which has the state of the import.
     pub async fn view(&self, serializable: bool) -> Result<Box<dyn View>, Error> {
         if !serializable {
             self.node.read_point(OnLearner::Reject).await?;
         }
-        Ok(self.stores.cluster())
+        Ok(self.state.stores.cluster())
     }
 
     /// Executes a step, and returns the cursor after it.
     pub async fn execute(&self, context: Context, step: Import) -> Result<ImportCursor, Error> {
-        if !self.stores.is_importing() {
+        if !self.state.stores.is_importing() {
             // A new member of a standby may not have received group 0 yet.
             self.node.read_point(OnLearner::Reject).await?;
         }
         // The step must not reach the log of another cluster, whose members may be of a release that cannot decode it.
-        if !self.stores.is_importing() {
+        if !self.state.stores.is_importing() {
             return Err(Reject::NotImporting.into());
         }
         let (writer, command) = (Arc::clone(&self.writer), Command::Import(Box::new(step)));
@@ -52,8 +48,8 @@ impl Importer {
 
     /// Makes reads at every consistency level through this member include the cursor, as they do a write.
     fn acknowledge(&self, cursor: Revision) {
-        if let Layout::Partitioned(routing) = self.stores.layout() {
-            self.stores.acknowledged(&routing.groups(Reach::All), cursor);
+        if let Layout::Partitioned(routing) = self.state.stores.layout() {
+            self.state.stores.acknowledged(&routing.groups(Reach::All), cursor);
         }
     }
 }

@@ -12,12 +12,11 @@ use bytes::Bytes;
 use mvcc::Sampled;
 use parking_lot::Mutex;
 
-use super::{Inspection, Shared};
+use super::Inspection;
 use crate::errors::Error;
-use crate::shared::clients::{Caller, Clients};
-use crate::shared::hot_prefixes::{Heat, HotPrefixes, prefix_of};
+use crate::shared::clients::Caller;
+use crate::shared::hot_prefixes::{Heat, prefix_of};
 use crate::state::MemberState;
-use crate::watch::Publisher;
 
 /// How long an estimate is cached.
 const ESTIMATE_TTL: Duration = Duration::from_secs(60);
@@ -72,34 +71,22 @@ pub(crate) struct LastStored(Mutex<Option<(Instant, Arc<Stored>)>>);
 
 /// Reports this member's load.
 pub struct Inspector {
-    last_stored: Arc<LastStored>,
-    inspection: Arc<Inspection>,
-    hot_prefixes: Arc<HotPrefixes>,
-    clients: Arc<Clients>,
-    publisher: Arc<Publisher>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) last_stored: Arc<LastStored>,
+    pub(super) inspection: Arc<Inspection>,
 }
 
 impl Inspector {
-    pub(super) fn new(state: &MemberState, shared: &Shared, inspection: &Arc<Inspection>) -> Self {
-        Self {
-            last_stored: Arc::clone(&shared.last_stored),
-            inspection: Arc::clone(inspection),
-            hot_prefixes: Arc::clone(&state.hot_prefixes),
-            clients: Arc::clone(&state.clients),
-            publisher: Arc::clone(&state.publisher),
-        }
-    }
-
     /// Reports the top `limit` entries of each list, by each of its measures.
     pub async fn report(&self, limit: usize) -> Result<Insight, Error> {
         let stored = self.stored().await?;
         let now = Instant::now();
-        let (heat, all) = self.hot_prefixes.rates(now);
-        let callers = self.clients.callers(now, &self.publisher.watches());
+        let (heat, all) = self.state.hot_prefixes.rates(now);
+        let callers = self.state.clients.callers(now, &self.state.publisher.watches());
         Ok(Insight {
             all,
             prefixes: first_by_any(&heat, &stored.prefixes, limit),
-            connections: self.clients.count(),
+            connections: self.state.clients.count(),
             callers: busiest(callers, limit),
             stored,
         })
@@ -127,7 +114,7 @@ impl Inspector {
             Some((_, stored)) => stored.largest.iter().map(|(key, _)| key.clone()).collect(),
             None => Vec::new(),
         };
-        let candidates = [before, self.hot_prefixes.take_largest()].concat();
+        let candidates = [before, self.state.hot_prefixes.take_largest()].concat();
         let stored = Arc::new(estimate(self.inspection.sample(candidates).await?));
         *last() = Some((Instant::now(), Arc::clone(&stored)));
         Ok(stored)

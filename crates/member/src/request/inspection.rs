@@ -16,56 +16,34 @@ use node::consistency::Recency;
 use node::remote::inspect::{self, Finding, Host, Query, ReplicaHashes};
 use placement::{Reach, Table};
 
-use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared, Views, retry_moved};
+use super::{BlockingReads, NodeClient, OnLearner, Remote, Views, retry_moved};
 use crate::errors::Error;
-use crate::shared::locator::SharedLocator;
-use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// How long [`Inspection::revision`] waits for the revision oracle.
 const ORACLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Inspects the store, and serves inspections for other members.
 pub struct Inspection {
-    node: Arc<NodeClient>,
-    remote: Arc<Remote>,
-    views: Arc<Views>,
-    blocking: Arc<BlockingReads>,
-    stores: Arc<Stores>,
-    locator: Arc<SharedLocator>,
-    node_status: Arc<NodeStatus>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) views: Arc<Views>,
+    pub(super) blocking: Arc<BlockingReads>,
 }
 
 impl Inspection {
-    pub(super) fn new(
-        state: &MemberState,
-        shared: &Shared,
-        node: &Arc<NodeClient>,
-        remote: &Arc<Remote>,
-        views: &Arc<Views>,
-    ) -> Self {
-        Self {
-            node: Arc::clone(node),
-            remote: Arc::clone(remote),
-            views: Arc::clone(views),
-            blocking: Arc::clone(&shared.blocking),
-            stores: Arc::clone(&state.stores),
-            locator: Arc::clone(&state.locator),
-            node_status: Arc::clone(&state.node_status),
-        }
-    }
-
     /// The placement table, if the cluster has one and several partitions.
     pub(crate) fn table(&self) -> Option<Arc<Table>> {
-        self.locator.placement().filter(|_| matches!(self.stores.layout(), Layout::Partitioned(_)))
+        self.state.locator.placement().filter(|_| matches!(self.state.stores.layout(), Layout::Partitioned(_)))
     }
 
     /// The newest revision that this member knows. One that lacks replicas does not see all writes, so it requests the
     /// revision from the oracle, unless no leader responds.
     pub async fn revision(&self) -> Result<Revision, Error> {
-        let known = self.stores.revision()?;
-        if self.stores.holds_all() || !self.has_leader() {
+        let known = self.state.stores.revision()?;
+        if self.state.stores.holds_all() || !self.has_leader() {
             return Ok(known);
         }
         match tokio::time::timeout(ORACLE_TIMEOUT, self.read_barrier(Vec::new())).await {
@@ -83,7 +61,7 @@ impl Inspection {
             let view = self.views.complete().await?;
             Ok(self.blocking.read(view, move |view| mvcc::hash(view, revision)).await??)
         };
-        retry_moved(&self.stores, attempt).await
+        retry_moved(&self.state.stores, attempt).await
     }
 
     /// See [`inspect::hash_replicas`].
@@ -101,12 +79,12 @@ impl Inspection {
                 None => Ok(inspect::revision_before_last(self, count.unsigned_abs()).await?),
             }
         };
-        retry_moved(&self.stores, attempt).await
+        retry_moved(&self.state.stores, attempt).await
     }
 
     /// See [`inspect::sample`].
     pub(super) async fn sample(&self, candidates: Vec<Bytes>) -> Result<Vec<Sampled>, Error> {
-        retry_moved(&self.stores, || self.sample_once(candidates.clone())).await
+        retry_moved(&self.state.stores, || self.sample_once(candidates.clone())).await
     }
 
     async fn sample_once(&self, candidates: Vec<Bytes>) -> Result<Vec<Sampled>, Error> {
@@ -131,15 +109,15 @@ impl Host for Inspection {
     }
 
     fn partitions(&self) -> Vec<GroupId> {
-        self.stores.groups(Reach::All)
+        self.state.stores.groups(Reach::All)
     }
 
     fn has_leader(&self) -> bool {
-        self.node_status.look(|status| status.leader.is_some())
+        self.state.node_status.has_leader()
     }
 
     fn complete_to(&self, partitions: &[GroupId]) -> Revision {
-        self.stores.freshness(|freshness| freshness.complete_to(partitions))
+        self.state.stores.freshness(|freshness| freshness.complete_to(partitions))
     }
 
     async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
@@ -147,7 +125,7 @@ impl Host for Inspection {
     }
 
     async fn run(&self, partitions: &[GroupId], query: &Query) -> Result<Vec<Finding>, Error> {
-        let (stores, partitions, query) = (Arc::clone(&self.stores), partitions.to_vec(), query.clone());
+        let (stores, partitions, query) = (Arc::clone(&self.state.stores), partitions.to_vec(), query.clone());
         let run = move |partition| Ok(query.run(&*stores.view(partition)?)?);
         self.blocking.run(move || partitions.into_iter().map(run).collect()).await?
     }

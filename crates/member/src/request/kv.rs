@@ -6,29 +6,21 @@ use base::Revision;
 use mvcc::{Command, Limits, Op, OpResult, OutcomeResult, Txn, TxnResult};
 
 use super::{Context, Fences, Reader, Writer};
-use crate::config::Config;
 use crate::errors::{self, Error};
+use crate::state::MemberState;
 
 /// Passes each transaction to the reader or to the writer.
 pub struct Kv {
-    limits: Limits,
-    reader: Arc<Reader>,
-    writer: Arc<Writer>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) reader: Arc<Reader>,
+    pub(super) writer: Arc<Writer>,
 }
 
 impl Kv {
-    pub(super) fn new(config: &Config, reader: &Arc<Reader>, writer: &Arc<Writer>) -> Self {
-        Self {
-            limits: Limits { txn_ops_max: config.max_txn_ops },
-            reader: Arc::clone(reader),
-            writer: Arc::clone(writer),
-        }
-    }
-
     /// Runs a transaction: through the log if it may write, otherwise as a read.
     pub async fn txn(&self, context: &Context, txn: Txn) -> Result<(Revision, TxnResult), Error> {
         if txn.is_read_only() {
-            txn.validate(&self.limits)?;
+            txn.validate(&self.state.config.limits())?;
             self.reader.txn(context, txn).await
         } else {
             txn_result(self.writer.write(context, &Command::Txn(txn)).await?)
@@ -43,7 +35,7 @@ impl Kv {
         fences: &Fences,
     ) -> Result<(Revision, TxnResult), Error> {
         // The enclosing transaction must not count against the client's limits.
-        txn.validate(&self.limits)?;
+        txn.validate(&self.state.config.limits())?;
         let guarded = fences.guard(Op::Txn(txn));
         guarded.validate(&Limits { txn_ops_max: usize::MAX })?;
         let (revision, result) = if guarded.is_read_only() {

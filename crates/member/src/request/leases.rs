@@ -10,52 +10,27 @@ use node::procedure::AttachedKeys;
 use node::{LeaseAsk, LeaseTimes};
 
 use super::lease_ids::LeaseIds;
-use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Shared, Writer, retry_moved};
-use crate::config::Config;
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer, retry_moved};
 use crate::errors::{self, Error};
-use crate::metrics::Metrics;
 use crate::state::MemberState;
-use crate::store::{Layout, ReadView, Stores};
+use crate::store::{Layout, ReadView};
 
 /// The maximum number of generated ids to try for a grant that specifies none.
 const ID_ATTEMPTS_MAX: usize = 8;
 
 /// Serves lease requests.
 pub struct Leases {
-    ids: Arc<LeaseIds>,
-    ttl_min_s: i64,
-    node: Arc<NodeClient>,
-    partitioned: Arc<Partitioned>,
-    authorizer: Arc<Authorizer>,
-    writer: Arc<Writer>,
-    blocking: Arc<BlockingReads>,
-    stores: Arc<Stores>,
-    metrics: Arc<Metrics>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) ids: Arc<LeaseIds>,
+
+    pub(super) node: Arc<NodeClient>,
+    pub(super) partitioned: Arc<Partitioned>,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) writer: Arc<Writer>,
+    pub(super) blocking: Arc<BlockingReads>,
 }
 
 impl Leases {
-    pub(super) fn new(
-        config: &Config,
-        state: &MemberState,
-        shared: &Shared,
-        node: &Arc<NodeClient>,
-        partitioned: &Arc<Partitioned>,
-        authorizer: &Arc<Authorizer>,
-        writer: &Arc<Writer>,
-    ) -> Self {
-        Self {
-            ids: Arc::clone(&shared.lease_ids),
-            ttl_min_s: node::lease_ttl_min_s(config.election_timeout),
-            node: Arc::clone(node),
-            partitioned: Arc::clone(partitioned),
-            authorizer: Arc::clone(authorizer),
-            writer: Arc::clone(writer),
-            blocking: Arc::clone(&shared.blocking),
-            stores: Arc::clone(&state.stores),
-            metrics: Arc::clone(&state.metrics),
-        }
-    }
-
     /// Generates a lease id.
     pub fn next_id(&self) -> LeaseId {
         self.ids.next()
@@ -63,7 +38,7 @@ impl Leases {
 
     /// The time to live that is granted for a requested one.
     pub fn granted_ttl_s(&self, requested_s: i64) -> i64 {
-        requested_s.max(self.ttl_min_s)
+        requested_s.max(node::lease_ttl_min_s(self.state.config.election_timeout))
     }
 
     /// Grants a lease. With id 0, the server chooses the id.
@@ -73,7 +48,7 @@ impl Leases {
             let grant = LeaseGrant { id: if id.0 == 0 { self.next_id() } else { id }, ttl_s };
             match self.writer.write(context, &Command::LeaseGrant(grant)).await {
                 Ok((revision, OutcomeResult::LeaseGrant(granted))) => {
-                    self.metrics.leases_granted.add(1);
+                    self.state.metrics.leases_granted.add(1);
                     return Ok((revision, LeaseGrant { id: granted.id, ttl_s: granted.ttl_s }));
                 }
                 Ok(_) => return Err(errors::mismatched_response()),
@@ -87,7 +62,7 @@ impl Leases {
     /// Revokes a lease, and deletes its keys.
     pub async fn revoke(&self, context: &Context, id: LeaseId) -> Result<Revision, Error> {
         let (revision, _) = self.writer.write(context, &Command::LeaseRevoke(LeaseRevoke { id })).await?;
-        self.metrics.leases_revoked.add(1);
+        self.state.metrics.leases_revoked.add(1);
         Ok(revision)
     }
 
@@ -109,12 +84,12 @@ impl Leases {
     pub async fn attached(&self, context: &Context, id: LeaseId) -> Result<(Revision, Option<Vec<Bytes>>), Error> {
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Read, id)]).await?;
         let read = || async move {
-            match self.stores.layout() {
+            match self.state.stores.layout() {
                 Layout::Single => self.attached_in_group_zero(id).await,
                 Layout::Partitioned(_) => self.partitioned.attached_keys(id).await,
             }
         };
-        let (revision, keys) = retry_moved(&self.stores, read).await?;
+        let (revision, keys) = retry_moved(&self.state.stores, read).await?;
         self.authorizer.confirm_leases(context, &verdict).await?;
         let keys = match keys {
             AttachedKeys::Found(keys) => keys,
@@ -146,7 +121,7 @@ impl Leases {
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::AllAttached(Right::Read)]).await?;
         // There may be millions, so this is a large read.
         let leases = self.blocking.read(ReadView::Meta, mvcc::leases).await??;
-        let revision = self.stores.revision()?;
+        let revision = self.state.stores.revision()?;
         self.authorizer.confirm_leases(context, &verdict).await?;
         Ok((revision, leases))
     }

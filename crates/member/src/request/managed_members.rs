@@ -13,7 +13,6 @@ use placement::{Intent, Topology};
 use super::topology::{Proposal, Reports};
 use super::{Context, TopologyEditor};
 use crate::errors::{self, Error};
-use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 
 /// How long a removal waits for the planner. A forwarded call must end within the timeout of calls between members.
@@ -22,16 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Adds, promotes and removes the members of a managed cluster.
 pub(super) struct ManagedMembers {
-    editor: Arc<TopologyEditor>,
-    member_list: Arc<MemberList>,
-    learners_max: usize,
+    pub(super) state: Arc<MemberState>,
+    pub(super) editor: Arc<TopologyEditor>,
 }
 
 impl ManagedMembers {
-    pub(super) fn new(state: &MemberState, editor: &Arc<TopologyEditor>, learners_max: usize) -> Self {
-        Self { editor: Arc::clone(editor), member_list: Arc::clone(&state.member_list), learners_max }
-    }
-
     /// Whether the cluster is managed, as far as this member knows.
     pub(super) fn applies(&self) -> bool {
         self.editor.current().is_managed
@@ -43,7 +37,7 @@ impl ManagedMembers {
         let is_learner = !record.promotes;
         let decide = |cluster: &Cluster| {
             let learners = cluster.topology.nodes.values().filter(|node| node.intent == Intent::Learn);
-            if is_learner && learners.count() >= self.learners_max {
+            if is_learner && learners.count() >= self.state.config.max_learners {
                 return Err(errors::too_many_learners());
             }
             let topology = cluster.announce(record.id, is_learner).map_err(etcd_error)?;
@@ -61,7 +55,7 @@ impl ManagedMembers {
     pub(super) async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
         self.change(context, |cluster| cluster.remove_at_once(id)).await?;
         let removed = async {
-            while self.editor.current().nodes.contains_key(&id) || self.member_list.contains(id) {
+            while self.editor.current().nodes.contains_key(&id) || self.state.member_list.contains(id) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

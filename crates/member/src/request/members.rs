@@ -17,12 +17,11 @@ use node::{Reconfiguration, Response, Uncertainty};
 use tracing::info;
 
 use super::managed_members::ManagedMembers;
-use super::{Context, NodeClient, TopologyEditor, Writer};
+use super::{Context, NodeClient, Writer};
 use crate::clock::random;
-use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::shared::member_list::{Member, MemberList};
-use crate::shared::node_status::{NodeStatus, learns, votes};
+use crate::shared::node_status::{learns, votes};
 use crate::shared::peer_url::{self, PeerUrl};
 use crate::state::MemberState;
 
@@ -34,38 +33,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Changes the membership of the cluster.
 pub struct Members {
-    node: Arc<NodeClient>,
-    writer: Arc<Writer>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    managed: ManagedMembers,
-    learners_max: usize,
-    election_timeout: Duration,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) writer: Arc<Writer>,
+    pub(super) managed: ManagedMembers,
 }
 
 impl Members {
-    pub(super) fn new(
-        config: &Config,
-        state: &MemberState,
-        node: &Arc<NodeClient>,
-        writer: &Arc<Writer>,
-        editor: &Arc<TopologyEditor>,
-    ) -> Self {
-        Self {
-            node: Arc::clone(node),
-            writer: Arc::clone(writer),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            managed: ManagedMembers::new(state, editor, config.max_learners),
-            learners_max: config.max_learners,
-            election_timeout: config.election_timeout,
-        }
-    }
-
     /// Adds a member. Unless it is added as a learner, it votes as soon as it has caught up.
     pub async fn add(&self, context: &Context, urls: &[String], is_learner: bool) -> Result<NodeId, Error> {
         let peer_urls = checked(urls)?;
-        let member_list = &self.member_list;
+        let member_list = &self.state.member_list;
         refuse_unsupported(member_list, &peer_urls)?;
         refuse_taken(member_list, None, &peer_urls)?;
         let id = member_list.new_id(&peer_urls, random());
@@ -92,7 +70,7 @@ impl Members {
         if self.managed.applies() {
             return self.managed.promote(context, id).await;
         }
-        let (exists, is_learner) = self.node_status.look(|status| (is_in(status, id), learns(status, id)));
+        let (exists, is_learner) = self.state.node_status.look(|status| (is_in(status, id), learns(status, id)));
         if !exists {
             return Err(errors::member_not_found());
         }
@@ -113,14 +91,14 @@ impl Members {
             info!(id = %format_args!("{:x}", id.0), "member removed");
             return Ok(());
         }
-        let (exists, is_voter) = self.node_status.look(|status| (is_in(status, id), votes(status, id)));
+        let (exists, is_voter) = self.state.node_status.look(|status| (is_in(status, id), votes(status, id)));
         if !exists {
             return Err(errors::member_not_found());
         }
         if is_voter {
             // After this pause the leader counts a member as alive only if it has received a message from it since the
             // request. A member that has just failed must not count towards the remaining quorum.
-            tokio::time::sleep(self.election_timeout * 3 / 2).await;
+            tokio::time::sleep(self.state.config.election_timeout * 3 / 2).await;
         }
         if let Err(response) = self.begin(Reconfiguration::Remove(id)).await {
             return Err(refused(&response));
@@ -133,20 +111,20 @@ impl Members {
     /// Records new peer URLs for a member.
     pub async fn update(&self, context: &Context, id: NodeId, urls: &[String]) -> Result<(), Error> {
         // As in etcd, an unknown member is reported before invalid URLs.
-        let exists = || self.node_status.look(|status| is_in(status, id));
+        let exists = || self.state.node_status.look(|status| is_in(status, id));
         let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { errors::member_not_found() })?;
-        refuse_unsupported(&self.member_list, &peer_urls)?;
-        refuse_taken(&self.member_list, Some(id), &peer_urls)?;
+        refuse_unsupported(&self.state.member_list, &peer_urls)?;
+        refuse_taken(&self.state.member_list, Some(id), &peer_urls)?;
         self.record(context, MemberStep::Update(id, peer_urls)).await
     }
 
     /// Refuses a learner beyond `--max-learners`, and a voter while the previously added one is still catching up.
     fn refuse_too_many(&self, is_learner: bool) -> Result<(), Error> {
-        let status = self.node_status.get();
-        let members = self.member_list.members();
+        let status = self.state.node_status.get();
+        let members = self.state.member_list.members();
         let (future_voters, learners): (Vec<_>, Vec<_>) =
             members.iter().filter(|member| learns(&status, member.id)).partition(|member| member.promotes);
-        if is_learner && learners.len() >= self.learners_max {
+        if is_learner && learners.len() >= self.state.config.max_learners {
             return Err(errors::too_many_learners());
         }
         if !is_learner && !future_voters.is_empty() {
@@ -156,7 +134,7 @@ impl Members {
     }
 
     async fn record(&self, context: &Context, step: MemberStep) -> Result<(), Error> {
-        let founders = self.member_list.records();
+        let founders = self.state.member_list.records();
         self.writer.write(context, &Command::Member(MemberChange { founders, step })).await.map(drop)
     }
 
@@ -179,7 +157,7 @@ impl Members {
             let membership = &status.membership;
             is(status) && !membership.is_joint() && membership.index <= status.commit
         };
-        while !self.node_status.look(done) {
+        while !self.state.node_status.look(done) {
             if Instant::now() > deadline {
                 return Err(Uncertainty::Timeout.into());
             }

@@ -101,18 +101,21 @@ use node::remote::read::Confirmations;
 use parking_lot::Mutex;
 
 use crate::clock::random;
-use crate::config::Config;
 use crate::errors::{self, Error};
 use crate::peer::remote::Connections;
 use crate::shared::call_timing;
 use crate::shared::mailbox::Mailbox;
 use crate::shared::member_list::MemberList;
+use crate::shared::quota::Reserve;
 use crate::state::MemberState;
 use ack::AckLinks;
 use admission::Admission;
 use backups::PinnedViews;
 use insight::LastStored;
 use lease_ids::LeaseIds;
+use managed_members::ManagedMembers;
+use write_authorizer::WriteAuthorizer;
+use write_limits::WriteLimits;
 
 /// How long a newly started cluster may take to agree on its version. It is below the default command timeout, so that
 /// the user sees the reason for a refusal.
@@ -147,9 +150,10 @@ impl Shared {
     }
 }
 
-/// The request path of one client thread. Each service takes the parts that it uses when it is constructed.
+/// The request path of one client thread. Each service takes the state, and the parts that it calls.
 #[expect(missing_docs, reason = "each field is a handle, which its type describes")]
 pub struct RequestPath {
+    pub state: Arc<MemberState>,
     pub node: Arc<NodeClient>,
     pub authorizer: Arc<Authorizer>,
     pub authenticator: Arc<Authenticator>,
@@ -175,54 +179,120 @@ pub struct RequestPath {
 
 impl RequestPath {
     /// Creates the request path of the client thread that owns `mailbox`.
-    pub fn new(config: &Config, state: &MemberState, shared: &Shared, mailbox: &Arc<Mailbox>) -> Self {
-        let heat = state.hot_prefixes.for_thread();
-        let blocking = Arc::clone(&shared.blocking);
-        let node = Arc::new(NodeClient::new(state, shared, mailbox));
-        let remote = Arc::new(Remote::new(config, state, shared));
-        let peers = Arc::new(Peers::new(state));
-        let remote_reads = Arc::new(RemoteReads::new(state, shared, &node, &remote));
-        let feeds = Arc::new(Feeds::new(state, &node, &remote, &blocking));
-        let views = Arc::new(Views::new(state, &node, &remote_reads));
-        let inspection = Arc::new(Inspection::new(state, shared, &node, &remote, &views));
-        let backups = Arc::new(Backups::new(state, shared, &node, &remote));
-        let partitioned = Arc::new(Partitioned::new(config, state, shared, &node, &remote));
-        let authorizer = Arc::new(Authorizer::new(state, &node, &partitioned));
-        let acks = Arc::new(Acks::new(state, shared, &views, &peers));
-        let reader = Arc::new(Reader::new(config, state, shared, (&views, &remote_reads, &feeds), &authorizer, &heat));
-        let writer = Arc::new(Writer::new(config, state, &node, &authorizer, &acks, &partitioned, &heat));
-        let kv = Arc::new(Kv::new(config, &reader, &writer));
-        let leases = Arc::new(Leases::new(config, state, shared, &node, &partitioned, &authorizer, &writer));
-        let topology_editor = Arc::new(TopologyEditor::new(state, &node, &writer, &peers));
-        let enrolment = Arc::new(Enrolment::new(config, state, &topology_editor, &writer));
-        let members = Arc::new(Members::new(config, state, &node, &writer, &topology_editor));
-        let importer = Arc::new(Importer::new(state, &node, &writer));
-        let authenticator = Arc::new(Authenticator::new(state, &node, &authorizer, &writer));
-        let inspector = Arc::new(Inspector::new(state, shared, &inspection));
-        let split = Arc::new(SplitHost::new(state, mailbox, &remote));
-        let holder = Arc::new(Holder::new(state, &partitioned, &remote_reads, &feeds, &inspection, &backups, &split));
+    pub fn new(member: &Arc<MemberState>, shared: &Shared, mailbox: &Arc<Mailbox>) -> Self {
+        let (state, blocking, heat) = (|| member.clone(), || shared.blocking.clone(), member.hot_prefixes.for_thread());
+        let node = Arc::new(NodeClient::new(member, shared, mailbox));
+        let remote = Arc::new(Remote { state: state(), connections: shared.connections.clone() });
+        let peers = Arc::new(Peers { state: state() });
+        let remote_reads = Arc::new(RemoteReads {
+            state: state(),
+            node: node.clone(),
+            remote: remote.clone(),
+            blocking: blocking(),
+            confirmations: shared.confirmations.clone(),
+        });
+        let feeds =
+            Arc::new(Feeds { state: state(), node: node.clone(), remote: remote.clone(), blocking: blocking() });
+        let views = Arc::new(Views { state: state(), node: node.clone(), remote: remote_reads.clone() });
+        let inspection = Arc::new(Inspection {
+            state: state(),
+            node: node.clone(),
+            remote: remote.clone(),
+            views: views.clone(),
+            blocking: blocking(),
+        });
+        let backups = Arc::new(Backups {
+            state: state(),
+            node: node.clone(),
+            remote: remote.clone(),
+            blocking: blocking(),
+            pinned_views: shared.pinned_views.clone(),
+        });
+        let split = Arc::new(SplitHost { state: state(), mailbox: mailbox.clone(), remote: remote.clone() });
+        let write_limits = WriteLimits { state: state(), reserve: Reserve::Member };
+        let partitioned =
+            Arc::new(Partitioned { state: state(), write_limits, node: node.clone(), remote, blocking: blocking() });
+        let authorizer = Arc::new(Authorizer { state: state(), node: node.clone(), partitioned: partitioned.clone() });
+        let links = shared.ack_links.clone();
+        let acks = Arc::new(Acks { state: state(), links, views: views.clone(), peers: peers.clone() });
+        let reader = Arc::new(Reader {
+            state: state(),
+            views,
+            remote: remote_reads.clone(),
+            feeds: feeds.clone(),
+            authorizer: authorizer.clone(),
+            blocking: blocking(),
+            heat: heat.clone(),
+        });
+        let writer = Arc::new(Writer {
+            state: state(),
+            write_limits: WriteLimits { state: state(), reserve: Reserve::StateMachine },
+            write_authorizer: WriteAuthorizer {
+                state: state(),
+                authorizer: authorizer.clone(),
+                partitioned: partitioned.clone(),
+            },
+            node: node.clone(),
+            authorizer: authorizer.clone(),
+            acks: acks.clone(),
+            partitioned: partitioned.clone(),
+            heat,
+        });
+        let editor = Arc::new(TopologyEditor {
+            state: state(),
+            node: node.clone(),
+            writer: writer.clone(),
+            peers: peers.clone(),
+        });
+        let managed = ManagedMembers { state: state(), editor: editor.clone() };
         Self {
+            kv: Arc::new(Kv { state: state(), reader: reader.clone(), writer: writer.clone() }),
+            leases: Arc::new(Leases {
+                state: state(),
+                ids: shared.lease_ids.clone(),
+                node: node.clone(),
+                partitioned: partitioned.clone(),
+                authorizer: authorizer.clone(),
+                writer: writer.clone(),
+                blocking: blocking(),
+            }),
+            enrolment: Arc::new(Enrolment { state: state(), editor: editor.clone(), writer: writer.clone() }),
+            members: Arc::new(Members { state: state(), node: node.clone(), writer: writer.clone(), managed }),
+            importer: Arc::new(Importer { state: state(), node: node.clone(), writer: writer.clone() }),
+            authenticator: Arc::new(Authenticator {
+                state: state(),
+                node: node.clone(),
+                authorizer: authorizer.clone(),
+                writer: writer.clone(),
+            }),
+            inspector: Arc::new(Inspector {
+                state: state(),
+                last_stored: shared.last_stored.clone(),
+                inspection: inspection.clone(),
+            }),
+            holder: Arc::new(Holder {
+                state: state(),
+                partitioned: partitioned.clone(),
+                reads: remote_reads,
+                feeds: feeds.clone(),
+                inspection: inspection.clone(),
+                backups: backups.clone(),
+                split: split.clone(),
+            }),
+            state: state(),
+            blocking: blocking(),
+            topology_editor: editor,
             node,
             authorizer,
-            authenticator,
-            blocking,
             reader,
             writer,
-            kv,
-            leases,
-            members,
-            importer,
-            enrolment,
-            topology_editor,
             acks,
             peers,
-            inspector,
             partitioned,
             backups,
             inspection,
             feeds,
             split,
-            holder,
         }
     }
 }

@@ -19,8 +19,6 @@ use tonic_prost::ProstCodec;
 
 use crate::errors::Error;
 use crate::peer::call::Line;
-use crate::shared::certificates::Certificates;
-use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 
 /// Metadata of a forwarded request, which must not be forwarded again.
@@ -64,23 +62,18 @@ impl OtherMember {
 /// Connects to other members.
 #[derive(Clone)]
 pub struct Peers {
-    member_list: Arc<MemberList>,
-    certificates: Arc<Certificates>,
+    pub(super) state: Arc<MemberState>,
 }
 
 impl Peers {
-    pub(super) fn new(state: &MemberState) -> Self {
-        Self { member_list: Arc::clone(&state.member_list), certificates: Arc::clone(&state.certificates) }
-    }
-
     /// Connects. On failure nothing was sent, and the error names the addresses that were tried.
     pub async fn connect(&self, id: NodeId) -> Result<OtherMember, String> {
-        let urls = self.member_list.client_urls(id);
+        let urls = self.state.member_list.client_urls(id);
         let mut failed = urls.join(",");
-        if self.member_list.level() >= ClusterVersion::PEER_PORT_REQUESTS {
-            let (cluster, member) = (self.member_list.cluster(), self.member_list.member(id));
+        if self.state.member_list.level() >= ClusterVersion::PEER_PORT_REQUESTS {
+            let (cluster, member) = (self.state.member_list.cluster(), self.state.member_list.member(id));
             let peer_urls = member.ok_or("it is not in the member list")?.peer_urls;
-            match Line::open(&self.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
+            match Line::open(&self.state.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
                 Ok(line) => return Ok(OtherMember::AsMember(line)),
                 // The other member may have switched its peer port to TLS before this one.
                 Err(reason) => failed = reason,

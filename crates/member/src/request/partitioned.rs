@@ -17,44 +17,21 @@ use txn::CommitProtocol;
 
 use super::write_authorizer::Authorized;
 use super::write_limits::WriteLimits;
-use super::{BlockingReads, Context, NodeClient, OnLearner, Remote, Shared, moved, retry_moved};
-use crate::access::state::AuthState;
-use crate::config::Config;
+use super::{BlockingReads, Context, NodeClient, OnLearner, Remote, moved, retry_moved};
 use crate::errors::Error;
-use crate::shared::quota::Reserve;
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// Runs the multi-step requests of a partitioned cluster.
 pub struct Partitioned {
-    write_limits: WriteLimits,
-    commit_protocol: CommitProtocol,
-    node: Arc<NodeClient>,
-    remote: Arc<Remote>,
-    blocking: Arc<BlockingReads>,
-    stores: Arc<Stores>,
-    auth: Arc<AuthState>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) write_limits: WriteLimits,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) blocking: Arc<BlockingReads>,
 }
 
 impl Partitioned {
-    pub(super) fn new(
-        config: &Config,
-        state: &MemberState,
-        shared: &Shared,
-        node: &Arc<NodeClient>,
-        remote: &Arc<Remote>,
-    ) -> Self {
-        Self {
-            write_limits: WriteLimits::new(config, state, Reserve::Member),
-            commit_protocol: config.commit_protocol,
-            node: Arc::clone(node),
-            remote: Arc::clone(remote),
-            blocking: Arc::clone(&shared.blocking),
-            stores: Arc::clone(&state.stores),
-            auth: Arc::clone(&state.access.state),
-        }
-    }
-
     /// Executes a validated and authorized command.
     pub(super) async fn write(
         &self,
@@ -88,7 +65,7 @@ impl Partitioned {
 
     /// Whether the keys of a lease may be in partitions that are remote on this member.
     pub(super) fn may_be_remote(&self) -> bool {
-        self.remote.is_enabled() && matches!(self.stores.layout(), Layout::Partitioned(_))
+        self.remote.is_enabled() && matches!(self.state.stores.layout(), Layout::Partitioned(_))
     }
 
     /// See [`procedure::authorize_leases`].
@@ -109,7 +86,7 @@ impl Partitioned {
     /// Adds a rule for a prefix that holds no key.
     pub async fn add_rule(&self, rule: &Rule) -> Result<(), Error> {
         let host = self.host();
-        retry_moved(&self.stores, || procedure::add_rule(&host, rule)).await?.map_err(|refusal| match refusal {
+        retry_moved(&self.state.stores, || procedure::add_rule(&host, rule)).await?.map_err(|refusal| match refusal {
             RuleRefusal::Invalid(error) => Error::invalid(format!("sinew: {error}")),
             RuleRefusal::PrefixInUse(keys) => prefix_in_use(rule, keys),
             RuleRefusal::Concurrent => Error::conflict("sinew: another rule was added concurrently: retry"),
@@ -119,17 +96,17 @@ impl Partitioned {
     /// Decides a rule whose addition was interrupted, if there is one.
     pub async fn decide_proposed_rule(&self) -> Result<(), Error> {
         let host = self.host();
-        retry_moved(&self.stores, || procedure::decide_proposed_rule(&host)).await
+        retry_moved(&self.state.stores, || procedure::decide_proposed_rule(&host)).await
     }
 
     fn host_for(&self, context: &Context) -> ServerHost<'_> {
-        let commit_protocol = context.commit_protocol.unwrap_or(self.commit_protocol);
+        let commit_protocol = context.commit_protocol.unwrap_or(self.state.config.commit_protocol);
         ServerHost { member: self, commit_protocol, ack: context.ack }
     }
 
     /// A host with the default options.
-    const fn host(&self) -> ServerHost<'_> {
-        ServerHost { member: self, commit_protocol: self.commit_protocol, ack: Ack::Majority }
+    fn host(&self) -> ServerHost<'_> {
+        ServerHost { member: self, commit_protocol: self.state.config.commit_protocol, ack: Ack::Majority }
     }
 }
 
@@ -145,23 +122,23 @@ impl Host for ServerHost<'_> {
     type Caller = Remote;
 
     fn routing(&self) -> Arc<Routing> {
-        self.member.stores.routing()
+        self.member.state.stores.routing()
     }
 
     fn auth(&self) -> Arc<Auth> {
-        self.member.auth.get().1
+        self.member.state.access.state.get().1
     }
 
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
-        Ok(self.member.stores.view(group)?)
+        Ok(self.member.state.stores.view(group)?)
     }
 
     fn is_importing(&self) -> bool {
-        self.member.stores.is_importing()
+        self.member.state.stores.is_importing()
     }
 
     fn known_revision(&self) -> Revision {
-        self.member.stores.freshness(|freshness| freshness.newest().max(freshness.frontier().complete_to()))
+        self.member.state.stores.freshness(|freshness| freshness.newest().max(freshness.frontier().complete_to()))
     }
 
     fn needs_exact_revision(&self) -> bool {
@@ -185,7 +162,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn acknowledge(&self, partition: GroupId, revision: Revision) {
-        self.member.stores.acknowledged(&[partition], revision);
+        self.member.state.stores.acknowledged(&[partition], revision);
     }
 
     fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, Error>> {
@@ -221,7 +198,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn wait_for_routing(&self, epoch: u32, timeout: Duration) -> impl Future<Output = ()> {
-        moved::wait_for_routing(&self.member.stores, epoch, timeout)
+        moved::wait_for_routing(&self.member.state.stores, epoch, timeout)
     }
 }
 

@@ -20,15 +20,13 @@ use node::remote::read::{Host as _, Snapshot, Stream, Subject};
 use super::authorizer::Verdict;
 use super::remote_read::ReadHost;
 use super::{
-    AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Shared,
-    Views, accesses, retry_moved,
+    AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Views,
+    accesses, retry_moved,
 };
-use crate::config::Config;
 use crate::errors::{self, Error};
-use crate::metrics::Metrics;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
-use crate::store::{Bookmark, ReadView, StoreError, Stores};
+use crate::store::{Bookmark, ReadView, StoreError};
 
 /// A read that returns no more than this runs on the client thread. A larger one runs on a blocking thread, so that it
 /// does not delay other clients.
@@ -88,45 +86,22 @@ impl Progress {
 
 /// Serves reads.
 pub struct Reader {
-    views: Arc<Views>,
-    remote: Arc<RemoteReads>,
-    feeds: Arc<Feeds>,
-    authorizer: Arc<Authorizer>,
-    blocking: Arc<BlockingReads>,
-    heat: Arc<ThreadHeat>,
-    stores: Arc<Stores>,
-    metrics: Arc<Metrics>,
-    max_request_bytes: usize,
+    pub(super) state: Arc<MemberState>,
+    pub(super) views: Arc<Views>,
+    pub(super) remote: Arc<RemoteReads>,
+    pub(super) feeds: Arc<Feeds>,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) blocking: Arc<BlockingReads>,
+    pub(super) heat: Arc<ThreadHeat>,
 }
 
 impl Reader {
-    pub(super) fn new(
-        config: &Config,
-        state: &MemberState,
-        shared: &Shared,
-        (views, remote, feeds): (&Arc<Views>, &Arc<RemoteReads>, &Arc<Feeds>),
-        authorizer: &Arc<Authorizer>,
-        heat: &Arc<ThreadHeat>,
-    ) -> Self {
-        Self {
-            views: Arc::clone(views),
-            remote: Arc::clone(remote),
-            feeds: Arc::clone(feeds),
-            authorizer: Arc::clone(authorizer),
-            blocking: Arc::clone(&shared.blocking),
-            heat: Arc::clone(heat),
-            stores: Arc::clone(&state.stores),
-            metrics: Arc::clone(&state.metrics),
-            max_request_bytes: config.max_request_bytes,
-        }
-    }
-
     /// Reads a range. The read is linearizable unless the request or its context chooses otherwise.
     pub fn range<'a>(&'a self, context: &'a Context, request: RangeRequest) -> BoxFuture<'a, Result<Ranged, Error>> {
         Box::pin(async move {
             request.validate()?;
             self.count(&request);
-            retry_moved(&self.stores, || self.range_once(context, &request)).await
+            retry_moved(&self.state.stores, || self.range_once(context, &request)).await
         })
     }
 
@@ -148,7 +123,7 @@ impl Reader {
     ) -> BoxFuture<'a, Result<(Revision, TxnResult), Error>> {
         Box::pin(async move {
             accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
-            retry_moved(&self.stores, || self.txn_once(context, &txn)).await
+            retry_moved(&self.state.stores, || self.txn_once(context, &txn)).await
         })
     }
 
@@ -185,7 +160,7 @@ impl Reader {
         }
         self.count(&request);
         let open = || self.open_source(&context, &request, recency_of(&context, &request));
-        let (verdict, source, opened_at) = retry_moved(&self.stores, open).await?;
+        let (verdict, source, opened_at) = retry_moved(&self.state.stores, open).await?;
         let revision = if request.revision.0 > 0 { request.revision } else { opened_at };
         let progress = Progress { rest: RangeRequest { revision, ..request }, returned: 0, skipped: 0, opened_at };
         Ok(Cursor { context, verdict, source: Some(source), progress: Box::new(progress) })
@@ -197,7 +172,7 @@ impl Reader {
         let read = match self.read_chunk(source, keys_max).await {
             Err(Error::Rejected(Reject::Moved)) => {
                 progress.skipped = progress.returned;
-                boxed(retry_moved(&self.stores, || self.resume(&progress.rest, keys_max))).await
+                boxed(retry_moved(&self.state.stores, || self.resume(&progress.rest, keys_max))).await
             }
             read => read,
         };
@@ -222,7 +197,7 @@ impl Reader {
         let open = |view: &dyn View| -> Result<_, Error> {
             Ok((RangeStream::open(view, request.clone())?, mvcc::state(view)?.revision))
         };
-        let (stream, revision) = view.read(&self.stores, open)?;
+        let (stream, revision) = view.read(&self.state.stores, open)?;
         Ok((verdict, ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) }, revision))
     }
 
@@ -242,10 +217,10 @@ impl Reader {
 
     /// Fails with [`Reject::Moved`] if the source no longer has the keys.
     async fn read_chunk(&self, source: ChunkSource, keys_max: usize) -> Result<(ChunkSource, Option<Chunk>), Error> {
-        let bytes_max = self.max_request_bytes;
+        let bytes_max = self.state.config.max_request_bytes;
         match source {
             ChunkSource::Local { mut stream, first, bookmark } => {
-                let view = match first.map_or_else(|| bookmark.reopen(&self.stores), Ok) {
+                let view = match first.map_or_else(|| bookmark.reopen(&self.state.stores), Ok) {
                     Err(StoreError::NotHere(_)) => return Err(Reject::Moved.into()),
                     view => view?,
                 };
@@ -277,14 +252,14 @@ impl Reader {
     ) -> Result<EventPage, Error> {
         let query = EventQuery { span: Span::Key(key.clone()), from, prev_kv: false };
         let verdict = self.authorizer.allow(context, || vec![Need::Keys(Right::Read, query.span.clone())]).await?;
-        let page = retry_moved(&self.stores, || self.history(&query, budget)).await?;
+        let page = retry_moved(&self.state.stores, || self.history(&query, budget)).await?;
         self.authorizer.confirm(context, &verdict)?;
         Ok(page)
     }
 
     /// Waits until a read of all keys could be served at `level`.
     pub fn wait_until_readable(&self, level: Consistency) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { retry_moved(&self.stores, || self.try_readable(level)).await })
+        Box::pin(async move { retry_moved(&self.state.stores, || self.try_readable(level)).await })
     }
 
     async fn try_readable(&self, level: Consistency) -> Result<(), Error> {
@@ -331,10 +306,10 @@ impl Reader {
     }
 
     async fn history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
-        if self.remote.is_enabled(&self.stores.layout()) {
+        if self.remote.is_enabled(&self.state.stores.layout()) {
             return self.remote_history(query, budget).await;
         }
-        let view = self.stores.latest(self.stores.routing().reach_of(&query.span, query.from))?;
+        let view = self.state.stores.latest(self.state.stores.routing().reach_of(&query.span, query.from))?;
         Ok(mvcc::events(&*view, query, budget)?)
     }
 
@@ -344,18 +319,18 @@ impl Reader {
         if query.from > current {
             return Ok(EventPage { changes: Vec::new(), next: query.from, current });
         }
-        let partitions = self.stores.groups(self.stores.routing().reach_of(&query.span, query.from));
+        let partitions = self.state.stores.groups(self.state.stores.routing().reach_of(&query.span, query.from));
         self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
     async fn read_range(&self, view: ReadView, request: &RangeRequest) -> Result<Ranged, Error> {
         if request.is_cheap() {
-            let small = view.read(&self.stores, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
+            let small = view.read(&self.state.stores, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
             if let Some(response) = small {
                 return Ok(Ranged { response, permit: None });
             }
         }
-        let (metrics, request) = (Arc::clone(&self.metrics), request.clone());
+        let (metrics, request) = (Arc::clone(&self.state.metrics), request.clone());
         let counts = if view.has_all_keys() { self.blocking.list_counts() } else { Arc::default() };
         let read = move |view: &dyn View| metrics.time_read(|| counts.range_whole(view, &request, ANSWER_BYTES_MAX));
         let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
@@ -370,12 +345,12 @@ impl Reader {
 
     async fn read_txn(&self, view: ReadView, txn: &Txn) -> Result<mvcc::Outcome, Error> {
         if txn.reads_are_cheap() {
-            let outcome = view.read(&self.stores, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
+            let outcome = view.read(&self.state.stores, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
             if outcome.result != OutcomeResult::AnswerTooLarge {
                 return Ok(outcome);
             }
         }
-        let (metrics, txn) = (Arc::clone(&self.metrics), txn.clone());
+        let (metrics, txn) = (Arc::clone(&self.state.metrics), txn.clone());
         let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
         Ok(self.blocking.read(view, read).await??)
     }

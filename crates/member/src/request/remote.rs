@@ -7,42 +7,27 @@ use std::time::Duration;
 use base::{Instant, NodeId};
 use node::remote::{Call, CallFailure, Caller, Locator, Reply};
 
-use super::Shared;
 use crate::clock;
-use crate::config::Config;
-use crate::metrics::Metrics;
 use crate::peer::remote::Connections;
 use crate::shared::call_timing::{self, Stage};
-use crate::shared::locator::SharedLocator;
 use crate::state::MemberState;
 
 /// Makes remote calls.
 pub struct Remote {
-    locator: Arc<SharedLocator>,
-    connections: Arc<Connections>,
-    metrics: Arc<Metrics>,
-    retry_timeout: Duration,
+    pub(super) state: Arc<MemberState>,
+    pub(super) connections: Arc<Connections>,
 }
 
 impl Remote {
-    pub(super) fn new(config: &Config, state: &MemberState, shared: &Shared) -> Self {
-        Self {
-            locator: Arc::clone(&state.locator),
-            connections: Arc::clone(&shared.connections),
-            metrics: Arc::clone(&state.metrics),
-            retry_timeout: config.request_timeout(),
-        }
-    }
-
     /// Whether a partition can be remote on this member. This takes no lock.
     pub(crate) fn is_enabled(&self) -> bool {
-        self.locator.is_enabled()
+        self.state.locator.is_enabled()
     }
 }
 
 impl Caller for Remote {
     fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        self.locator.with(with)
+        self.state.locator.with(with)
     }
 
     fn now(&self) -> Instant {
@@ -50,11 +35,11 @@ impl Caller for Remote {
     }
 
     fn retry_timeout(&self) -> Duration {
-        self.retry_timeout
+        self.state.config.request_timeout()
     }
 
     async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        let counters = &self.metrics.remote_calls;
+        let counters = &self.state.metrics.remote_calls;
         counters.count_attempted(call.service);
         let result = call_timing::waits(Stage::Deciding, self.connections.call(to, call)).await;
         result.inspect_err(|failure| counters.count_failed(*failure))

@@ -15,22 +15,18 @@ use parking_lot::Mutex;
 use placement::Reach;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 
-use super::{BlockingReads, NodeClient, OnLearner, Remote, Shared};
+use super::{BlockingReads, NodeClient, OnLearner, Remote};
 use crate::errors::{self, Error};
-use crate::metrics::Metrics;
-use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// Reads remote partitions, and serves such reads for other members.
 pub(crate) struct RemoteReads {
-    remote: Arc<Remote>,
-    node: Arc<NodeClient>,
-    blocking: Arc<BlockingReads>,
-    confirmations: Arc<Mutex<Confirmations>>,
-    stores: Arc<Stores>,
-    node_status: Arc<NodeStatus>,
-    metrics: Arc<Metrics>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) remote: Arc<Remote>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) blocking: Arc<BlockingReads>,
+    pub(super) confirmations: Arc<Mutex<Confirmations>>,
 }
 
 /// The host of one read.
@@ -42,18 +38,6 @@ pub(super) struct ReadHost {
 }
 
 impl RemoteReads {
-    pub(super) fn new(state: &MemberState, shared: &Shared, node: &Arc<NodeClient>, remote: &Arc<Remote>) -> Self {
-        Self {
-            remote: Arc::clone(remote),
-            node: Arc::clone(node),
-            blocking: Arc::clone(&shared.blocking),
-            confirmations: Arc::clone(&shared.confirmations),
-            stores: Arc::clone(&state.stores),
-            node_status: Arc::clone(&state.node_status),
-            metrics: Arc::clone(&state.metrics),
-        }
-    }
-
     /// Whether a partition can be remote on this member.
     pub(super) fn is_enabled(&self, layout: &Layout) -> bool {
         self.remote.is_enabled() && matches!(layout, Layout::Partitioned(_))
@@ -72,7 +56,7 @@ impl RemoteReads {
 
     /// See [`node::remote::Locator::has_lost_any`].
     pub(super) fn has_lost_any(&self, layout: &Layout, reach: Reach) -> bool {
-        self.is_enabled(layout) && self.remote.locator(|locator| locator.has_lost_any(&self.stores.groups(reach)))
+        self.is_enabled(layout) && self.remote.locator(|locator| locator.has_lost_any(&self.state.stores.groups(reach)))
     }
 
     pub(super) fn host(self: &Arc<Self>, on_learner: OnLearner) -> ReadHost {
@@ -101,15 +85,15 @@ impl Host for ReadHost {
     }
 
     fn routing(&self) -> Arc<Routing> {
-        self.member.stores.routing()
+        self.member.state.stores.routing()
     }
 
     fn newest_rule(&self) -> u32 {
-        self.member.stores.newest_rule()
+        self.member.state.stores.newest_rule()
     }
 
     fn has_leader(&self) -> bool {
-        self.member.node_status.look(|status| status.leader.is_some())
+        self.member.state.node_status.has_leader()
     }
 
     fn page_bytes(&self) -> usize {
@@ -117,23 +101,23 @@ impl Host for ReadHost {
     }
 
     fn complete_to(&self, partitions: &[GroupId]) -> Revision {
-        self.member.stores.freshness(|freshness| freshness.complete_to(partitions))
+        self.member.state.stores.freshness(|freshness| freshness.complete_to(partitions))
     }
 
     fn readable_to(&self, partitions: &[GroupId], keys: &[txn::Span]) -> Revision {
-        self.member.stores.freshness(|freshness| freshness.readable_to(partitions, Some(keys)))
+        self.member.state.stores.freshness(|freshness| freshness.readable_to(partitions, Some(keys)))
     }
 
     fn frontier(&self) -> Revision {
-        self.member.stores.complete_to()
+        self.member.state.stores.complete_to()
     }
 
     fn acknowledged(&self, partitions: &[GroupId]) -> Revision {
-        self.member.stores.freshness(|freshness| freshness.acknowledged(partitions))
+        self.member.state.stores.freshness(|freshness| freshness.acknowledged(partitions))
     }
 
     fn acknowledge(&self, partitions: &[GroupId], revision: Revision) {
-        self.member.stores.acknowledged(partitions, revision);
+        self.member.state.stores.acknowledged(partitions, revision);
     }
 
     fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T {
@@ -151,7 +135,7 @@ impl Host for ReadHost {
     }
 
     fn views(&self, partitions: &[GroupId]) -> Result<Vec<Box<dyn View>>, Error> {
-        partitions.iter().map(|partition| Ok(self.member.stores.view(*partition)?)).collect()
+        partitions.iter().map(|partition| Ok(self.member.state.stores.view(*partition)?)).collect()
     }
 
     async fn catch_up(&self) -> Result<(), Error> {
@@ -167,7 +151,7 @@ impl Host for ReadHost {
     }
 
     async fn run(&self, view: Joined, query: Query) -> Result<Result<Found, ReadError>, Error> {
-        let metrics = Arc::clone(&self.member.metrics);
+        let metrics = Arc::clone(&self.member.state.metrics);
         self.member.blocking.run(move || metrics.time_read(|| query.run(&view))).await
     }
 

@@ -16,11 +16,8 @@ use tracing::{debug, info, warn};
 
 use super::Remote;
 use crate::shared::mailbox::{Answer, Mailbox};
-use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::{Reserve, StorageQuota};
-use crate::shared::topology::SharedTopology;
+use crate::shared::quota::Reserve;
 use crate::state::MemberState;
-use crate::store::Stores;
 use crate::{clock, errors};
 
 /// A copy may fill this percentage of the quota. It is aborted there, before an alarm would stop the writes of clients.
@@ -28,32 +25,14 @@ const QUOTA_PERCENT_MAX: u64 = 95;
 
 /// Runs the steps of splits, for this member's copiers and for those of other members.
 pub(crate) struct SplitHost {
-    me: NodeId,
-    mailbox: Arc<Mailbox>,
-    remote: Arc<Remote>,
-    stores: Arc<Stores>,
-    topology: Arc<SharedTopology>,
-    node_status: Arc<NodeStatus>,
-    quota: Arc<StorageQuota>,
-}
-
-impl SplitHost {
-    pub(super) fn new(state: &MemberState, mailbox: &Arc<Mailbox>, remote: &Arc<Remote>) -> Self {
-        Self {
-            me: state.member_list.me().id,
-            mailbox: Arc::clone(mailbox),
-            remote: Arc::clone(remote),
-            stores: Arc::clone(&state.stores),
-            topology: Arc::clone(&state.topology),
-            node_status: Arc::clone(&state.node_status),
-            quota: Arc::clone(&state.quota),
-        }
-    }
+    pub(super) state: Arc<MemberState>,
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) remote: Arc<Remote>,
 }
 
 impl Host for SplitHost {
     fn me(&self) -> NodeId {
-        self.me
+        self.state.me
     }
 
     fn now(&self) -> Instant {
@@ -61,26 +40,26 @@ impl Host for SplitHost {
     }
 
     fn topology(&self) -> Arc<Topology> {
-        self.topology.get()
+        self.state.topology.get()
     }
 
     fn routing(&self) -> Arc<Routing> {
-        self.stores.routing()
+        self.state.stores.routing()
     }
 
     fn led_groups(&self) -> Vec<GroupId> {
-        self.node_status.led()
+        self.state.node_status.led()
     }
 
     fn view(&self, group: GroupId) -> Option<Box<dyn View>> {
-        self.stores.of(group).ok().map(|store| store.view())
+        self.state.stores.of(group).ok().map(|store| store.view())
     }
 
     fn admit(&self, target: GroupId, space_bytes: u64) -> Result<(), Reject> {
-        let quota = &self.quota;
+        let quota = &self.state.quota;
         let exceeds = |limit: u64| quota.sizes.taken() + space_bytes > limit / 100 * QUOTA_PERCENT_MAX;
         // The other members that hold the target report a lack of space by their alarms.
-        let is_alarmed = || quota.is_out_of_space() && quota.is_alarmed_in(&self.topology.get(), &[target]);
+        let is_alarmed = || quota.is_out_of_space() && quota.is_alarmed_in(&self.state.topology.get(), &[target]);
         if space_bytes > 0 && (quota.quota_bytes.is_some_and(exceeds) || is_alarmed()) {
             return Err(Reject::NoSpace);
         }

@@ -18,10 +18,7 @@ use tracing::debug;
 
 use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, reaches_version};
 use crate::errors::{self, Error};
-use crate::metrics::Metrics;
-use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
-use crate::shared::topology::SharedTopology;
 use crate::state::MemberState;
 
 /// The call with which a member fetches the report of another.
@@ -57,53 +54,38 @@ impl<T> Proposal<T> {
 
 /// Reads and replaces the topology.
 pub struct TopologyEditor {
-    node: Arc<NodeClient>,
-    writer: Arc<Writer>,
-    peers: Arc<Peers>,
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    topology: Arc<SharedTopology>,
-    metrics: Arc<Metrics>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) writer: Arc<Writer>,
+    pub(super) peers: Arc<Peers>,
 }
 
 impl TopologyEditor {
-    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, writer: &Arc<Writer>, peers: &Arc<Peers>) -> Self {
-        Self {
-            node: Arc::clone(node),
-            writer: Arc::clone(writer),
-            peers: Arc::clone(peers),
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            topology: Arc::clone(&state.topology),
-            metrics: Arc::clone(&state.metrics),
-        }
-    }
-
     /// The newest topology that this member knows.
     pub(crate) fn current(&self) -> Arc<Topology> {
-        self.topology.get()
+        self.state.topology.get()
     }
 
     /// Waits until this member knows every completed change. Fails if the cluster cannot store a topology yet.
     pub async fn catch_up(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
-        if reaches_version(&self.member_list, ClusterVersion::TOPOLOGY).await {
+        if reaches_version(&self.state.member_list, ClusterVersion::TOPOLOGY).await {
             return Ok(());
         }
         Err(Error::precondition(format!(
             "sinew: this needs cluster version {}, but the cluster has version {}: upgrade all members, and make sure \
              that all of them are running",
             ClusterVersion::TOPOLOGY,
-            self.member_list.level()
+            self.state.member_list.level()
         )))
     }
 
     /// Fetches the reports of all members concurrently. It needs no leader.
     pub async fn reports(&self) -> Reports {
-        let me = self.member_list.me().id;
-        let has_older_members = self.member_list.level() < ClusterVersion::TOPOLOGY;
+        let me = self.state.me;
+        let has_older_members = self.state.member_list.level() < ClusterVersion::TOPOLOGY;
         let mut calls = JoinSet::new();
-        for member in self.member_list.members().into_iter().filter(|member| member.id != me) {
+        for member in self.state.member_list.members().into_iter().filter(|member| member.id != me) {
             let (peers, id) = (Arc::clone(&self.peers), member.id);
             let placeholder = self.placeholder(id);
             calls.spawn(async move {
@@ -118,13 +100,13 @@ impl TopologyEditor {
             });
         }
         let others = calls.join_all().await.into_iter().flatten();
-        others.chain([(me, Report::clone(&self.node_status.report()))]).collect()
+        others.chain([(me, Report::clone(&self.state.node_status.report()))]).collect()
     }
 
     /// What stands for the report of a member that cannot be fetched, if that member keeps sending on an existing
     /// connection. Its replicas then work, although its address or a certificate is wrong.
     pub fn placeholder(&self, id: NodeId) -> impl Future<Output = Option<Report>> + Send + use<> {
-        let (metrics, is_managed) = (Arc::clone(&self.metrics), self.current().is_managed);
+        let (metrics, is_managed) = (Arc::clone(&self.state.metrics), self.current().is_managed);
         async move {
             let (link, deadline) = (metrics.traffic.with(id), Instant::now() + REPORT_TIMEOUT);
             let mut samples = 0;
@@ -142,10 +124,10 @@ impl TopologyEditor {
 
     /// The cluster as this member knows it now.
     pub fn cluster(&self, reports: Reports) -> Cluster {
-        let promoting = self.member_list.members().into_iter().filter(|member| member.promotes);
+        let promoting = self.state.member_list.members().into_iter().filter(|member| member.promotes);
         Cluster {
             topology: Topology::clone(&self.current()),
-            members: node::moves::replicas(&self.node_status.meta_membership()),
+            members: node::moves::replicas(&self.state.node_status.meta_membership()),
             promoting: promoting.map(|member| member.id).collect(),
             reports,
         }
@@ -167,7 +149,7 @@ impl TopologyEditor {
             let command = Command::Topology(Box::new(TopologyChange {
                 version: proposal.topology.version,
                 topology: proposal.topology.encode(),
-                founders: self.member_list.records(),
+                founders: self.state.member_list.records(),
                 step: proposal.step.clone(),
             }));
             match self.writer.write(context, &command).await?.1 {

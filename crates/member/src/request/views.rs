@@ -24,10 +24,8 @@ use tokio::time::Instant;
 use super::{NodeClient, OnLearner, RemoteReads, retry_moved};
 use crate::clock;
 use crate::errors::{self, Error};
-use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::StorageQuota;
 use crate::state::MemberState;
-use crate::store::{Layout, ReadView, StoreError, Stores};
+use crate::store::{Layout, ReadView, StoreError};
 
 /// How long a serializable read waits for a revision that all partitions have reached.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -51,29 +49,17 @@ impl Scope {
 /// Opens views for reads.
 #[derive(Clone)]
 pub(crate) struct Views {
-    node: Arc<NodeClient>,
-    remote: Arc<RemoteReads>,
-    stores: Arc<Stores>,
-    node_status: Arc<NodeStatus>,
-    quota: Arc<StorageQuota>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) remote: Arc<RemoteReads>,
 }
 
 impl Views {
-    pub(super) fn new(state: &MemberState, node: &Arc<NodeClient>, remote: &Arc<RemoteReads>) -> Self {
-        Self {
-            node: Arc::clone(node),
-            remote: Arc::clone(remote),
-            stores: Arc::clone(&state.stores),
-            node_status: Arc::clone(&state.node_status),
-            quota: Arc::clone(&state.quota),
-        }
-    }
-
     /// Opens a view for the keys of `subject`, or for all keys, using a routing table that is recent enough for the
     /// read. Returns `None` if one of its partitions is remote, so that the read needs [`RemoteReads`].
     pub(super) async fn open(&self, subject: Option<Subject<'_>>, recency: Recency) -> Result<Option<ReadView>, Error> {
         loop {
-            let layout = self.stores.layout();
+            let layout = self.state.stores.layout();
             let scope = match (&layout, subject) {
                 (Layout::Partitioned(routing), Some(subject)) => {
                     Scope { reach: subject.reach(routing), keys: Some(subject.keys()) }
@@ -86,11 +72,13 @@ impl Views {
             }
             let view = match self.open_in(&layout, &scope, recency).await {
                 // A partition has been split, or a replica has left this member in the meantime.
-                Err(_) if self.stores.epoch() != layout.epoch() || self.remote.has_lost_any(&layout, reach) => continue,
+                Err(_) if self.state.stores.epoch() != layout.epoch() || self.remote.has_lost_any(&layout, reach) => {
+                    continue;
+                }
                 view => Some(view?),
             };
             let Layout::Partitioned(routing) = layout else { return Ok(view) };
-            if self.stores.newest_rule() <= routing.known() {
+            if self.state.stores.newest_rule() <= routing.known() {
                 return Ok(view);
             }
             // A partition has applied a rule that the local replica of group 0 lacks.
@@ -98,7 +86,7 @@ impl Views {
             if !recency.serializable || recency.level.is_some() {
                 caught_up?;
             }
-            if self.stores.routing().known() == routing.known() {
+            if self.state.stores.routing().known() == routing.known() {
                 return Ok(view);
             }
         }
@@ -113,12 +101,12 @@ impl Views {
                 Err(error) => return Err(error),
             }
             // This is needed even if all partitions are local now, since one may be remote for a later read.
-            if self.remote.is_enabled(&self.stores.layout()) {
+            if self.remote.is_enabled(&self.state.stores.layout()) {
                 Box::pin(self.remote.host(OnLearner::Serve).make_visible(revision)).await?;
             }
             Ok(())
         };
-        retry_moved(&self.stores, attempt).await
+        retry_moved(&self.state.stores, attempt).await
     }
 
     /// Runs a request that needs every partition. Returns `None` if this member lacks one, or loses one meanwhile.
@@ -126,18 +114,18 @@ impl Views {
         &self,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<Option<T>, Error> {
-        if !self.stores.holds_all() {
+        if !self.state.stores.holds_all() {
             return Ok(None);
         }
         match request.await {
-            Err(_) if !self.stores.holds_all() => Ok(None),
+            Err(_) if !self.state.stores.holds_all() => Ok(None),
             result => result.map(Some),
         }
     }
 
     /// A view of all keys, which needs no routing.
     pub(super) async fn open_all(&self, recency: Recency) -> Result<ReadView, Error> {
-        self.open_in(&self.stores.layout(), &Scope::ALL, recency).await
+        self.open_in(&self.state.stores.layout(), &Scope::ALL, recency).await
     }
 
     /// Waits until a read of all keys could be served at `level`.
@@ -147,12 +135,12 @@ impl Views {
 
     /// A view of all keys that includes everything that any member acknowledged before the call.
     pub(crate) async fn latest(&self) -> Result<ReadView, Error> {
-        self.latest_in(&self.stores.layout(), &Scope::ALL, OnLearner::Reject).await
+        self.latest_in(&self.state.stores.layout(), &Scope::ALL, OnLearner::Reject).await
     }
 
     /// A view of all keys at one revision. A single partition is read without contacting the leader, as in etcd.
     pub(super) async fn complete(&self) -> Result<ReadView, Error> {
-        match self.stores.layout() {
+        match self.state.stores.layout() {
             Layout::Single => Ok(ReadView::Meta),
             layout @ Layout::Partitioned(_) => self.latest_in(&layout, &Scope::ALL, OnLearner::Reject).await,
         }
@@ -160,7 +148,7 @@ impl Views {
 
     /// The checks that apply wherever the partitions of a read are.
     fn check(&self, recency: Recency) -> Result<(), Error> {
-        if self.quota.is_corrupt() {
+        if self.state.quota.is_corrupt() {
             return Err(errors::corrupt());
         }
         if recency.level == Some(Consistency::Snapshot) && recency.revision.0 <= 0 {
@@ -181,7 +169,7 @@ impl Views {
             Layout::Single => {
                 // A serializable read waits only for a revision that this member has not reached. The client knows that
                 // revision from another member, so rejecting it would be wrong.
-                if recency.revision.0 > 0 && recency.revision > self.stores.state()?.revision {
+                if recency.revision.0 > 0 && recency.revision > self.state.stores.state()?.revision {
                     // Without a leader, the local state reports that the revision is in the future.
                     drop(self.node.read_point(OnLearner::Reject).await);
                 }
@@ -190,7 +178,7 @@ impl Views {
             Layout::Partitioned(_) => {
                 // An idle partition does not know the current revision, and clients must not see revisions decrease. So
                 // the local state alone is used only if no leader responds.
-                if self.has_leader()
+                if self.state.node_status.has_leader()
                     && let Ok(view @ (Ok(_) | Err(Error::Rejected(Reject::Moved)))) =
                         tokio::time::timeout(FRESH_TIMEOUT, self.latest_in(layout, scope, OnLearner::Reject)).await
                 {
@@ -207,7 +195,8 @@ impl Views {
             return self.node.read_point(on_learner).await.map(|()| ReadView::Meta);
         }
         for _ in 0..ATTEMPTS_MAX {
-            let revision = self.node.barrier(self.stores.groups(scope.reach), scope.keys.clone(), on_learner).await?;
+            let revision =
+                self.node.barrier(self.state.stores.groups(scope.reach), scope.keys.clone(), on_learner).await?;
             if let Some(view) = self.local(layout, scope.reach, revision)? {
                 return Ok(view);
             }
@@ -226,21 +215,21 @@ impl Views {
     ) -> Result<ReadView, Error> {
         if self.remote.is_enabled(layout) {
             // These partitions may have been remote, and their holders ahead of the local replicas.
-            let groups = self.stores.groups(scope.reach);
-            named = named.max(self.stores.freshness(|freshness| freshness.acknowledged(&groups)));
+            let groups = self.state.stores.groups(scope.reach);
+            named = named.max(self.state.stores.freshness(|freshness| freshness.acknowledged(&groups)));
         }
         let mut deadline = None;
         loop {
             // Created before the plan, so that no change is missed in between.
-            let advanced = self.stores.advanced.notified();
-            match self.stores.plan(scope.reach, scope.keys.as_deref(), level, named) {
+            let advanced = self.state.stores.advanced.notified();
+            match self.state.stores.plan(scope.reach, scope.keys.as_deref(), level, named) {
                 Plan::Local { revision, refresh } => {
                     if refresh {
                         let (views, scope) = (self.clone(), scope.clone());
                         // If this fails, a later read finds the state too old and reports why.
-                        tokio::spawn(
-                            async move { drop(views.refresh(&views.stores.layout(), &scope, on_learner).await) },
-                        );
+                        tokio::spawn(async move {
+                            drop(views.refresh(&views.state.stores.layout(), &scope, on_learner).await)
+                        });
                     }
                     match self.local(layout, scope.reach, revision)? {
                         Some(view) => return Ok(view),
@@ -256,12 +245,12 @@ impl Views {
                 Plan::Barrier => break,
             }
         }
-        if level == Consistency::Eventual && !self.has_leader() {
+        if level == Consistency::Eventual && !self.state.node_status.has_leader() {
             return Err(errors::no_leader());
         }
         let view = self.refresh(layout, scope, on_learner).await?;
         if let Consistency::Session(least) = level
-            && view.read(&self.stores, mvcc::state)?.revision < least
+            && view.read(&self.state.stores, mvcc::state)?.revision < least
         {
             return Err(Reject::FutureRevision.into());
         }
@@ -272,9 +261,9 @@ impl Views {
     fn local(&self, layout: &Layout, reach: Reach, revision: Revision) -> Result<Option<ReadView>, Error> {
         match layout {
             Layout::Single => Ok(Some(ReadView::Meta)),
-            Layout::Partitioned(routing) => match ReadView::at(&self.stores, reach, revision) {
+            Layout::Partitioned(routing) => match ReadView::at(&self.state.stores, reach, revision) {
                 // The successors of a partition may not be complete up to the revision.
-                _ if self.stores.epoch() != routing.epoch() => Err(Reject::Moved.into()),
+                _ if self.state.stores.epoch() != routing.epoch() => Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => Ok(None),
                 view => Ok(Some(view?)),
             },
@@ -285,11 +274,7 @@ impl Views {
     async fn refresh(&self, layout: &Layout, scope: &Scope, on_learner: OnLearner) -> Result<ReadView, Error> {
         let requested_at = clock::now();
         let view = self.latest_in(layout, scope, on_learner).await?;
-        self.stores.confirmed(scope.reach, requested_at);
+        self.state.stores.confirmed(scope.reach, requested_at);
         Ok(view)
-    }
-
-    fn has_leader(&self) -> bool {
-        self.node_status.look(|status| status.leader.is_some())
     }
 }

@@ -8,70 +8,37 @@ use std::time::{Duration, Instant};
 
 use base::{Ack, GroupId, Revision};
 use futures_util::future::BoxFuture;
-use mvcc::{AuthChange, Command, Limits, Outcome, OutcomeResult, Reject};
+use mvcc::{AuthChange, Command, Outcome, OutcomeResult, Reject};
 use node::routing::MoveWait;
 
 use super::write_authorizer::{Authorized, WriteAuthorizer};
 use super::write_limits::WriteLimits;
 use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses, moved};
-use crate::config::Config;
 use crate::errors::{self, Error};
-use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::hot_prefixes::ThreadHeat;
-use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::{Reserve, StorageQuota};
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// How long a write is retried because users or roles changed while it was in flight.
 const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves writes.
 pub struct Writer {
-    limits: Limits,
-    write_limits: WriteLimits,
-    write_authorizer: WriteAuthorizer,
-    node: Arc<NodeClient>,
-    authorizer: Arc<Authorizer>,
-    acks: Arc<Acks>,
-    partitioned: Arc<Partitioned>,
-    heat: Arc<ThreadHeat>,
-    stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
-    node_status: Arc<NodeStatus>,
-    metrics: Arc<Metrics>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) write_limits: WriteLimits,
+    pub(super) write_authorizer: WriteAuthorizer,
+    pub(super) node: Arc<NodeClient>,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) acks: Arc<Acks>,
+    pub(super) partitioned: Arc<Partitioned>,
+    pub(super) heat: Arc<ThreadHeat>,
 }
 
 impl Writer {
-    pub(super) fn new(
-        config: &Config,
-        state: &MemberState,
-        node: &Arc<NodeClient>,
-        authorizer: &Arc<Authorizer>,
-        acks: &Arc<Acks>,
-        partitioned: &Arc<Partitioned>,
-        heat: &Arc<ThreadHeat>,
-    ) -> Self {
-        Self {
-            limits: Limits { txn_ops_max: config.max_txn_ops },
-            write_limits: WriteLimits::new(config, state, Reserve::StateMachine),
-            write_authorizer: WriteAuthorizer::new(state, authorizer, partitioned),
-            node: Arc::clone(node),
-            authorizer: Arc::clone(authorizer),
-            acks: Arc::clone(acks),
-            partitioned: Arc::clone(partitioned),
-            heat: Arc::clone(heat),
-            stores: Arc::clone(&state.stores),
-            quota: Arc::clone(&state.quota),
-            node_status: Arc::clone(&state.node_status),
-            metrics: Arc::clone(&state.metrics),
-        }
-    }
-
     /// Replicates a command, and waits until it is applied.
     pub async fn write(&self, context: &Context, command: &Command) -> Result<(Revision, OutcomeResult), Error> {
-        command.validate(&self.limits).map_err(|reject| self.metrics.refusals.rejected(reject))?;
+        command.validate(&self.state.config.limits()).map_err(|reject| self.state.metrics.refusals.rejected(reject))?;
         self.write_validated(context, command).await
     }
 
@@ -91,7 +58,7 @@ impl Writer {
     ) -> Result<(Revision, OutcomeResult), Error> {
         let (mut deadline, mut wait) = (None::<Instant>, MoveWait::default());
         let result = loop {
-            let layout = self.stores.layout();
+            let layout = self.state.stores.layout();
             let authorized = self.write_authorizer.authorize(context, command, &layout, deadline.is_some()).await;
             let (result, has_waited) = match authorized {
                 Ok(authorized) => {
@@ -102,7 +69,7 @@ impl Writer {
                 Err(error) => break Err(error),
             };
             if !has_waited && matches!(result, Err(Error::Rejected(Reject::Moved))) {
-                match Box::pin(moved::pause(&self.stores, layout.epoch(), &mut wait)).await {
+                match Box::pin(moved::pause(&self.state.stores, layout.epoch(), &mut wait)).await {
                     Ok(()) => continue,
                     Err(error) => break Err(error),
                 }
@@ -128,12 +95,12 @@ impl Writer {
         command: &Command,
         layout: &Layout,
     ) -> Result<(Revision, OutcomeResult), Error> {
-        if self.quota.is_corrupt() && !is_repair(command) {
-            return Err(self.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
+        if self.state.quota.is_corrupt() && !is_repair(command) {
+            return Err(self.state.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
         }
         accesses::of_command(command, &mut |access| access.count(&self.heat));
         // A learner rejects the proposal below.
-        let waits_for_all = context.ack == Ack::All && !self.node_status.is_learner();
+        let waits_for_all = context.ack == Ack::All && !self.state.node_status.is_learner();
         if waits_for_all {
             Box::pin(self.acks.require_all_members()).await?;
         }
@@ -143,7 +110,7 @@ impl Writer {
                 let payload = command.encode_by(authorized.identity.as_ref());
                 self.write_limits.check(GroupId::META, command, payload.len())?;
                 match self.node.propose(GroupId::META, payload).await? {
-                    outcome if self.stores.epoch() == 0 => outcome,
+                    outcome if self.state.stores.epoch() == 0 => outcome,
                     outcome => Box::pin(self.partitioned.cover_switch(context, command, outcome)).await?,
                 }
             }
@@ -152,7 +119,7 @@ impl Writer {
         match result {
             // It is not counted as a refusal, because the write is proposed again.
             OutcomeResult::Rejected(Reject::Moved) => return Err(Reject::Moved.into()),
-            OutcomeResult::Rejected(reject) => return Err(self.metrics.refusals.rejected(reject)),
+            OutcomeResult::Rejected(reject) => return Err(self.state.metrics.refusals.rejected(reject)),
             OutcomeResult::AnswerTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}
         }

@@ -13,11 +13,9 @@ use node::revision_oracle::Authorization;
 use super::authorizer::is_about_leases;
 use super::context::Sender;
 use super::{Authorizer, Context, Partitioned};
-use crate::access::Access;
 use crate::errors::Error;
-use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
-use crate::store::{Layout, Stores};
+use crate::store::Layout;
 
 /// The permission to propose a write.
 pub(super) struct Authorized {
@@ -37,24 +35,12 @@ impl Authorized {
 
 /// Authorizes writes.
 pub(super) struct WriteAuthorizer {
-    authorizer: Arc<Authorizer>,
-    partitioned: Arc<Partitioned>,
-    access: Arc<Access>,
-    stores: Arc<Stores>,
-    member_list: Arc<MemberList>,
+    pub(super) state: Arc<MemberState>,
+    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) partitioned: Arc<Partitioned>,
 }
 
 impl WriteAuthorizer {
-    pub(super) fn new(state: &MemberState, authorizer: &Arc<Authorizer>, partitioned: &Arc<Partitioned>) -> Self {
-        Self {
-            authorizer: Arc::clone(authorizer),
-            partitioned: Arc::clone(partitioned),
-            access: Arc::clone(&state.access),
-            stores: Arc::clone(&state.stores),
-            member_list: Arc::clone(&state.member_list),
-        }
-    }
-
     /// Authorizes a write. While authentication is enabled, client commands that the member issues itself, such as the
     /// housekeeping of jobs, run as root.
     ///
@@ -67,15 +53,15 @@ impl WriteAuthorizer {
         layout: &Layout,
         is_retry: bool,
     ) -> Result<Authorized, Error> {
-        let state = &self.access.state;
+        let state = &self.state.access.state;
         let at = state.applied();
-        let names_user = is_retry && self.member_list.level() >= ClusterVersion::UNRELATED_AUTH_CHANGES;
+        let names_user = is_retry && self.state.member_list.level() >= ClusterVersion::UNRELATED_AUTH_CHANGES;
         let auth_before = names_user.then(|| state.get().1);
         let (identity, replacement) = match context.sender {
             Sender::Member if state.is_enabled() && command.is_of_clients() => {
                 (Some(Identity { user: mvcc::ROOT.to_owned(), revision: state.get().1.revision() }), None)
             }
-            Sender::Anonymous | Sender::Client(_) if self.access.is_on() => {
+            Sender::Anonymous | Sender::Client(_) if self.state.access.is_on() => {
                 Box::pin(self.authorize_client(context, command, layout)).await?
             }
             Sender::Member | Sender::Anonymous | Sender::Client(_) => (None, None),
@@ -99,13 +85,13 @@ impl WriteAuthorizer {
         }
         // This also catches up with the lease, unless the user may write every key.
         let (_, identity) = self.authorizer.check_at_holders(context, &needs).await?;
-        let (_, auth) = self.access.state.get();
+        let (_, auth) = self.state.access.state.get();
         // If the role is revoked meanwhile, the write is rejected for the auth revision of this identity.
         let is_restricted = identity.as_ref().is_some_and(|who| !may_access_all_keys(&auth, who, Right::Write));
-        let can_seal = self.member_list.level() >= ClusterVersion::SEALED_LEASES;
+        let can_seal = self.state.member_list.level() >= ClusterVersion::SEALED_LEASES;
         match command {
             Command::LeaseRevoke(revoke) if is_restricted && can_seal => {
-                let lease = mvcc::lease(&*self.stores.cluster(), revoke.id)?;
+                let lease = mvcc::lease(&*self.state.stores.cluster(), revoke.id)?;
                 if let Some(lease) = lease.as_ref().filter(|lease| !lease.is_closing) {
                     self.partitioned.seal(lease).await?;
                 }

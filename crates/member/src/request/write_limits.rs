@@ -6,40 +6,18 @@ use base::limits::ENTRY_BYTES_FIRST;
 use base::{ClusterVersion, GroupId};
 use mvcc::Command;
 
-use crate::config::Config;
 use crate::errors::{self, Denial, Error};
-use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
-use crate::shared::member_list::MemberList;
-use crate::shared::node_status::NodeStatus;
-use crate::shared::quota::{Reserve, StorageQuota};
-use crate::shared::topology::SharedTopology;
+use crate::shared::quota::Reserve;
 use crate::state::MemberState;
 
 /// The limits on one proposal.
 pub(super) struct WriteLimits {
-    member_list: Arc<MemberList>,
-    node_status: Arc<NodeStatus>,
-    quota: Arc<StorageQuota>,
-    topology: Arc<SharedTopology>,
-    reserve: Reserve,
-    metrics: Arc<Metrics>,
-    max_request_bytes: usize,
+    pub(super) state: Arc<MemberState>,
+    pub(super) reserve: Reserve,
 }
 
 impl WriteLimits {
-    pub(super) fn new(config: &Config, state: &MemberState, reserve: Reserve) -> Self {
-        Self {
-            member_list: Arc::clone(&state.member_list),
-            node_status: Arc::clone(&state.node_status),
-            quota: Arc::clone(&state.quota),
-            topology: Arc::clone(&state.topology),
-            reserve,
-            metrics: Arc::clone(&state.metrics),
-            max_request_bytes: config.max_request_bytes,
-        }
-    }
-
     /// Checks a command whose entry in the log of `group` has `payload_bytes`, and counts a refusal.
     pub(super) fn check(&self, group: GroupId, command: &Command, payload_bytes: usize) -> Result<(), Error> {
         // The size of an import step is bounded when it is received, and does not depend on the limit for clients.
@@ -53,24 +31,25 @@ impl WriteLimits {
     pub(super) fn check_remote(&self, payload_bytes: usize) -> Result<(), Error> {
         self.check_size(payload_bytes)?;
         // As in etcd, a learner accepts no writes.
-        if self.node_status.is_learner() {
-            return Err(self.metrics.refusals.counted(Reason::Learner, Denial::Learner.into()));
+        if self.state.node_status.is_learner() {
+            return Err(self.state.metrics.refusals.counted(Reason::Learner, Denial::Learner.into()));
         }
         Ok(())
     }
 
     /// Checks the quota alone, as a holder of these groups, for a write that may store this many bytes.
     pub(super) fn check_quota(&self, groups: &[GroupId], bytes: u64) -> Result<(), Error> {
-        let is_exempt = self.quota.is_out_of_space() && !self.quota.is_alarmed_in(&self.topology.get(), groups);
+        let is_exempt =
+            self.state.quota.is_out_of_space() && !self.state.quota.is_alarmed_in(&self.state.topology.get(), groups);
         let reserve = if is_exempt { Reserve::NotNeeded } else { self.reserve };
-        self.quota.admit(bytes, reserve).map_err(|reject| self.metrics.refusals.rejected(reject))
+        self.state.quota.admit(bytes, reserve).map_err(|reject| self.state.metrics.refusals.rejected(reject))
     }
 
     fn check_size(&self, payload_bytes: usize) -> Result<(), Error> {
         let is_supported =
-            payload_bytes <= ENTRY_BYTES_FIRST || self.member_list.level() >= ClusterVersion::LARGE_ENTRIES;
-        if payload_bytes > self.max_request_bytes || !is_supported {
-            return Err(self.metrics.refusals.counted(Reason::TooLarge, errors::too_large()));
+            payload_bytes <= ENTRY_BYTES_FIRST || self.state.member_list.level() >= ClusterVersion::LARGE_ENTRIES;
+        if payload_bytes > self.state.config.max_request_bytes || !is_supported {
+            return Err(self.state.metrics.refusals.counted(Reason::TooLarge, errors::too_large()));
         }
         Ok(())
     }

@@ -189,6 +189,11 @@ impl NodeStatus {
         self.status.lock().clone()
     }
 
+    /// Whether a leader of group 0 is known.
+    pub fn has_leader(&self) -> bool {
+        self.look(|status| status.leader.is_some())
+    }
+
     /// Runs `look` on the status without copying it.
     pub fn look<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
         look(&self.status.lock())
