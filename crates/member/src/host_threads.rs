@@ -88,14 +88,14 @@ impl HostThreads<'_> {
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
-            partitioning: stores.partitioning().agreement(),
+            partitioning: stores.routing.founded().agreement(),
         };
         let known = KnownPeers::open(data.disk())?;
         let starts = Starts::begin(data.disk(), *me, introduction::start_id())?;
         let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = initial_events(&stores)?;
         member_list.reached(mvcc::level(&*stores.cluster())?);
-        let founded = stores.partitioning();
+        let founded = stores.routing.founded();
         let oracle_start = founded.map.has_several().then_some(founded.start);
         let (log_jobs, log_receiver) = std_mpsc::channel();
         let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();

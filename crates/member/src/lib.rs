@@ -16,7 +16,7 @@
 //! | [`config`] | the validated configuration of a member |
 //! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
 //! | [`errors`] | request errors, and their gRPC statuses with etcd's codes and messages |
-//! | [`store`] | the stores of the groups, and whether there is one partition or several |
+//! | [`store`] | the stores of the replicas, how recent they are, and the routing of keys |
 //! | [`clock`] | clocks and random seeds |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). The threads are

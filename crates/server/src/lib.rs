@@ -158,7 +158,9 @@ impl Server {
             certificates: Arc::clone(&certificates),
             incarnation: opened.data.identity().incarnation,
         });
-        if config.spread_partitions || state.stores.routing().epoch() > 0 {
+        let routing = &state.stores.routing;
+        if routing.epoch() > 0 || config.spread_partitions && routing.has_several() {
+            state.locator.enable();
             state.publisher.enable_feed();
         }
         let (questions, calls) = mpsc::channel(QUESTIONS_MAX);

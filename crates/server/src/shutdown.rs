@@ -51,8 +51,8 @@ impl Server {
             return;
         }
         self.transfer([(GroupId::META, None)], until);
-        let MemberState { member_list, node_status, locator, .. } = &*self.control.state;
-        let (me, leaders, placement) = (member_list.me().id, node_status.leaders(), locator.placement());
+        let MemberState { member_list, node_status, stores, .. } = &*self.control.state;
+        let (me, leaders, placement) = (member_list.me().id, node_status.leaders(), stores.placement());
         let meta_leader = leaders.iter().find_map(|(group, leader)| leader.filter(|_| *group == GroupId::META));
         let successor = |partition| match &placement {
             Some(table) => {

@@ -113,7 +113,7 @@ impl Keys {
         let (_, found) = self.get(context, &request.key, request.revision, is_stale).await?;
         Ok(json!({
             "pair": found.map(|found| pair(&found, VALUE_BYTES_MAX)),
-            "partition": self.state.stores.routing().map().partition_of(&request.key).0,
+            "partition": self.state.stores.routing.get().map().partition_of(&request.key).0,
             "stale": is_stale,
         }))
     }

@@ -40,7 +40,7 @@ impl Advisor {
     }
 
     pub(crate) async fn advise(&self) -> Option<Advice> {
-        let routing = self.state.stores.routing();
+        let routing = self.state.stores.routing.get();
         let can_grow =
             self.state.member_list.level() >= base::ClusterVersion::SPLITS && !self.state.stores.is_importing();
         if !can_grow || !self.editor.cluster(Reports::new()).may_need_advice(routing.map()) {

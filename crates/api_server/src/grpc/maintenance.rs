@@ -132,7 +132,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let leaderless = !node_status.has_leader();
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = quota.alarms().into_iter().map(alarm_text);
-        let problems = partition_problems(node_status, &stores.groups(Reach::All), stores.holds_all());
+        let problems = partition_problems(node_status, &stores.routing.groups(Reach::All), stores.holds_all());
         let settings = certificates.expired().into_iter().chain(node_status.address_problem());
         let errors = no_leader.into_iter().chain(problems).chain(alarms).chain(settings).collect();
         let is_learner = node_status.is_learner();

@@ -28,7 +28,7 @@ impl NodeList {
         let topology = &cluster.topology;
         let moves = if topology.is_managed { cluster.forecast(topology).moves } else { Vec::new() };
         // The routing may be a switch ahead of the topology, or behind it. The node stops on splits that do not fit.
-        let routing = self.state.stores.routing();
+        let routing = self.state.stores.routing.get();
         let map = routing.map().with_splits(&topology.splits).unwrap_or_else(|_| routing.map().clone());
         let groups: Vec<GroupId> = map.partitions().map(PartitionId::group).collect();
         let is_growing = topology.growth.as_ref().is_some_and(|growth| !growth.is_stopped());

@@ -14,7 +14,6 @@ use member::errors::{self, Error};
 use member::request::{Authorizer, Context, NodeClient, Partitioned, Proposal, Reports, RequestPath, TopologyEditor};
 use member::shared::member_list::Member;
 use member::state::MemberState;
-use member::store::Layout;
 use placement::admin::{Cluster, Refusal};
 use placement::{JoinToken, Role, Topology};
 use tonic::{Request, Response, Status};
@@ -195,7 +194,7 @@ impl pb::nodes_server::Nodes for NodesService {
     ) -> Result<Response<pb::RecoverPartitionResponse>, Status> {
         let context = self.authorizer.context(&request);
         let pb::RecoverPartitionRequest { partition, dry_run } = request.into_inner();
-        if partition == 0 || matches!(self.state.stores.layout(), Layout::Single) {
+        if partition == 0 || !self.state.stores.routing.has_several() {
             let advice = "sinew: only a partition of a cluster with several can be recovered; if group 0 has lost its \
                           majority, use `sinew recover`";
             return Err(Error::invalid(advice).into());
@@ -237,11 +236,11 @@ impl pb::nodes_server::Nodes for NodesService {
             let advice = "the cluster is a standby: finish its import with `sinew migrate --finish` first";
             return Err(Error::precondition(format!("sinew: cannot {}: {advice}", change.action)).into());
         }
-        if !is_cancellation && !is_dry_run && matches!(self.state.stores.layout(), Layout::Partitioned(_)) {
+        if !is_cancellation && !is_dry_run {
             // No split begins while a rule is undecided.
             self.partitioned.decide_proposed_rule().await?;
         }
-        let decide = |cluster: &Cluster| growth.decide(cluster, self.state.stores.routing().map());
+        let decide = |cluster: &Cluster| growth.decide(cluster, self.state.stores.routing.get().map());
         let (_, proposal) = self.apply(&change, self.editor.reports().await, decide).await?;
         Ok(Response::new(proposal.detail))
     }

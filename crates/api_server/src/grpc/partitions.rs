@@ -59,7 +59,7 @@ impl PartitionsService {
     async fn query_others(&self, partitions: &mut [pb::Partition]) {
         let led_elsewhere = partitions.iter().filter(|partition| partition.leader != 0 && !partition.leader_answered);
         let mut members: BTreeSet<_> = led_elsewhere.map(|partition| NodeId(partition.leader)).collect();
-        if let Some(table) = self.state.locator.placement() {
+        if let Some(table) = self.state.stores.placement() {
             let absent = partitions.iter().filter(|partition| partition.unreachable);
             members.extend(absent.flat_map(|partition| table.holders(GroupId(partition.number.into()))));
         }
@@ -82,12 +82,12 @@ impl pb::partitions_server::Partitions for PartitionsService {
             known.map_or(first, |(_, leader)| *leader).unwrap_or_default()
         };
         let described =
-            self.state.stores.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
+            self.state.stores.routing.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
         let mut partitions = described.collect::<Result<Vec<_>, _>>()?;
         if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(FORWARDED) {
             self.query_others(&mut partitions).await;
         }
-        let routing = self.state.stores.routing();
+        let routing = self.state.stores.routing.get();
         Ok(Response::new(pb::ListPartitionsResponse {
             member_id: self.state.me.0,
             rules: routing.map().rules().map(ToString::to_string).collect(),
@@ -98,7 +98,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
     }
 
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateResponse>, Status> {
-        let routing = self.state.stores.routing();
+        let routing = self.state.stores.routing.get();
         let map = routing.map();
         let locate = |key: &bytes::Bytes| {
             let (rule, directory) = map.placement_of(key);

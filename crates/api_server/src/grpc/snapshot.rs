@@ -46,7 +46,7 @@ impl Snapshots {
         let file = FileEncoder { frames: SnapshotFrames::default(), bytes_left: self.state.maintenance.sizes.taken() };
         match contents {
             Contents::Local { cluster, partitions, permit } => {
-                let (founded, runtime) = (self.state.stores.partitioning(), Handle::current());
+                let (founded, runtime) = (self.state.stores.routing.founded().clone(), Handle::current());
                 tokio::task::spawn_blocking(move || {
                     let backup = Backup::new(cluster, partitions, &founded, WINDOW);
                     if let Err(fault) = backup.and_then(|backup| send_local(backup, file, &sender, &runtime)) {

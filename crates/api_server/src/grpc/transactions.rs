@@ -75,7 +75,7 @@ impl Transactions {
         let (mut transactions, mut silent) = reports.merged();
         self.require_holders(&silent)?;
         // Only a query by id finds a transaction on a member where it is not open, or not yet committed.
-        let is_placed = self.state.locator.placement().is_some();
+        let is_placed = self.state.stores.placement().is_some();
         let query = read_query(&request)?;
         let may_lack_reports = |txn: &pb::Transaction| match query {
             TxnQuery::Open => is_placed && is_partial(txn),
@@ -99,7 +99,7 @@ impl Transactions {
         if self.node.end_transaction(read_id(&request.id)?).await? {
             return Ok(());
         }
-        if !is_from_member && self.state.locator.placement().is_some() {
+        if !is_from_member && self.state.stores.placement().is_some() {
             let Reports { others, silent, .. } = self.gather(&by_id(&request.id), &BTreeSet::new()).await?;
             if let Some(response) = others.iter().find(|response| !response.transactions.is_empty()) {
                 let member = NodeId(response.member_id);
@@ -127,7 +127,7 @@ impl Transactions {
 
     /// Fails unless some holder of each partition has responded. Without a placement, this member is one.
     fn require_holders(&self, silent: &BTreeSet<NodeId>) -> Result<(), Error> {
-        match self.state.locator.placement().and_then(|table| unreported(&table, silent)) {
+        match self.state.stores.placement().and_then(|table| unreported(&table, silent)) {
             Some(GroupId(partition)) => Err(Error::unavailable(format!(
                 "sinew: the transactions of partition {partition} are unknown: no member that holds it has responded"
             ))),

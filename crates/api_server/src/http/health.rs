@@ -15,7 +15,6 @@ use member::metrics::Metrics;
 use member::request::{NodeClient, OnLearner, Reader, RequestPath};
 use member::shared::readiness::depends_on_partitions;
 use member::state::MemberState;
-use member::store::Layout;
 use mvcc::AlarmKind;
 
 use super::{Probe, Query, health_response, text};
@@ -199,7 +198,7 @@ impl Health {
         self.node.read_point(OnLearner::Reject).await?;
         if !self.has_started()
             && depends_on_partitions(&self.state.topology.get())
-            && let Layout::Partitioned(_) = self.state.stores.layout()
+            && self.state.stores.routing.has_several()
         {
             self.node.read_barrier(self.state.stores.held(), OnLearner::Reject).await?;
         }

@@ -9,7 +9,6 @@ use jobs::{JobRecord, txn};
 use member::errors::Error;
 use member::request::{Peers, RequestPath};
 use member::state::MemberState;
-use member::store::Layout;
 
 /// The size of one member's state, and its limit.
 #[derive(Debug, Clone, Copy)]
@@ -45,11 +44,8 @@ impl Space {
     /// member stands for all.
     pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
         let local = Usage::new(self.state.stores.stored_bytes(), self.state.quota.quota_for_etcd());
-        let (Layout::Partitioned(routing), Some(table)) = (self.state.stores.layout(), self.state.locator.placement())
-        else {
-            return Ok(local);
-        };
-        let mut holders = BTreeSet::new();
+        let Some(table) = self.state.stores.placement() else { return Ok(local) };
+        let (routing, mut holders) = (self.state.stores.routing.get(), BTreeSet::new());
         for lane in record.lane_keys() {
             let reach = routing.reach(&lane.all(), &txn::end_of(&lane.all()), Revision(0));
             holders.extend(routing.groups(reach).into_iter().flat_map(|partition| table.holders(partition)).copied());

@@ -17,7 +17,6 @@ use crate::config::AutoCompaction;
 use crate::errors::Error;
 use crate::request::{Context, Inspection, RequestPath, Writer};
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// History is compacted once per retention, or once per this time if that is shorter. Revisions are recorded ten times
 /// as often.
@@ -131,7 +130,7 @@ impl CompactionTask {
     /// The revision to compact in place of `due`. With several partitions revisions have gaps, which must not count as
     /// retained revisions.
     async fn without_gaps(&self, policy: AutoCompaction, due: Revision) -> Option<Revision> {
-        let (AutoCompaction::Revisions(kept), Layout::Partitioned(_)) = (policy, self.state.stores.layout()) else {
+        let (AutoCompaction::Revisions(kept), true) = (policy, self.state.stores.routing.has_several()) else {
             return Some(due);
         };
         let counted = self.inspection.revision_before_last(kept);

@@ -145,7 +145,7 @@ impl Comparer {
                 mismatches.clear();
                 continue;
             }
-            let comparisons = match self.inspection.table() {
+            let comparisons = match self.state.stores.placement() {
                 Some(table) => self.request_replica_hashes(&table).await,
                 None => self.request_hashes(me).await.map(|whole| vec![whole]),
             };
@@ -183,7 +183,7 @@ impl Comparer {
         }
         // A member that has applied the first table hashes in another way.
         self.node.read_point(OnLearner::Reject).await?;
-        if self.inspection.table().is_some() {
+        if self.state.stores.placement().is_some() {
             return Err(Error::conflict("the partitions were placed during the comparison"));
         }
         Ok(Comparison { partition: None, revision, replies, holders: self.state.member_list.members().len() })

@@ -19,7 +19,6 @@ use crate::shared::mailbox::{Answer, Mailbox};
 use crate::shared::node_status::{learns, votes};
 use crate::shared::readiness::{Readiness, depends_on_partitions};
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// Reads that must succeed one after the other. The first waits until the member has caught up, which may take seconds;
 /// the second for what was written meanwhile, which is what the first client would have to wait for.
@@ -81,10 +80,7 @@ impl Startup {
     async fn has_caught_up(&self) -> bool {
         let answer = self.mailbox.ask(Request::Read { group: GroupId::META }).answer().await;
         matches!(answer, Some(Answer::Node(Response::ReadReady)))
-            && match self.state.stores.layout() {
-                Layout::Single => true,
-                Layout::Partitioned(_) => self.have_partitions_caught_up().await,
-            }
+            && (!self.state.stores.routing.has_several() || self.have_partitions_caught_up().await)
     }
 
     async fn have_partitions_caught_up(&self) -> bool {

@@ -21,13 +21,13 @@ const GAP_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: watch::Receiver<bool>) {
     let follow = async {
         loop {
-            let Some(gap) = stores.gap() else {
-                stores.gap_found.notified().await;
+            let Some(gap) = stores.freshness.gap() else {
+                stores.freshness.gap_found.notified().await;
                 continue;
             };
             tokio::time::sleep(GAP_TIMEOUT).await;
-            if stores.gap() == Some(gap) {
-                pass(&stores, &mailbox, stores.freshness(|freshness| freshness.readable().collect())).await;
+            if stores.freshness.gap() == Some(gap) {
+                pass(&stores, &mailbox, stores.freshness.with(|freshness| freshness.readable().collect())).await;
             }
         }
     };
@@ -40,5 +40,5 @@ pub(crate) async fn run(stores: Arc<Stores>, mailbox: Arc<Mailbox>, mut stop: wa
 /// Waits until these local partitions have applied everything acknowledged before the call; returns false if that
 /// times out. It bypasses the node client, which rejects a learner's reads.
 pub(super) async fn pass(stores: &Stores, mailbox: &Arc<Mailbox>, groups: Vec<GroupId>) -> bool {
-    mailbox.read_partitions(groups.clone()).await.map(|revision| stores.completed(&groups, revision)).is_ok()
+    mailbox.read_partitions(groups.clone()).await.map(|revision| stores.freshness.completed(&groups, revision)).is_ok()
 }

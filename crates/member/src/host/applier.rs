@@ -29,7 +29,7 @@ use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Answer, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::quota::StorageQuota;
-use crate::store::{Layout, Stores, topology_in};
+use crate::store::{Stores, topology_in};
 use crate::watch::Publisher;
 
 /// The largest command, in bytes, that the node thread runs itself.
@@ -137,8 +137,8 @@ impl Applier {
     fn add_group(&self, group: GroupId) -> Result<(), Fault> {
         let dependencies = &self.dependencies;
         let machine = Machine::open(&*dependencies.stores.of(group)?)?;
-        dependencies.stores.learn_rules(group, machine.rules())?;
-        dependencies.stores.applied(group, &[], &machine.state());
+        dependencies.stores.routing.learn_rules(group, machine.rules())?;
+        dependencies.stores.freshness.applied(group, &[], &machine.state());
         dependencies.publisher.applied(group, machine.state().revision, &machine, None);
         // Only the meta group decides alarms, users, members and the cluster version.
         if group == GroupId::META {
@@ -235,7 +235,7 @@ impl Applier {
         let Some(topology) = topology_in(view)?.map(Arc::new) else { return Ok(None) };
         self.dependencies.files.note_topology(&topology)?;
         let Dependencies { stores, follower, applied, .. } = &self.dependencies;
-        if stores.is_switched_by(&topology) && stores.table().is_none() {
+        if stores.routing.is_switched_by(&topology) && stores.table().is_none() {
             // This member has missed the start of the first split. The node must have become partitioned by the time
             // that a request is routed to a partition.
             applied.push([Event::TopologyChanged(Arc::clone(&topology))]);
@@ -260,7 +260,7 @@ impl Applier {
 
     /// Publishes the state that a snapshot has brought. Returns its state machine, and the events for the node.
     ///
-    /// The new rows are visible before this, like those of any batch. Until [`Stores::applied`], reads of several
+    /// The new rows are visible before this, like those of any batch. Until the freshness has them, reads of several
     /// partitions stay at older revisions, which the snapshot's history serves or rejects as compacted.
     fn publish_installed(&self, group: GroupId, id: SnapshotId) -> Result<(Machine, Vec<Event>), Fault> {
         let store = self.dependencies.stores.of(group)?;
@@ -273,8 +273,8 @@ impl Applier {
             self.publish_import(&machine);
         }
         self.dependencies.key_waits.anything();
-        self.dependencies.stores.applied(group, &[], &machine.state());
-        self.dependencies.stores.report_applied();
+        self.dependencies.stores.freshness.applied(group, &[], &machine.state());
+        self.dependencies.stores.freshness.report_applied();
         // The sweep resumes, and the new mark is a checkpoint.
         self.dependencies.maintenance.wake();
         let (view, version) = (store.view(), machine.level());
@@ -305,7 +305,7 @@ impl Applier {
             self.apply_group(machines, decided, outbox, &mut events)?;
         }
         outbox.flush();
-        self.dependencies.stores.report_applied();
+        self.dependencies.stores.freshness.report_applied();
         let is_urgent = |event: &Event| match event {
             Event::ReservationLoaded { import_cursor, .. } => import_cursor.is_none(),
             _ => matches!(event, Event::TopologyChanged(_)),
@@ -375,7 +375,7 @@ impl Applier {
         if let Some(first_stamp) = revisions.first().filter(|_| is_stamped) {
             self.dependencies.publisher.stamped(group, &machine.state(), *first_stamp);
         }
-        stores.applied(group, &revisions, &machine.state());
+        stores.freshness.applied(group, &revisions, &machine.state());
         match waited_for {
             true => self.dependencies.key_waits.changed(&changes),
             // Requests that registered since the batch began may have read the state before it: wake them all.
@@ -451,8 +451,10 @@ impl Applier {
             (true, false) => info!(%revision, "the import is finished: writes are accepted"),
             (true, true) => {}
         }
+        // Views come first: they must show every revision that is reported as complete.
         stores.imported(cursor);
-        if let Layout::Partitioned(_) = stores.layout() {
+        if stores.routing.has_several() {
+            stores.freshness.with(|freshness| freshness.imported(cursor));
             publisher.imported(cursor);
             key_waits.anything();
         }
@@ -473,7 +475,7 @@ impl Applier {
     /// Publishes a store's new partition rules. Watches of the affected keys switch to all partitions before any such
     /// key is written.
     fn publish_rules(&self, group: GroupId, before: &AddedRules, rules: &AddedRules) -> Result<(), Fault> {
-        self.dependencies.stores.learn_rules(group, rules)?;
+        self.dependencies.stores.routing.learn_rules(group, rules)?;
         if group != GroupId::META && !self.dependencies.stores.is_live(group) {
             // A target inherits the rules of its source.
             return Ok(());

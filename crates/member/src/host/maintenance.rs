@@ -257,7 +257,7 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 /// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
 /// of those that are served.
 fn sweep(maintenance: &Maintenance, stores: &Stores, garbage: &mut Garbage) -> Result<(), Fault> {
-    let skips_meta = stores.partitioning().map.has_several();
+    let skips_meta = stores.routing.founded().map.has_several();
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
     for group in stores.each().into_keys().skip(skips_meta.into()) {

@@ -10,7 +10,7 @@ use placement::Topology;
 
 use crate::shared::locator::SharedLocator;
 use crate::shared::topology::SharedTopology;
-use crate::store::{Layout, Stores};
+use crate::store::Stores;
 use crate::watch::Publisher;
 
 /// The parts of a member that depend on the topology.
@@ -28,12 +28,10 @@ impl TopologyFollower {
         if !is_newer(topology, &self.topology.get()) {
             return Ok(false);
         }
-        if self.stores.is_switched_by(topology) {
-            // No member serves the targets until its replicas have passed a read barrier.
-            self.locator.enable();
+        if self.stores.routing.is_switched_by(topology) {
             self.publisher.switch(|| self.stores.follow(self.me, topology))??;
         } else {
-            if topology.is_managed && matches!(self.stores.layout(), Layout::Partitioned(_)) {
+            if topology.is_managed && self.stores.routing.has_several() {
                 self.locator.enable();
                 let keeps_all = topology.live_rows().all(|(_, row)| row.voters().any(|voter| voter == self.me));
                 if !keeps_all || !self.stores.holds_all() {

@@ -19,7 +19,7 @@ use tracing::{debug, info};
 use crate::host::maintenance::Maintenance;
 use crate::shared::disk_space::low_bytes;
 use crate::shared::quota::StorageQuota;
-use crate::store::{Layout, Stores};
+use crate::store::Stores;
 
 /// The interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -127,7 +127,7 @@ impl UsageMeter {
 
     /// The size of each replica.
     fn measure_replicas(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
-        let (topology, is_single) = (self.stores.topology(), matches!(self.stores.layout(), Layout::Single));
+        let (topology, is_single) = (self.stores.topology(), !self.stores.routing.has_several());
         if is_single && topology.attempt().is_none() {
             self.single_bytes = self.stores.stored_bytes();
             if topology.attempts > 0 {

@@ -152,7 +152,7 @@ impl Authorizer {
                 return Ok(self.state.stores.cluster());
             }
             // The keys of a lease may be in any partition. A retired one would show none.
-            let view = self.state.stores.latest(Reach::All)?;
+            let view = self.state.stores.open(Reach::All, None)?;
             mvcc::state(&*view)?.check_readable()?;
             Ok(view)
         })
@@ -199,7 +199,7 @@ impl Authorizer {
                 return check_locally().await;
             }
             let attempt = || async move {
-                match self.partitioned.may_be_remote() {
+                match self.state.locator.is_enabled() {
                     true => self.check_at_holders(context, needs).await,
                     false => check_locally().await,
                 }

@@ -10,8 +10,8 @@ use base::limits::SNAPSHOT_CHUNK_BYTES;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Joined, Reject, View};
+use node::remote::read;
 use node::remote::snapshot::{self, Download, Host, Pins, Rows};
-use node::remote::{Caller as _, read};
 use node::revision_oracle::WINDOW;
 use parking_lot::Mutex;
 use placement::Reach;
@@ -21,7 +21,7 @@ use super::{BlockingReads, NodeClient, OnLearner, Remote, retry_moved};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::state::MemberState;
-use crate::store::{Layout, Parts, StoreError};
+use crate::store::{Parts, StoreError};
 
 /// The maximum number of attempts for a snapshot whose revision is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
@@ -80,7 +80,7 @@ impl Backups {
     async fn open_once(self: &Arc<Self>) -> Result<Contents, Error> {
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
         let saves_own = self.state.quota.is_corrupt() && self.state.stores.holds_all();
-        let is_remote = || self.state.node_status.has_leader() && self.has_remote_partitions();
+        let is_remote = || self.state.node_status.has_leader() && self.state.locator.is_any_remote(Reach::All);
         if saves_own || !is_remote() {
             match self.open_local().await {
                 // A replica has left this member in the meantime.
@@ -91,19 +91,19 @@ impl Backups {
         // Not a permit for a large read: the pages of the local replicas need those.
         let permit = self.blocking.merge_permit().await?;
         let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Reject };
-        let download = Download::open(&host, clock::random(), &self.state.stores.partitioning(), WINDOW).await?;
+        let download = Download::open(&host, clock::random(), self.state.stores.routing.founded(), WINDOW).await?;
         Ok(Contents::Remote(RemoteBackup { host, download, permit }))
     }
 
     async fn open_local(&self) -> Result<Contents, Error> {
         let permit = self.blocking.read_permit().await?;
-        let (cluster, partitions) = match self.state.stores.layout() {
+        let (cluster, partitions) = match self.state.stores.routing.has_several() {
             // A store that is only sealed has all its keys, so a member without a leader can save them too.
-            Layout::Single => match self.state.stores.cluster() {
+            false => match self.state.stores.cluster() {
                 cluster if mvcc::state(&*cluster)?.is_retired() => return Err(Reject::Moved.into()),
                 cluster => (cluster, None),
             },
-            Layout::Partitioned(_) => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions)))?,
+            true => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions)))?,
         };
         Ok(Contents::Local { cluster, partitions, permit })
     }
@@ -124,24 +124,20 @@ impl Backups {
         }
         for _ in 0..ATTEMPTS_MAX {
             if !self.state.node_status.has_leader() {
-                return Ok(self.state.stores.salvaged()?);
+                return Ok(self.state.stores.open_backup(None)?);
             }
-            let epoch = self.state.stores.epoch();
-            let revision = self.node.read_barrier(self.state.stores.groups(Reach::All), OnLearner::Reject).await?;
+            let epoch = self.state.stores.routing.epoch();
+            let revision =
+                self.node.read_barrier(self.state.stores.routing.groups(Reach::All), OnLearner::Reject).await?;
             // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
             self.node.read_point(OnLearner::Reject).await?;
-            match self.state.stores.parts_at(revision) {
-                _ if self.state.stores.epoch() != epoch => return Err(Reject::Moved.into()),
+            match self.state.stores.open_backup(Some(revision)) {
+                _ if self.state.stores.routing.epoch() != epoch => return Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => {}
                 parts => return Ok(parts?),
             }
         }
         Err(errors::overloaded())
-    }
-
-    fn has_remote_partitions(&self) -> bool {
-        let partitions = self.state.stores.groups(Reach::All);
-        self.remote.is_enabled() && self.remote.locator(|locator| partitions.iter().any(|id| locator.is_remote(*id)))
     }
 }
 

@@ -54,7 +54,7 @@ impl Feeds {
             let now = clock::now();
             let (planned, deadline, followed) = self.state.feed.with(|feed| {
                 let planned = self.remote.locator(|locator| feed.plan(locator, now));
-                (planned, feed.deadline(), self.state.stores.epoch())
+                (planned, feed.deadline(), self.state.stores.routing.epoch())
             });
             if std::mem::replace(&mut epoch, followed) != followed {
                 // See `Feed::switch`.
@@ -122,7 +122,7 @@ impl Feeds {
         self.state.publisher.polls_changed.notify_waiters();
         loop {
             let (applied, changed) =
-                (self.state.stores.advanced.notified(), self.state.publisher.polls_changed.notified());
+                (self.state.stores.freshness.advanced.notified(), self.state.publisher.polls_changed.notified());
             let next = poll.next(&**self);
             if next == Next::Respond || tokio::time::Instant::now() >= deadline {
                 return poll.finish(&**self);
@@ -179,11 +179,11 @@ impl Replicas for Feeds {
     }
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
-        self.state.stores.watched(partition).ok()
+        self.state.stores.open_each(&[partition]).ok()?.pop()
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {
-        self.state.stores.freshness(|freshness| freshness.complete_to(&[partition]))
+        self.state.stores.freshness.with(|freshness| freshness.complete_to(&[partition]))
     }
 
     fn leaderless(&self) -> BTreeSet<GroupId> {
@@ -192,7 +192,7 @@ impl Replicas for Feeds {
     }
 
     fn newest_rule(&self) -> u32 {
-        self.state.stores.newest_rule()
+        self.state.stores.routing.newest_rule()
     }
 
     fn checks_permissions(&self) -> bool {

@@ -4,14 +4,12 @@
 
 use std::sync::Arc;
 
-use base::Revision;
 use mvcc::{Command, Import, ImportCursor, OutcomeResult, Reject, View};
 use placement::Reach;
 
 use super::{Context, NodeClient, OnLearner, Writer, run_to_completion};
 use crate::errors::{self, Error};
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// Serves the requests of an importer.
 pub struct Importer {
@@ -42,14 +40,9 @@ impl Importer {
         let (writer, command) = (Arc::clone(&self.writer), Command::Import(Box::new(step)));
         let written = run_to_completion(async move { writer.write(&context, &command).await }).await?;
         let (_, OutcomeResult::Import(cursor)) = written else { return Err(errors::mismatched_response()) };
-        self.acknowledge(cursor.revision);
+        // Reads at every consistency level through this member must include the cursor, as they do a write.
+        let stores = &self.state.stores;
+        stores.freshness.acknowledged(&stores.routing.groups(Reach::All), cursor.revision);
         Ok(cursor)
-    }
-
-    /// Makes reads at every consistency level through this member include the cursor, as they do a write.
-    fn acknowledge(&self, cursor: Revision) {
-        if let Layout::Partitioned(routing) = self.state.stores.layout() {
-            self.state.stores.acknowledged(&routing.groups(Reach::All), cursor);
-        }
     }
 }

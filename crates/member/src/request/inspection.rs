@@ -19,7 +19,6 @@ use placement::{Reach, Table};
 use super::{BlockingReads, NodeClient, OnLearner, Remote, Views, retry_moved};
 use crate::errors::Error;
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// How long [`Inspection::revision`] waits for the revision oracle.
 const ORACLE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,11 +33,6 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// The placement table, if the cluster has one and several partitions.
-    pub(crate) fn table(&self) -> Option<Arc<Table>> {
-        self.state.locator.placement().filter(|_| matches!(self.state.stores.layout(), Layout::Partitioned(_)))
-    }
-
     /// The newest revision that this member knows. One that lacks replicas does not see all writes, so it requests the
     /// revision from the oracle, unless no leader responds.
     pub async fn revision(&self) -> Result<Revision, Error> {
@@ -55,7 +49,7 @@ impl Inspection {
     /// Hashes the whole store at a revision; 0 or less means the latest.
     pub async fn hash(&self, revision: Revision) -> Result<StateHash, Error> {
         let attempt = || async move {
-            if self.table().is_some() {
+            if self.state.stores.placement().is_some() {
                 return Ok(inspect::hash(self, revision).await?);
             }
             let view = self.views.complete().await?;
@@ -109,7 +103,7 @@ impl Host for Inspection {
     }
 
     fn partitions(&self) -> Vec<GroupId> {
-        self.state.stores.groups(Reach::All)
+        self.state.stores.routing.groups(Reach::All)
     }
 
     fn has_leader(&self) -> bool {
@@ -117,7 +111,7 @@ impl Host for Inspection {
     }
 
     fn complete_to(&self, partitions: &[GroupId]) -> Revision {
-        self.state.stores.freshness(|freshness| freshness.complete_to(partitions))
+        self.state.stores.freshness.with(|freshness| freshness.complete_to(partitions))
     }
 
     async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {

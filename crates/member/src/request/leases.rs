@@ -13,7 +13,7 @@ use super::lease_ids::LeaseIds;
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer, retry_moved};
 use crate::errors::{self, Error};
 use crate::state::MemberState;
-use crate::store::{Layout, ReadView};
+use crate::store::ReadView;
 
 /// The maximum number of generated ids to try for a grant that specifies none.
 const ID_ATTEMPTS_MAX: usize = 8;
@@ -84,9 +84,9 @@ impl Leases {
     pub async fn attached(&self, context: &Context, id: LeaseId) -> Result<(Revision, Option<Vec<Bytes>>), Error> {
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Read, id)]).await?;
         let read = || async move {
-            match self.state.stores.layout() {
-                Layout::Single => self.attached_in_group_zero(id).await,
-                Layout::Partitioned(_) => self.partitioned.attached_keys(id).await,
+            match self.state.stores.routing.has_several() {
+                false => self.attached_in_group_zero(id).await,
+                true => self.partitioned.attached_keys(id).await,
             }
         };
         let (revision, keys) = retry_moved(&self.state.stores, read).await?;

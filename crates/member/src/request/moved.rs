@@ -19,10 +19,10 @@ where
 {
     let mut wait = MoveWait::default();
     loop {
-        let epoch = stores.epoch();
+        let epoch = stores.routing.epoch();
         match attempt().await {
             Err(Error::Rejected(Reject::Moved)) => {}
-            Err(_) if stores.epoch() != epoch => {}
+            Err(_) if stores.routing.epoch() != epoch => {}
             result => return result,
         }
         // Boxed to keep the futures of puts and gets small.
@@ -39,7 +39,7 @@ pub(super) async fn pause(stores: &Stores, epoch: u32, wait: &mut MoveWait) -> R
 /// Returns once the routing has left `epoch`, or after `timeout`.
 pub(super) async fn wait_for_routing(stores: &Stores, epoch: u32, timeout: Duration) {
     let mut changes = stores.held_changed();
-    let changed = async { while stores.epoch() == epoch && changes.changed().await.is_ok() {} };
+    let changed = async { while stores.routing.epoch() == epoch && changes.changed().await.is_ok() {} };
     // The timeout is no error: the split may have been aborted.
     drop(tokio::time::timeout(timeout, changed).await);
 }

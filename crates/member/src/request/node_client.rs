@@ -81,7 +81,7 @@ impl NodeClient {
     pub(super) async fn propose_partitioned(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
         let outcome = self.propose(group, payload).await?;
         if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
-            self.stores.acknowledged(&[group], outcome.revision);
+            self.stores.freshness.acknowledged(&[group], outcome.revision);
         }
         Ok(outcome)
     }
@@ -92,7 +92,7 @@ impl NodeClient {
         let answer = self.call(Request::Transact(Box::new(transact)), OnLearner::Reject).await?;
         match answer.ok_or_else(errors::stopped_while_deciding)? {
             Answer::Node(Response::Committed { revision, evaluations }) => {
-                self.stores.acknowledged(&groups, revision);
+                self.stores.freshness.acknowledged(&groups, revision);
                 Ok(Decision { committed_at: Some(revision), evaluations })
             }
             Answer::Node(Response::Aborted { evaluations }) => Ok(Decision { committed_at: None, evaluations }),
@@ -132,11 +132,11 @@ impl NodeClient {
         };
         match self.call(request, on_learner).await?.ok_or_else(errors::stopped)? {
             Answer::Node(Response::KeysReadyAt(revision, open)) => {
-                self.stores.completed_keys(&groups, revision, &open);
+                self.stores.freshness.with(|freshness| freshness.passed_keys(&groups, revision, &open));
                 Ok(revision)
             }
             Answer::Node(Response::ReadReadyAt(revision)) => {
-                self.stores.completed(&groups, revision);
+                self.stores.freshness.completed(&groups, revision);
                 Ok(revision)
             }
             other => Err(self.read_failure(other)),

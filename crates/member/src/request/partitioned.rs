@@ -20,7 +20,6 @@ use super::write_limits::WriteLimits;
 use super::{BlockingReads, Context, NodeClient, OnLearner, Remote, moved, retry_moved};
 use crate::errors::Error;
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// Runs the multi-step requests of a partitioned cluster.
 pub struct Partitioned {
@@ -61,11 +60,6 @@ impl Partitioned {
     /// Executes a repeatable step of another member's procedure. Returns the encoded response.
     pub(super) async fn serve_query(&self, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error> {
         procedure::serve_query(&self.host(), partitions, body).await
-    }
-
-    /// Whether the keys of a lease may be in partitions that are remote on this member.
-    pub(super) fn may_be_remote(&self) -> bool {
-        self.remote.is_enabled() && matches!(self.state.stores.layout(), Layout::Partitioned(_))
     }
 
     /// See [`procedure::authorize_leases`].
@@ -122,7 +116,7 @@ impl Host for ServerHost<'_> {
     type Caller = Remote;
 
     fn routing(&self) -> Arc<Routing> {
-        self.member.state.stores.routing()
+        self.member.state.stores.routing.get()
     }
 
     fn auth(&self) -> Arc<Auth> {
@@ -138,7 +132,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn known_revision(&self) -> Revision {
-        self.member.state.stores.freshness(|freshness| freshness.newest().max(freshness.frontier().complete_to()))
+        self.member.state.stores.freshness.newest()
     }
 
     fn needs_exact_revision(&self) -> bool {
@@ -154,7 +148,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn caller(&self) -> Option<&Remote> {
-        self.member.remote.is_enabled().then_some(&*self.member.remote)
+        self.member.state.locator.is_enabled().then_some(&*self.member.remote)
     }
 
     fn admit_remote(&self, payload: &Bytes) -> Result<(), Error> {
@@ -162,7 +156,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn acknowledge(&self, partition: GroupId, revision: Revision) {
-        self.member.state.stores.acknowledged(&[partition], revision);
+        self.member.state.stores.freshness.acknowledged(&[partition], revision);
     }
 
     fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, Error>> {

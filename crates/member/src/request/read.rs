@@ -306,10 +306,10 @@ impl Reader {
     }
 
     async fn history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
-        if self.remote.is_enabled(&self.state.stores.layout()) {
+        if self.state.locator.is_enabled() {
             return self.remote_history(query, budget).await;
         }
-        let view = self.state.stores.latest(self.state.stores.routing().reach_of(&query.span, query.from))?;
+        let view = self.state.stores.open(self.state.stores.routing.get().reach_of(&query.span, query.from), None)?;
         Ok(mvcc::events(&*view, query, budget)?)
     }
 
@@ -319,7 +319,8 @@ impl Reader {
         if query.from > current {
             return Ok(EventPage { changes: Vec::new(), next: query.from, current });
         }
-        let partitions = self.state.stores.groups(self.state.stores.routing().reach_of(&query.span, query.from));
+        let partitions =
+            self.state.stores.routing.groups(self.state.stores.routing.get().reach_of(&query.span, query.from));
         self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 

@@ -18,13 +18,6 @@ pub struct Remote {
     pub(super) connections: Arc<Connections>,
 }
 
-impl Remote {
-    /// Whether a partition can be remote on this member. This takes no lock.
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.state.locator.is_enabled()
-    }
-}
-
 impl Caller for Remote {
     fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
         self.state.locator.with(with)

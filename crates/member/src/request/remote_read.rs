@@ -8,17 +8,15 @@ use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{Joined, ListCounts, ReadError, View};
-use node::remote::Caller as _;
+
 use node::remote::read::{self, Confirmations, Host};
 use node::routing::Routing;
 use parking_lot::Mutex;
-use placement::Reach;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 
 use super::{BlockingReads, NodeClient, OnLearner, Remote};
 use crate::errors::{self, Error};
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// Reads remote partitions, and serves such reads for other members.
 pub(crate) struct RemoteReads {
@@ -38,27 +36,6 @@ pub(super) struct ReadHost {
 }
 
 impl RemoteReads {
-    /// Whether a partition can be remote on this member.
-    pub(super) fn is_enabled(&self, layout: &Layout) -> bool {
-        self.remote.is_enabled() && matches!(layout, Layout::Partitioned(_))
-    }
-
-    /// Whether one of these partitions is remote.
-    pub(super) fn is_needed(&self, layout: &Layout, reach: Reach) -> bool {
-        match layout {
-            Layout::Partitioned(routing) if self.remote.is_enabled() => {
-                let partitions = routing.groups(reach);
-                self.remote.locator(|locator| partitions.iter().any(|partition| locator.is_remote(*partition)))
-            }
-            Layout::Partitioned(_) | Layout::Single => false,
-        }
-    }
-
-    /// See [`node::remote::Locator::has_lost_any`].
-    pub(super) fn has_lost_any(&self, layout: &Layout, reach: Reach) -> bool {
-        self.is_enabled(layout) && self.remote.locator(|locator| locator.has_lost_any(&self.state.stores.groups(reach)))
-    }
-
     pub(super) fn host(self: &Arc<Self>, on_learner: OnLearner) -> ReadHost {
         ReadHost { member: Arc::clone(self), on_learner, merge_permit: OnceCell::new() }
     }
@@ -85,11 +62,11 @@ impl Host for ReadHost {
     }
 
     fn routing(&self) -> Arc<Routing> {
-        self.member.state.stores.routing()
+        self.member.state.stores.routing.get()
     }
 
     fn newest_rule(&self) -> u32 {
-        self.member.state.stores.newest_rule()
+        self.member.state.stores.routing.newest_rule()
     }
 
     fn has_leader(&self) -> bool {
@@ -101,23 +78,23 @@ impl Host for ReadHost {
     }
 
     fn complete_to(&self, partitions: &[GroupId]) -> Revision {
-        self.member.state.stores.freshness(|freshness| freshness.complete_to(partitions))
+        self.member.state.stores.freshness.with(|freshness| freshness.complete_to(partitions))
     }
 
     fn readable_to(&self, partitions: &[GroupId], keys: &[txn::Span]) -> Revision {
-        self.member.state.stores.freshness(|freshness| freshness.readable_to(partitions, Some(keys)))
+        self.member.state.stores.freshness.with(|freshness| freshness.readable_to(partitions, Some(keys)))
     }
 
     fn frontier(&self) -> Revision {
-        self.member.state.stores.complete_to()
+        self.member.state.stores.freshness.complete_to()
     }
 
     fn acknowledged(&self, partitions: &[GroupId]) -> Revision {
-        self.member.state.stores.freshness(|freshness| freshness.acknowledged(partitions))
+        self.member.state.stores.freshness.with(|freshness| freshness.acknowledged(partitions))
     }
 
     fn acknowledge(&self, partitions: &[GroupId], revision: Revision) {
-        self.member.state.stores.acknowledged(partitions, revision);
+        self.member.state.stores.freshness.acknowledged(partitions, revision);
     }
 
     fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T {

@@ -44,7 +44,7 @@ impl Host for SplitHost {
     }
 
     fn routing(&self) -> Arc<Routing> {
-        self.state.stores.routing()
+        self.state.stores.routing.get()
     }
 
     fn led_groups(&self) -> Vec<GroupId> {

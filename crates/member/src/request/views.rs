@@ -25,7 +25,7 @@ use super::{NodeClient, OnLearner, RemoteReads, retry_moved};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::state::MemberState;
-use crate::store::{Layout, ReadView, StoreError};
+use crate::store::{Layout, ReadView, StoreError, Stores};
 
 /// How long a serializable read waits for a revision that all partitions have reached.
 const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -58,8 +58,9 @@ impl Views {
     /// Opens a view for the keys of `subject`, or for all keys, using a routing table that is recent enough for the
     /// read. Returns `None` if one of its partitions is remote, so that the read needs [`RemoteReads`].
     pub(super) async fn open(&self, subject: Option<Subject<'_>>, recency: Recency) -> Result<Option<ReadView>, Error> {
+        let MemberState { stores, locator, .. } = &*self.state;
         loop {
-            let layout = self.state.stores.layout();
+            let layout = stores.routing.layout();
             let scope = match (&layout, subject) {
                 (Layout::Partitioned(routing), Some(subject)) => {
                     Scope { reach: subject.reach(routing), keys: Some(subject.keys()) }
@@ -67,18 +68,16 @@ impl Views {
                 (Layout::Single, _) | (Layout::Partitioned(_), None) => Scope::ALL,
             };
             let reach = scope.reach;
-            if self.remote.is_needed(&layout, reach) {
+            if locator.is_any_remote(reach) {
                 return self.check(recency).map(|()| None);
             }
             let view = match self.open_in(&layout, &scope, recency).await {
                 // A partition has been split, or a replica has left this member in the meantime.
-                Err(_) if self.state.stores.epoch() != layout.epoch() || self.remote.has_lost_any(&layout, reach) => {
-                    continue;
-                }
+                Err(_) if stores.routing.epoch() != layout.epoch() || locator.has_lost_any(reach) => continue,
                 view => Some(view?),
             };
             let Layout::Partitioned(routing) = layout else { return Ok(view) };
-            if self.state.stores.newest_rule() <= routing.known() {
+            if stores.routing.newest_rule() <= routing.known() {
                 return Ok(view);
             }
             // A partition has applied a rule that the local replica of group 0 lacks.
@@ -86,7 +85,7 @@ impl Views {
             if !recency.serializable || recency.level.is_some() {
                 caught_up?;
             }
-            if self.state.stores.routing().known() == routing.known() {
+            if stores.routing.get().known() == routing.known() {
                 return Ok(view);
             }
         }
@@ -101,7 +100,7 @@ impl Views {
                 Err(error) => return Err(error),
             }
             // This is needed even if all partitions are local now, since one may be remote for a later read.
-            if self.remote.is_enabled(&self.state.stores.layout()) {
+            if self.state.locator.is_enabled() {
                 Box::pin(self.remote.host(OnLearner::Serve).make_visible(revision)).await?;
             }
             Ok(())
@@ -125,7 +124,7 @@ impl Views {
 
     /// A view of all keys, which needs no routing.
     pub(super) async fn open_all(&self, recency: Recency) -> Result<ReadView, Error> {
-        self.open_in(&self.state.stores.layout(), &Scope::ALL, recency).await
+        self.open_in(&self.state.stores.routing.layout(), &Scope::ALL, recency).await
     }
 
     /// Waits until a read of all keys could be served at `level`.
@@ -135,12 +134,12 @@ impl Views {
 
     /// A view of all keys that includes everything that any member acknowledged before the call.
     pub(crate) async fn latest(&self) -> Result<ReadView, Error> {
-        self.latest_in(&self.state.stores.layout(), &Scope::ALL, OnLearner::Reject).await
+        self.latest_in(&self.state.stores.routing.layout(), &Scope::ALL, OnLearner::Reject).await
     }
 
     /// A view of all keys at one revision. A single partition is read without contacting the leader, as in etcd.
     pub(super) async fn complete(&self) -> Result<ReadView, Error> {
-        match self.state.stores.layout() {
+        match self.state.stores.routing.layout() {
             Layout::Single => Ok(ReadView::Meta),
             layout @ Layout::Partitioned(_) => self.latest_in(&layout, &Scope::ALL, OnLearner::Reject).await,
         }
@@ -169,7 +168,7 @@ impl Views {
             Layout::Single => {
                 // A serializable read waits only for a revision that this member has not reached. The client knows that
                 // revision from another member, so rejecting it would be wrong.
-                if recency.revision.0 > 0 && recency.revision > self.state.stores.state()?.revision {
+                if recency.revision.0 > 0 && recency.revision > self.state.stores.revision()? {
                     // Without a leader, the local state reports that the revision is in the future.
                     drop(self.node.read_point(OnLearner::Reject).await);
                 }
@@ -195,8 +194,10 @@ impl Views {
             return self.node.read_point(on_learner).await.map(|()| ReadView::Meta);
         }
         for _ in 0..ATTEMPTS_MAX {
-            let revision =
-                self.node.barrier(self.state.stores.groups(scope.reach), scope.keys.clone(), on_learner).await?;
+            let revision = self
+                .node
+                .barrier(self.state.stores.routing.groups(scope.reach), scope.keys.clone(), on_learner)
+                .await?;
             if let Some(view) = self.local(layout, scope.reach, revision)? {
                 return Ok(view);
             }
@@ -213,22 +214,24 @@ impl Views {
         mut named: Revision,
         on_learner: OnLearner,
     ) -> Result<ReadView, Error> {
-        if self.remote.is_enabled(layout) {
+        let Stores { routing, freshness, .. } = &*self.state.stores;
+        if self.state.locator.is_enabled() {
             // These partitions may have been remote, and their holders ahead of the local replicas.
-            let groups = self.state.stores.groups(scope.reach);
-            named = named.max(self.state.stores.freshness(|freshness| freshness.acknowledged(&groups)));
+            let groups = routing.groups(scope.reach);
+            named = named.max(freshness.with(|freshness| freshness.acknowledged(&groups)));
         }
         let mut deadline = None;
         loop {
             // Created before the plan, so that no change is missed in between.
-            let advanced = self.state.stores.advanced.notified();
-            match self.state.stores.plan(scope.reach, scope.keys.as_deref(), level, named) {
+            let advanced = freshness.advanced.notified();
+            let groups = routing.groups(scope.reach);
+            match freshness.with(|known| known.plan(clock::now(), &groups, scope.keys.as_deref(), level, named)) {
                 Plan::Local { revision, refresh } => {
                     if refresh {
                         let (views, scope) = (self.clone(), scope.clone());
                         // If this fails, a later read finds the state too old and reports why.
                         tokio::spawn(async move {
-                            drop(views.refresh(&views.state.stores.layout(), &scope, on_learner).await)
+                            drop(views.refresh(&views.state.stores.routing.layout(), &scope, on_learner).await)
                         });
                     }
                     match self.local(layout, scope.reach, revision)? {
@@ -263,7 +266,7 @@ impl Views {
             Layout::Single => Ok(Some(ReadView::Meta)),
             Layout::Partitioned(routing) => match ReadView::at(&self.state.stores, reach, revision) {
                 // The successors of a partition may not be complete up to the revision.
-                _ if self.state.stores.epoch() != routing.epoch() => Err(Reject::Moved.into()),
+                _ if self.state.stores.routing.epoch() != routing.epoch() => Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => Ok(None),
                 view => Ok(Some(view?)),
             },
@@ -274,7 +277,8 @@ impl Views {
     async fn refresh(&self, layout: &Layout, scope: &Scope, on_learner: OnLearner) -> Result<ReadView, Error> {
         let requested_at = clock::now();
         let view = self.latest_in(layout, scope, on_learner).await?;
-        self.state.stores.confirmed(scope.reach, requested_at);
+        let groups = self.state.stores.routing.groups(scope.reach);
+        self.state.stores.freshness.with(|freshness| freshness.confirmed(&groups, requested_at));
         Ok(view)
     }
 }

@@ -58,22 +58,19 @@ impl Writer {
     ) -> Result<(Revision, OutcomeResult), Error> {
         let (mut deadline, mut wait) = (None::<Instant>, MoveWait::default());
         let result = loop {
-            let layout = self.state.stores.layout();
+            let layout = self.state.stores.routing.layout();
             let authorized = self.write_authorizer.authorize(context, command, &layout, deadline.is_some()).await;
-            let (result, has_waited) = match authorized {
-                Ok(authorized) => {
-                    let result = self.propose(context, &authorized, authorized.command(command), &layout).await;
-                    (result, matches!(layout, Layout::Partitioned(_)))
-                }
-                Err(error @ Error::Rejected(Reject::Moved)) => (Err(error), false),
+            let proposed = match authorized {
+                Ok(authorized) => self.propose(context, &authorized, authorized.command(command), &layout).await,
+                Err(Error::Rejected(Reject::Moved)) => Ok(None),
                 Err(error) => break Err(error),
             };
-            if !has_waited && matches!(result, Err(Error::Rejected(Reject::Moved))) {
+            let Some(result) = proposed.transpose() else {
                 match Box::pin(moved::pause(&self.state.stores, layout.epoch(), &mut wait)).await {
                     Ok(()) => continue,
                     Err(error) => break Err(error),
                 }
-            }
+            };
             // With a stale auth revision nothing was applied, and the client may still have the permission.
             let is_stale = matches!(result, Err(Error::Rejected(Reject::OldAuthRevision)));
             if !is_stale || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + REAUTHORIZE_TIMEOUT) {
@@ -88,13 +85,14 @@ impl Writer {
     }
 
     /// Admits, routes and proposes an authorized command, and waits for the acknowledgements that the client chose.
+    /// Returns `None` if a split has sealed group 0. [`Partitioned::write`] waits for splits itself.
     async fn propose(
         &self,
         context: &Context,
         authorized: &Authorized,
         command: &Command,
         layout: &Layout,
-    ) -> Result<(Revision, OutcomeResult), Error> {
+    ) -> Result<Option<(Revision, OutcomeResult)>, Error> {
         if self.state.quota.is_corrupt() && !is_repair(command) {
             return Err(self.state.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
         }
@@ -110,7 +108,7 @@ impl Writer {
                 let payload = command.encode_by(authorized.identity.as_ref());
                 self.write_limits.check(GroupId::META, command, payload.len())?;
                 match self.node.propose(GroupId::META, payload).await? {
-                    outcome if self.state.stores.epoch() == 0 => outcome,
+                    outcome if self.state.stores.routing.epoch() == 0 => outcome,
                     outcome => Box::pin(self.partitioned.cover_switch(context, command, outcome)).await?,
                 }
             }
@@ -118,7 +116,7 @@ impl Writer {
         };
         match result {
             // It is not counted as a refusal, because the write is proposed again.
-            OutcomeResult::Rejected(Reject::Moved) => return Err(Reject::Moved.into()),
+            OutcomeResult::Rejected(Reject::Moved) => return Ok(None),
             OutcomeResult::Rejected(reject) => return Err(self.state.metrics.refusals.rejected(reject)),
             OutcomeResult::AnswerTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}
@@ -126,7 +124,7 @@ impl Writer {
         if waits_for_all && !executed_nothing(command, &result) {
             Box::pin(self.acks.wait_for_all_members(revision)).await?;
         }
-        Ok((revision, result))
+        Ok(Some((revision, result)))
     }
 }
 

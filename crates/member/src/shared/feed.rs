@@ -43,7 +43,7 @@ pub(crate) struct Subscription {
 impl SharedFeed {
     /// An idle feed for the current partitions.
     pub fn new(stores: &Arc<Stores>) -> Arc<Self> {
-        let initial = stores.groups(Reach::All);
+        let initial = stores.routing.groups(Reach::All);
         let feed = Mutex::new(Feed::new(initial.clone()));
         let (started, changed, advanced) = Default::default();
         Arc::new(Self { feed, stores: Arc::clone(stores), initial, started, changed, advanced })
@@ -119,8 +119,8 @@ impl Drop for Subscription {
 
 /// The partitions that hold these keys, or have held them since revision `start`.
 pub(crate) fn source_of(stores: &Stores, span: &Span, start: Revision) -> Source {
-    let routing = stores.routing();
-    if stores.newest_rule() > routing.known() {
+    let routing = stores.routing.get();
+    if stores.routing.newest_rule() > routing.known() {
         // A group has applied a rule that the local routing table lacks, and the rule may cover these keys.
         return Source::All;
     }

@@ -7,7 +7,7 @@ use base::ClusterVersion;
 use node::Node;
 use node::remote::{Holders, Locator};
 use parking_lot::Mutex;
-use placement::Table;
+use placement::{Reach, Table};
 
 use crate::shared::member_list::MemberList;
 use crate::store::Stores;
@@ -28,27 +28,34 @@ impl SharedLocator {
     /// `is_spread` is the flag `--spread-partitions`.
     pub fn new(member_list: &Arc<MemberList>, stores: &Arc<Stores>, is_spread: bool) -> Self {
         Self {
-            is_enabled: AtomicBool::new(is_spread),
+            is_enabled: AtomicBool::new(false),
             member_list: Arc::clone(member_list),
             stores: Arc::clone(stores),
             current: Mutex::new((Locator::new(member_list.me().id, is_spread), None)),
         }
     }
 
-    /// Which members serve each partition now, unless all do.
-    pub fn placement(&self) -> Option<Arc<Table>> {
-        self.stores.placement()
-    }
-
-    /// Whether a partition can be remote on this member. It never becomes false again. Unlike [`Self::with`], this
-    /// takes no lock.
+    /// Whether a partition can be remote on this member, which implies that there are several. It never becomes false
+    /// again. Unlike [`Self::with`], this takes no lock.
     pub(crate) fn is_enabled(&self) -> bool {
-        self.is_enabled.load(Ordering::Acquire)
+        // No member serves the targets of a split until its replicas have passed a read barrier.
+        self.is_enabled.load(Ordering::Acquire) || self.stores.routing.epoch() > 0
     }
 
-    /// Records that a partition can be remote from now on.
-    pub(crate) fn enable(&self) {
+    /// Records that one of several partitions can be remote from now on.
+    pub fn enable(&self) {
         self.is_enabled.store(true, Ordering::Release);
+    }
+
+    /// Whether one of these partitions is remote.
+    pub(crate) fn is_any_remote(&self, reach: Reach) -> bool {
+        self.is_enabled()
+            && self.with(|locator| self.stores.routing.groups(reach).into_iter().any(|group| locator.is_remote(group)))
+    }
+
+    /// See [`Locator::has_lost_any`].
+    pub(crate) fn has_lost_any(&self, reach: Reach) -> bool {
+        self.is_enabled() && self.with(|locator| locator.has_lost_any(&self.stores.routing.groups(reach)))
     }
 
     /// Runs `with` on the locator.
@@ -61,7 +68,7 @@ impl SharedLocator {
                 None => Holders::All(self.member_list.members().into_iter().map(|member| member.id).collect()),
             };
             locator.update(versions.2, holders);
-            self.stores.freshness(|freshness| locator.set_readable(freshness.readable()));
+            self.stores.freshness.with(|freshness| locator.set_readable(freshness.readable()));
         }
         with(locator)
     }

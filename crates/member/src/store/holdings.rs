@@ -62,8 +62,9 @@ impl Holdings {
         self.held = self.complete.iter().copied().filter(|partition| self.votes_in(*partition)).collect();
     }
 
+    /// Group 0 has no row in the topology: every member serves it.
     pub(super) fn votes_in(&self, partition: GroupId) -> bool {
-        self.voted.as_ref().is_none_or(|voted| voted.contains(&partition))
+        partition == GroupId::META || self.voted.as_ref().is_none_or(|voted| voted.contains(&partition))
     }
 
     pub(super) fn is_readable(&self, group: GroupId) -> bool {

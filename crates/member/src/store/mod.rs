@@ -1,14 +1,24 @@
 //! The stores of this member's groups, and views of them for reads.
 //!
-//! This is the only module that knows how many partitions there are. Other code gets a [`Layout`] once per request, and
-//! must not keep it longer.
+//! | type | responsibility |
+//! |---|---|
+//! | [`Stores`] | which replicas this member has, and views of them |
+//! | [`SharedRouting`] | which partition has a key |
+//! | [`SharedFreshness`] | how recent each replica is |
+//!
+//! Each has its own lock. That of [`Stores`] is taken first, and is held while a split changes all three.
 
+mod freshness;
 mod holdings;
 mod read_view;
+mod routing;
 mod stores;
 mod topology;
 
+pub use freshness::SharedFreshness;
 pub(crate) use read_view::{Bookmark, ReadView};
+pub(crate) use routing::Layout;
+pub use routing::SharedRouting;
 pub(crate) use stores::Parts;
-pub use stores::{Layout, StoreError, Stores, groups, groups_of};
+pub use stores::{StoreError, Stores, groups, groups_of};
 pub use topology::{stored_topology, topology_in};

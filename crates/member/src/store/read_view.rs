@@ -22,7 +22,7 @@ pub(crate) enum ReadView {
 impl ReadView {
     /// Opens these partitions at a revision.
     pub(crate) fn at(stores: &Stores, reach: Reach, revision: Revision) -> Result<Self, StoreError> {
-        Ok(Self::At(stores.at(reach, revision)?.into(), reach, revision))
+        Ok(Self::At(stores.open(reach, Some(revision))?.into(), reach, revision))
     }
 
     /// Runs `read` on this view.

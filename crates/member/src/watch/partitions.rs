@@ -12,7 +12,7 @@ use watch_hub::Source;
 use crate::errors::Error;
 use crate::shared::feed::{self, SharedFeed};
 use crate::shared::mailbox::Mailbox;
-use crate::store::{Layout, Stores};
+use crate::store::Stores;
 
 /// The future of [`Partitions::read_barrier`].
 pub type PendingBarrier = Pin<Box<dyn Future<Output = Result<Revision, Error>> + Send>>;
@@ -56,7 +56,7 @@ impl ClusterPartitions {
 
 impl Partitions for ClusterPartitions {
     fn groups(&self) -> Vec<GroupId> {
-        self.stores.groups(Reach::All)
+        self.stores.routing.groups(Reach::All)
     }
 
     fn source_of(&self, span: &Span, start: Revision) -> Source {
@@ -69,8 +69,8 @@ impl Partitions for ClusterPartitions {
 
     fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
         match source {
-            Source::Partition(group) => Ok(vec![self.stores.watched(group)?]),
-            Source::All => Ok(self.stores.views()?),
+            Source::Partition(group) => Ok(self.stores.open_each(&[group])?),
+            Source::All => Ok(self.stores.open_each(&self.groups())?),
         }
     }
 
@@ -88,14 +88,14 @@ impl Partitions for ClusterPartitions {
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {
         let (stores, mailbox, feed) = (Arc::clone(&self.stores), Arc::clone(&self.mailbox), Arc::clone(&self.feed));
         Box::pin(async move {
-            if let Layout::Single = stores.layout() {
+            if !stores.routing.has_several() {
                 // A watch need not wait for more than the local state.
                 return Ok(stores.revision()?);
             }
             let enabled = || Some(&*feed).filter(|feed| feed.is_enabled());
             let local = if enabled().is_some() { Vec::new() } else { groups.clone() };
             let revision = mailbox.read_partitions(local.clone()).await?;
-            stores.completed(&local, revision);
+            stores.freshness.completed(&local, revision);
             // If the feed was enabled during the barrier, as it is when a partition is sealed, the local replicas have
             // not published all their steps.
             match enabled() {

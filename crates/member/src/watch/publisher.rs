@@ -19,7 +19,6 @@ use watch_hub::{Counts, HeldSteps, Hub, Step, sealed_step_end};
 use super::local_hub::LocalHub;
 use crate::shared::clients::ConnectionId;
 use crate::shared::feed::SharedFeed;
-use crate::store::Layout;
 
 /// The apply thread's handle to the hubs of all client threads, and to the feed calls that this member serves.
 #[derive(Default)]
@@ -50,11 +49,10 @@ impl Publisher {
         self.feed.as_ref().is_none_or(|feed| feed.is_direct(group))
     }
 
-    /// Makes the feed the source of all steps, if there are several partitions. Open watches continue. Call this before
-    /// the member first lacks a partition.
+    /// Makes the feed the source of all steps. Open watches continue. Call this before the member first lacks one of
+    /// several partitions.
     pub fn enable_feed(&self) {
-        let is_due = |feed: &&Arc<SharedFeed>| !feed.is_enabled() && !matches!(feed.stores.layout(), Layout::Single);
-        if let Some(shared) = self.feed.as_ref().filter(is_due) {
+        if let Some(shared) = self.feed.as_ref().filter(|feed| !feed.is_enabled()) {
             self.with_feed_enabled(shared, |_, _| {});
         }
     }
@@ -68,7 +66,7 @@ impl Publisher {
         let Some(shared) = &self.feed else { return Ok(install()) };
         self.with_feed_enabled(shared, |feed, hubs| {
             let installed = install();
-            feed.switch(&*shared.stores.routing(), shared.stores.revision()?, hubs);
+            feed.switch(&*shared.stores.routing.get(), shared.stores.revision()?, hubs);
             Ok(installed)
         })
     }
