@@ -1,7 +1,7 @@
 //! The path of a read: validate, open a view, authorize, read, and confirm the authorization.
 //!
-//! A read that reaches a remote partition opens a [`Snapshot`] instead of a view, and takes the same steps. Its futures
-//! are boxed, so that they do not enlarge those of local reads. A read that a split interrupts starts again.
+//! A read that reaches a remote partition opens a [`Snapshot`] instead of a view; see [`Source`]. Its futures are
+//! boxed, so that they do not enlarge those of local reads. A read that a split interrupts starts again.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -45,6 +45,13 @@ pub struct Cursor {
     /// `None` once the last chunk has been returned.
     source: Option<ChunkSource>,
     progress: Box<Progress>,
+}
+
+/// The state that a read sees.
+enum Source {
+    Local(ReadView),
+    /// At least one partition is remote.
+    Remote(Box<(ReadHost, Snapshot)>),
 }
 
 enum ChunkSource {
@@ -101,18 +108,9 @@ impl Reader {
         Box::pin(async move {
             request.validate()?;
             self.count(&request);
-            retry_moved(&self.state.stores, || self.range_once(context, &request)).await
+            let (subject, recency) = (Subject::Range(&request), recency_of(context, &request));
+            self.read(context, subject, recency, |source| self.read_range(source, &request)).await
         })
-    }
-
-    async fn range_once(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
-        let Some(view) = self.open_range(request, recency_of(context, request)).await? else {
-            return boxed(self.remote_range(context, request)).await;
-        };
-        let verdict = self.authorizer.allow(context, || request.needs()).await?;
-        let ranged = self.read_range(view, request).await?;
-        self.authorizer.confirm(context, &verdict)?;
-        Ok(ranged)
     }
 
     /// Runs a validated read-only transaction.
@@ -123,29 +121,56 @@ impl Reader {
     ) -> BoxFuture<'a, Result<(Revision, TxnResult), Error>> {
         Box::pin(async move {
             accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
-            retry_moved(&self.state.stores, || self.txn_once(context, &txn)).await
+            // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
+            let (serializable, revision) = (txn.is_serializable(), txn.latest_asked_for());
+            let recency = Recency { level: context.consistency, serializable, revision };
+            let outcome = self.read(context, Subject::Txn(&txn), recency, |source| self.read_txn(source, &txn)).await?;
+            match outcome.result {
+                OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
+                OutcomeResult::AnswerTooLarge => Err(errors::response_too_large()),
+                OutcomeResult::Rejected(reject) => Err(reject.into()),
+                _ => Err(errors::mismatched_response()),
+            }
         })
     }
 
-    async fn txn_once(&self, context: &Context, txn: &Txn) -> Result<(Revision, TxnResult), Error> {
-        // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
-        let recency = Recency {
-            level: context.consistency,
-            serializable: txn.is_serializable(),
-            revision: txn.latest_asked_for(),
+    /// Opens and authorizes a validated read, runs it, and confirms the authorization.
+    async fn read<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        context: &Context,
+        subject: Subject<'_>,
+        recency: Recency,
+        read: impl Fn(Source) -> F,
+    ) -> Result<T, Error> {
+        let attempt = || async {
+            let (source, verdict) = self.open(context, subject, recency).await?;
+            let result = read(source).await?;
+            self.authorizer.confirm(context, &verdict)?;
+            Ok(result)
         };
-        let Some(view) = self.views.open(Some(Subject::Txn(txn)), recency).await? else {
-            return boxed(self.remote_txn(context, txn, recency)).await;
+        retry_moved(&self.state.stores, attempt).await
+    }
+
+    /// Opens the state for a read, and then authorizes it, so that users and roles are as recent as that state.
+    async fn open(
+        &self,
+        context: &Context,
+        subject: Subject<'_>,
+        recency: Recency,
+    ) -> Result<(Source, Verdict), Error> {
+        let source = match self.views.open(Some(subject), recency).await? {
+            Some(view) => Source::Local(view),
+            None => {
+                let host = self.remote.host(OnLearner::of(recency.level));
+                let snapshot = boxed(Snapshot::open(&host, subject, recency)).await?;
+                Source::Remote(Box::new((host, snapshot)))
+            }
         };
-        let verdict = self.authorizer.allow(context, || txn.needs()).await?;
-        let outcome = self.read_txn(view, txn).await?;
-        self.authorizer.confirm(context, &verdict)?;
-        match outcome.result {
-            OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
-            OutcomeResult::AnswerTooLarge => Err(errors::response_too_large()),
-            OutcomeResult::Rejected(reject) => Err(reject.into()),
-            _ => Err(errors::mismatched_response()),
-        }
+        let needs = || match subject {
+            Subject::Range(request) => request.needs(),
+            Subject::Txn(txn) => txn.needs(),
+        };
+        Ok((source, self.authorizer.allow(context, needs).await?))
     }
 
     /// Starts reading a range in chunks.
@@ -190,29 +215,21 @@ impl Reader {
         request: &RangeRequest,
         recency: Recency,
     ) -> Result<(Verdict, ChunkSource, Revision), Error> {
-        let Some(view) = self.open_range(request, recency).await? else {
-            return boxed(self.remote_source(context, request, recency)).await;
-        };
-        let verdict = self.authorizer.allow(context, || request.needs()).await?;
-        let open = |view: &dyn View| -> Result<_, Error> {
-            Ok((RangeStream::open(view, request.clone())?, mvcc::state(view)?.revision))
-        };
-        let (stream, revision) = view.read(&self.state.stores, open)?;
-        Ok((verdict, ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) }, revision))
-    }
-
-    async fn remote_source(
-        &self,
-        context: &Context,
-        request: &RangeRequest,
-        recency: Recency,
-    ) -> Result<(Verdict, ChunkSource, Revision), Error> {
-        let host = self.remote.host(OnLearner::of(recency.level));
-        let snapshot = Snapshot::open(&host, Subject::Range(request), recency).await?;
-        let verdict = self.authorizer.allow(context, || request.needs()).await?;
-        let stream = snapshot.stream(&host, request).await?;
-        let revision = stream.revision();
-        Ok((verdict, ChunkSource::Remote(host, stream), revision))
+        match self.open(context, Subject::Range(request), recency).await? {
+            (Source::Local(view), verdict) => {
+                let open = |view: &dyn View| -> Result<_, Error> {
+                    Ok((RangeStream::open(view, request.clone())?, mvcc::state(view)?.revision))
+                };
+                let (stream, revision) = view.read(&self.state.stores, open)?;
+                Ok((verdict, ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) }, revision))
+            }
+            (Source::Remote(remote), verdict) => {
+                let (host, snapshot) = *remote;
+                let stream = boxed(snapshot.stream(&host, request)).await?;
+                let revision = stream.revision();
+                Ok((verdict, ChunkSource::Remote(host, stream), revision))
+            }
+        }
     }
 
     /// Fails with [`Reject::Moved`] if the source no longer has the keys.
@@ -279,32 +296,6 @@ impl Reader {
         KeyAccess { kind: AccessKind::Read, key: &request.key, range_end: &request.range_end }.count(&self.heat);
     }
 
-    fn open_range<'a>(
-        &'a self,
-        request: &'a RangeRequest,
-        recency: Recency,
-    ) -> impl Future<Output = Result<Option<ReadView>, Error>> + use<'a> {
-        self.views.open(Some(Subject::Range(request)), recency)
-    }
-
-    async fn remote_range(&self, context: &Context, request: &RangeRequest) -> Result<Ranged, Error> {
-        let host = self.remote.host(OnLearner::of(context.consistency));
-        let snapshot = Snapshot::open(&host, Subject::Range(request), recency_of(context, request)).await?;
-        let verdict = self.authorizer.allow(context, || request.needs()).await?;
-        let ranged = self.with_permit(snapshot.range(&host, request, ANSWER_BYTES_MAX).await?).await?;
-        self.authorizer.confirm(context, &verdict)?;
-        Ok(ranged)
-    }
-
-    async fn remote_txn(&self, context: &Context, txn: &Txn, recency: Recency) -> Result<(Revision, TxnResult), Error> {
-        let host = self.remote.host(OnLearner::of(context.consistency));
-        let snapshot = Snapshot::open(&host, Subject::Txn(txn), recency).await?;
-        let verdict = self.authorizer.allow(context, || txn.needs()).await?;
-        let result = snapshot.txn(&host, txn, ANSWER_BYTES_MAX).await?;
-        self.authorizer.confirm(context, &verdict)?;
-        Ok(result)
-    }
-
     async fn history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
         if self.state.locator.is_enabled() {
             return self.remote_history(query, budget).await;
@@ -324,7 +315,14 @@ impl Reader {
         self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
-    async fn read_range(&self, view: ReadView, request: &RangeRequest) -> Result<Ranged, Error> {
+    async fn read_range(&self, source: Source, request: &RangeRequest) -> Result<Ranged, Error> {
+        let view = match source {
+            Source::Local(view) => view,
+            Source::Remote(remote) => {
+                let (host, snapshot) = *remote;
+                return self.with_permit(boxed(snapshot.range(&host, request, ANSWER_BYTES_MAX)).await?).await;
+            }
+        };
         if request.is_cheap() {
             let small = view.read(&self.state.stores, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
             if let Some(response) = small {
@@ -344,7 +342,15 @@ impl Reader {
         Ok(Ranged { response, permit })
     }
 
-    async fn read_txn(&self, view: ReadView, txn: &Txn) -> Result<mvcc::Outcome, Error> {
+    async fn read_txn(&self, source: Source, txn: &Txn) -> Result<mvcc::Outcome, Error> {
+        let view = match source {
+            Source::Local(view) => view,
+            Source::Remote(remote) => {
+                let (host, snapshot) = *remote;
+                let (revision, result) = boxed(snapshot.txn(&host, txn, ANSWER_BYTES_MAX)).await?;
+                return Ok(mvcc::Outcome { revision, result: OutcomeResult::Txn(result) });
+            }
+        };
         if txn.reads_are_cheap() {
             let outcome = view.read(&self.state.stores, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
             if outcome.result != OutcomeResult::AnswerTooLarge {
