@@ -2,7 +2,7 @@
 //!
 //! Everything below `gen/` is generated from `proto/` by `cargo xtask codegen` and committed. Byte fields are
 //! [`bytes::Bytes`], so a decoded request borrows from the buffer it arrived in. Wire types stop in `server`:
-//! nothing below the purity line may use this crate.
+//! nothing below the purity line may use this crate. Only [`ErrorCode`] is handwritten.
 
 #![expect(
     clippy::allow_attributes,
@@ -10,6 +10,10 @@
     unused_qualifications,
     reason = "the generator's style, not ours"
 )]
+
+mod error_code;
+
+pub use error_code::ErrorCode;
 
 /// Users, roles and permissions.
 pub mod authpb {

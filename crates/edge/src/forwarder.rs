@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use api::ErrorCode;
 use api_server::client_port::streaming;
 use base::Instant;
 use base::limits::{REQUEST_HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
@@ -278,7 +279,8 @@ fn post(body: Body) -> Request<Body> {
 
 /// The status of a call that was not sent.
 fn unreachable(reasons: &str) -> Status {
-    Error::unavailable(format!("sinew: the edge cannot reach an upstream ({reasons})")).into()
+    let message = format!("sinew: the edge cannot reach an upstream ({reasons})");
+    Error::unavailable_with(ErrorCode::UpstreamUnreachable, message).into()
 }
 
 /// An upstream's response. If its connection fails, it ends with a status instead of a reset.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::etcdserverpb as pb;
+use api::{ErrorCode, etcdserverpb as pb};
 use base::limits::{ANSWER_BYTES_MAX, TXN_OPS_MAX};
 use base::{Consistency, Instant, Revision};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
@@ -71,7 +71,8 @@ pub(crate) async fn open(edge: &EdgeState, caller: Caller, recency: Recency) -> 
     }
     let waiting = timeout(edge.config.failover_timeout(), wait(edge, caller, recency, begun));
     Box::pin(waiting).await.unwrap_or_else(|_| {
-        Err(Error::unavailable("sinew: the edge cannot confirm that its copy is recent enough for this read"))
+        let message = "sinew: the edge cannot confirm that its copy is recent enough for this read";
+        Err(Error::unavailable_with(ErrorCode::EdgeStale, message))
     })
 }
 

@@ -5,9 +5,11 @@
 //!
 //! Messages are etcd's, verbatim, because clients match on them. Codes are etcd's too, with one exception: a write with
 //! an unknown outcome never gets a code that invites a retry (docs/decisions/0005-unknown-outcomes.md).
+//! Errors that etcd does not have may also carry an [`ErrorCode`] in the metadata.
 
 use std::borrow::Cow;
 
+use api::ErrorCode;
 use base::limits::{
     ANSWER_BYTES_MAX, OVERLOAD_PAUSE, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX, WATCHES_MAX, WATCHES_PER_STREAM_MAX,
 };
@@ -27,6 +29,22 @@ use crate::store::StoreError;
 const TIMED_OUT: &str = "etcdserver: request timed out";
 const TIMED_OUT_LEADER: &str = "etcdserver: request timed out, possibly due to previous leader failure";
 const TIMED_OUT_CONNECTION: &str = "etcdserver: request timed out, possibly due to connection lost";
+
+/// The rejects that etcd does not have.
+const REJECT_CODES: [(Reject, ErrorCode); 12] = [
+    (Reject::KeyTooLong, ErrorCode::KeyTooLong),
+    (Reject::TooMuchToDelete, ErrorCode::DeleteTooLarge),
+    (Reject::TooMuchToRead, ErrorCode::ReadTooLarge),
+    (Reject::NotInFirstGroup, ErrorCode::WrongGroup),
+    (Reject::Moved, ErrorCode::KeysMoved),
+    (Reject::Importing, ErrorCode::Standby),
+    (Reject::NotImporting, ErrorCode::NotStandby),
+    (Reject::ImportDiverged, ErrorCode::ImportDiverged),
+    (Reject::ImportCursorMoved, ErrorCode::ImportCursorMoved),
+    (Reject::ImportFrozen, ErrorCode::ImportFrozen),
+    (Reject::ImportMalformed, ErrorCode::ImportMalformed),
+    (Reject::ImportRevisionTooLarge, ErrorCode::ImportRevisionTooLarge),
+];
 
 type Text = Cow<'static, str>;
 
@@ -51,6 +69,10 @@ pub enum Error {
          request fewer keys"
     )]
     ResponseDropped(Revision),
+    /// The write was applied at this revision, but these members have not confirmed it. It is reported as an unknown
+    /// outcome, so that a client that ignores the message treats the write neither as not applied nor as confirmed.
+    #[error("sinew: the request was executed at revision {0}, but not confirmed by {1}; do not repeat it")]
+    Unconfirmed(Revision, Box<str>),
     /// Stored data is damaged or cannot be read.
     #[error("{0}")]
     Fault(Text),
@@ -80,6 +102,12 @@ pub enum Denial {
     /// The request exceeds a limit or a quota.
     #[error("{0}")]
     Exhausted(Text),
+    /// A read found more data than one response may hold.
+    #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", ANSWER_BYTES_MAX >> 20)]
+    ResponseTooLarge,
+    /// Not all of these fences hold.
+    #[error("sinew: fence does not hold, nothing was done: {0}")]
+    FenceLost(String),
     /// The request is not supported.
     #[error("{0}")]
     Unsupported(Text),
@@ -99,7 +127,7 @@ pub enum NotDone {
     Overloaded,
     /// A member that the request needs is missing or stopping.
     #[error("{0}")]
-    Unavailable(Text),
+    Unavailable(Text, Option<ErrorCode>),
     /// A concurrent request took precedence.
     #[error("{0}")]
     Conflict(Text),
@@ -137,7 +165,12 @@ impl Error {
 
     /// The request cannot be served now, and was not applied.
     pub fn unavailable(message: impl Into<Text>) -> Self {
-        Self::NotDone(NotDone::Unavailable(message.into()))
+        Self::NotDone(NotDone::Unavailable(message.into(), None))
+    }
+
+    /// Like [`Error::unavailable`], for a cause that has a code.
+    pub fn unavailable_with(code: ErrorCode, message: impl Into<Text>) -> Self {
+        Self::NotDone(NotDone::Unavailable(message.into(), Some(code)))
     }
 
     /// The request conflicts with a concurrent one.
@@ -165,9 +198,15 @@ impl Error {
         if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {
             return Self::unknown(status.message().to_owned());
         }
-        // On the wire, a reject is encoded as its code and message.
-        let is_encoded = |reject: &Reject| code_of(*reject) == status.code() && reject.to_string() == status.message();
-        Reject::ALL.into_iter().find(is_encoded).map_or(Self::Foreign(status), Self::Rejected)
+        Self::Foreign(status).decoded()
+    }
+
+    /// Restores the variant, and so the [`ErrorCode`], of an error from another member. On the wire between members, an
+    /// error is encoded as its gRPC code and its message. Other errors with a code arise only on the client's member.
+    fn decoded(self) -> Self {
+        let (code, message) = (self.code(), self.to_string());
+        let mut known = Reject::ALL.into_iter().map(Self::Rejected).chain([response_too_large(), split_timed_out()]);
+        known.find(|known| known.code() == code && known.to_string() == message).unwrap_or(self)
     }
 
     /// Decodes the status with which a client's request stream failed.
@@ -188,26 +227,49 @@ impl Error {
             Self::Rejected(reject) => matches!(reject.class(), Class::InvalidArgument | Class::NotFound),
             _ => false,
         };
-        if loses_code { Status::unknown(self.to_string()) } else { self.into() }
+        if loses_code { self.to_status(Code::Unknown) } else { self.into() }
+    }
+
+    fn to_status(&self, code: Code) -> Status {
+        let mut status = Status::new(code, self.to_string());
+        if let Some(error_code) = self.error_code() {
+            error_code.attach(&mut status);
+        }
+        status
+    }
+
+    fn error_code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Rejected(reject) => REJECT_CODES.iter().find(|(own, _)| own == reject).map(|&(_, code)| code),
+            Self::Denied(Denial::ResponseTooLarge) => Some(ErrorCode::ResponseTooLarge),
+            Self::Denied(Denial::FenceLost(_)) => Some(ErrorCode::FenceLost),
+            Self::NotDone(NotDone::Unavailable(_, code)) => *code,
+            Self::ResponseDropped(_) => Some(ErrorCode::ResponseDropped),
+            Self::Unconfirmed(..) => Some(ErrorCode::Unconfirmed),
+            Self::Foreign(status) => ErrorCode::of(status),
+            Self::Denied(_) | Self::NotDone(_) | Self::Unknown(_) | Self::Fault(_) | Self::Internal(_) => None,
+        }
     }
 
     fn code(&self) -> Code {
         match self {
             Self::Rejected(reject) => code_of(*reject),
             Self::Denied(Denial::Invalid(_)) => Code::InvalidArgument,
-            Self::Denied(Denial::Precondition(_) | Denial::Learner) => Code::FailedPrecondition,
+            Self::Denied(Denial::Precondition(_) | Denial::FenceLost(_) | Denial::Learner) => Code::FailedPrecondition,
             Self::Denied(Denial::NotFound(_)) => Code::NotFound,
             Self::Denied(Denial::Exists(_)) => Code::AlreadyExists,
             Self::Denied(Denial::Unsupported(_)) => Code::Unimplemented,
             Self::Denied(Denial::InvalidToken) => Code::Unauthenticated,
             // etcd reports overload as Unknown by accident. The Go client recovers the code from the message; other
             // clients are better served by the right one.
-            Self::Denied(Denial::Exhausted(_)) | Self::NotDone(NotDone::Overloaded) => Code::ResourceExhausted,
-            Self::NotDone(NotDone::Unavailable(_)) => Code::Unavailable,
+            Self::Denied(Denial::Exhausted(_) | Denial::ResponseTooLarge) | Self::NotDone(NotDone::Overloaded) => {
+                Code::ResourceExhausted
+            }
+            Self::NotDone(NotDone::Unavailable(..)) => Code::Unavailable,
             Self::NotDone(NotDone::Conflict(_)) => Code::Aborted,
             // Clients retry the more obvious codes automatically. No client that writes at most once on etcd retries
             // this one.
-            Self::Unknown(_) | Self::Internal(_) => Code::Internal,
+            Self::Unknown(_) | Self::Unconfirmed(..) | Self::Internal(_) => Code::Internal,
             Self::ResponseDropped(_) => Code::OutOfRange,
             Self::Fault(_) => Code::DataLoss,
             Self::Foreign(status) => status.code(),
@@ -217,7 +279,7 @@ impl Error {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        let mut status = Self::new(error.code(), error.to_string());
+        let mut status = error.to_status(error.code());
         match error {
             Error::Foreign(original) => return original,
             Error::NotDone(NotDone::Overloaded) => {
@@ -279,11 +341,11 @@ impl From<CallError> for Error {
                 Self::unavailable("sinew: no member that holds the partition is available")
             }
             CallError::Failed(CallFailure::Lost) => Uncertainty::ConnectionLost.into(),
-            CallError::Holder(HolderError::Unavailable(message)) => Self::unavailable(message),
+            CallError::Holder(HolderError::Unavailable(message)) => Self::unavailable(message).decoded(),
             CallError::Holder(HolderError::Overloaded) => overloaded(),
             CallError::Holder(HolderError::Rejected(reject)) => reject.into(),
             CallError::Holder(HolderError::Invalid(message)) => Self::invalid(message),
-            CallError::Holder(HolderError::Exhausted(message)) => Self::exhausted(message),
+            CallError::Holder(HolderError::Exhausted(message)) => Self::exhausted(message).decoded(),
             CallError::Holder(HolderError::Fault(message)) => Self::damaged(message),
             CallError::Holder(HolderError::Internal(message)) => Self::internal(message),
             CallError::Holder(HolderError::Unknown(message)) => Self::unknown(message),
@@ -299,10 +361,12 @@ impl From<Error> for HolderError {
             Error::Rejected(reject) => Self::Rejected(reject),
             Error::Denied(Denial::Learner) => Self::NotHere,
             Error::Denied(Denial::Invalid(_)) => Self::Invalid(message),
-            Error::Denied(Denial::Exhausted(_)) => Self::Exhausted(message),
+            Error::Denied(Denial::Exhausted(_) | Denial::ResponseTooLarge) => Self::Exhausted(message),
             Error::NotDone(NotDone::Overloaded) => Self::Overloaded,
-            Error::NotDone(NotDone::Unavailable(_) | NotDone::Conflict(_)) => Self::Unavailable(message),
-            Error::Unknown(_) | Error::ResponseDropped(_) | Error::Foreign(_) => Self::Unknown(message),
+            Error::NotDone(NotDone::Unavailable(..) | NotDone::Conflict(_)) => Self::Unavailable(message),
+            Error::Unknown(_) | Error::ResponseDropped(_) | Error::Unconfirmed(..) | Error::Foreign(_) => {
+                Self::Unknown(message)
+            }
             Error::Fault(_) => Self::Fault(message),
             // The other denials come from checks that the calling member makes, not the holder.
             Error::Denied(_) | Error::Internal(_) => Self::Internal(message),
@@ -312,7 +376,7 @@ impl From<Error> for HolderError {
 
 impl HostError for Error {
     fn is_unknown(&self) -> bool {
-        matches!(self, Self::Unknown(_))
+        matches!(self, Self::Unknown(_) | Self::Unconfirmed(..))
     }
 
     fn is_moved(&self) -> bool {
@@ -398,26 +462,21 @@ pub fn too_large() -> Error {
 
 /// A read found more data than one response may hold.
 pub fn response_too_large() -> Error {
-    Error::exhausted(format!(
-        "the response exceeds {} MiB: set a limit and paginate, or use RangeStream",
-        ANSWER_BYTES_MAX / 1024 / 1024
-    ))
+    Denial::ResponseTooLarge.into()
 }
 
-/// A write was applied, but not every member has confirmed it. It is reported as an unknown outcome, so that a client
-/// that ignores the message treats the write neither as not applied nor as confirmed.
+/// A write was applied, but not every member has confirmed it.
 pub(crate) fn unconfirmed(revision: Revision, missing: &str) -> Error {
-    Error::unknown(format!(
-        "sinew: the request was executed at revision {revision}, but not confirmed by {missing}; do not repeat it"
-    ))
+    Error::Unconfirmed(revision, missing.into())
 }
 
 /// A write that must wait for all members was not proposed.
 pub(crate) fn members_missing(missing: &str) -> Error {
-    Error::unavailable(format!(
+    let message = format!(
         "sinew: the write was not applied, because {missing} cannot confirm writes; restart or remove it, or wait \
          for a majority only"
-    ))
+    );
+    Error::unavailable_with(ErrorCode::MembersMissing, message)
 }
 
 pub(crate) fn acks_not_supported() -> Error {
@@ -431,7 +490,8 @@ pub fn snapshot_without_revision() -> Error {
 
 /// A request has waited too long for a sealed partition to be switched or reopened.
 pub(crate) fn split_timed_out() -> Error {
-    Error::unavailable(
+    Error::unavailable_with(
+        ErrorCode::Splitting,
         "sinew: the request was not applied, because a partition that it needs is being split: retry, and see `sinew \
          status` if this persists",
     )
@@ -628,6 +688,45 @@ mod tests {
         }
         assert!(Error::from(CallError::Failed(CallFailure::Lost)).is_unknown());
         assert_eq!(Error::from(CallError::Failed(CallFailure::NotSent)).code(), Code::Unavailable);
+    }
+
+    /// The code in the metadata of the error's status.
+    fn sent_code(status: impl Into<Status>) -> Option<String> {
+        Some(status.into().metadata().get(ErrorCode::METADATA)?.to_str().expect("text").to_owned())
+    }
+
+    #[test]
+    fn an_error_keeps_its_code_between_members() {
+        let others = [(response_too_large(), ErrorCode::ResponseTooLarge), (split_timed_out(), ErrorCode::Splitting)];
+        for (error, code) in REJECT_CODES.map(|(reject, code)| (reject.into(), code)).into_iter().chain(others) {
+            let from_holder = Error::from(CallError::Holder(error.clone().into()));
+            let from_peer_port = Error::from_other_member(Status::new(error.code(), error.to_string()));
+            for status in [from_holder.into(), from_peer_port.into(), error.clone().into_lock_status(), error.into()] {
+                assert_eq!(sent_code(status.clone()).as_deref(), Some(code.name()), "{status}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_errors_that_etcd_lacks_have_a_code() {
+        for reject in Reject::ALL.into_iter().filter(|reject| reject.to_string().starts_with("sinew: ")) {
+            assert!(sent_code(Error::from(reject)).is_some(), "{reject:?}");
+        }
+        assert_eq!(sent_code(unconfirmed(Revision(2), "member 1")).as_deref(), Some("unconfirmed"));
+        assert_eq!(sent_code(members_missing("member 1")).as_deref(), Some("members-missing"));
+        for error in [Reject::Compacted.into(), no_leader(), overloaded(), stopped_while_deciding()] {
+            assert_eq!(sent_code(error), None);
+        }
+    }
+
+    #[test]
+    fn the_texts_that_released_tools_match_are_unchanged() {
+        let mut errors = vec![Error::ResponseDropped(Revision(2)), Denial::FenceLost("k=1".to_owned()).into()];
+        errors.extend(Reject::ALL.map(Error::Rejected));
+        for (start, code) in ErrorCode::RELEASED_TEXTS {
+            let matching = errors.iter().filter(|error| error.to_string().starts_with(start));
+            assert_eq!(matching.map(Error::error_code).collect::<Vec<_>>(), [Some(code)], "{start}");
+        }
     }
 
     #[test]

@@ -2,10 +2,12 @@
 //!
 //! A header is metadata under its own name, as in gRPC, or with the prefix `Grpc-Metadata-`, as in etcd's gateway.
 
+use api::ErrorCode;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
 use member::access::caller::Origin;
+use tonic::Status;
 use tonic::body::Body;
 
 use super::routes::Route;
@@ -36,6 +38,13 @@ pub(super) fn request(mut head: Parts, route: &Route, body: Body) -> Request<Bod
     head.method = Method::POST;
     head.uri = route.uri.clone();
     Request::from_parts(head, body)
+}
+
+/// The HTTP headers for the code of an error, if it has one.
+pub(super) fn error(status: &Status) -> HeaderMap {
+    let header =
+        |code: ErrorCode| (HeaderName::from_static(ErrorCode::METADATA), HeaderValue::from_static(code.name()));
+    response(&ErrorCode::of(status).map(header).into_iter().collect())
 }
 
 /// The HTTP headers for the metadata of a response.

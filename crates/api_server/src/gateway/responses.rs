@@ -40,7 +40,7 @@ enum Content {
 impl Reply {
     pub(super) fn error(error: &Status) -> Self {
         let content = Content::Single(SingleBody { json: status::body(error), _call: None });
-        Self { status: status::http_status(error.code()), headers: HeaderMap::new(), content }
+        Self { status: status::http_status(error.code()), headers: metadata::error(error), content }
     }
 
     /// Waits for the first message of a response, since an error in its place determines the HTTP status.

@@ -56,9 +56,10 @@ fn store_response(result: Result<(Revision, TxnResult), Error>) -> StoreResponse
 /// Whether a retry would fail with the same error.
 fn is_permanent(error: &Error) -> bool {
     match error {
-        Error::Rejected(Reject::NoSpace) | Error::Denied(Denial::Exhausted(_)) => false,
+        Error::Rejected(Reject::NoSpace) | Error::Denied(Denial::Exhausted(_) | Denial::ResponseTooLarge) => false,
         Error::Rejected(_) | Error::Denied(_) | Error::ResponseDropped(_) => true,
-        Error::NotDone(_) | Error::Unknown(_) | Error::Fault(_) | Error::Internal(_) | Error::Foreign(_) => false,
+        Error::Unknown(_) | Error::Unconfirmed(..) => false,
+        Error::NotDone(_) | Error::Fault(_) | Error::Internal(_) | Error::Foreign(_) => false,
     }
 }
 

@@ -53,7 +53,9 @@ pub(super) async fn submit(
     };
     let mut submission = Submission::begin(client, &definition, now_ms).await?;
     let done = submission.take_all(first.tasks, requests, &definition).await;
-    if submission.is_created && matches!(done, Err(Error::Denied(Denial::Invalid(_) | Denial::Exhausted(_)))) {
+    if submission.is_created
+        && matches!(done, Err(Error::Denied(Denial::Invalid(_) | Denial::Exhausted(_) | Denial::ResponseTooLarge)))
+    {
         // If this fails, the job is removed later, like any job whose submission is never completed.
         let _ = send(client, job::remove(&submission.record, now_ms)).await;
     }
@@ -305,9 +307,12 @@ fn step_error(error: &Error, if_unknown: &str) -> Error {
         Error::Rejected(_) | Error::Denied(_) | Error::NotDone(_) => {
             Error::unavailable(format!("the job has not started: repeat the call to resume ({error})"))
         }
-        Error::Unknown(_) | Error::ResponseDropped(_) | Error::Fault(_) | Error::Internal(_) | Error::Foreign(_) => {
-            Error::Unknown(format!("{if_unknown} ({error})").into())
-        }
+        Error::Unknown(_)
+        | Error::Unconfirmed(..)
+        | Error::ResponseDropped(_)
+        | Error::Fault(_)
+        | Error::Internal(_)
+        | Error::Foreign(_) => Error::Unknown(format!("{if_unknown} ({error})").into()),
     }
 }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use mvcc::{Compare, CompareResult, CompareTarget, Op, Txn};
 use tonic::metadata::MetadataMap;
 
-use crate::errors::Error;
+use crate::errors::{Denial, Error};
 
 const TEXT: &str = "sinew-fence";
 const BINARY: &str = "sinew-fence-bin";
@@ -63,7 +63,7 @@ impl Fences {
                 _ => unreachable!("fences compare create revisions"),
             })
             .collect();
-        Error::precondition(format!("sinew: fence does not hold, nothing was done: {}", held.join(", ")))
+        Denial::FenceLost(held.join(", ")).into()
     }
 }
 

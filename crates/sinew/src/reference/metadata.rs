@@ -1,5 +1,7 @@
 //! Generates `metadata.md` from tables that must list exactly the keys in the server's source.
 
+use api::ErrorCode;
+
 use super::literals::{self, Literal};
 use super::markdown::{codes, table};
 
@@ -9,6 +11,13 @@ Sinew's extensions to etcd's calls are gRPC metadata, so they need no special [c
 [JSON gateway](../http.md), a key is an HTTP header, with or without the prefix `Grpc-Metadata-`. A call ignores the keys
 that do not apply to it. It fails with `InvalidArgument` if a `sinew-` option has an invalid value, or if one that cannot
 be repeated has two different values.
+";
+
+const ERROR_CODES: &str = "
+## Error codes
+
+These are the values of `sinew-error`. They never change, but a later release may add more; see
+[error codes](../guarantees.md#error-codes).
 ";
 
 /// Name, values and meaning.
@@ -63,6 +72,7 @@ const RESPONSES: &[Key] = &[
         "From an [edge](../edge.md) that read its copy: the response reflects every write that was acknowledged more \
          than this long ago",
     ],
+    ["sinew-error", "an [error code](#error-codes)", "From a failed call: identifies an error that etcd does not have"],
     ["grpc-retry-pushback-ms", "milliseconds", "From an overloaded member: the time to wait before a retry"],
     ["grpc-status", "a gRPC status code", "The [outcome](../guarantees.md#write-outcomes) of the call"],
 ];
@@ -98,13 +108,15 @@ pub(super) fn page(literals: &[Literal]) -> Result<String, String> {
         let rows = keys.iter().map(|&[name, values, meaning]| [codes([name]), values.to_owned(), meaning.to_owned()]);
         page += &format!("\n## {title}\n{}", table(["key", "values", "meaning"], rows));
     }
+    let rows = ErrorCode::ALL.iter().map(|code| [codes([code.name()]), code.meaning().trim_end_matches('.').into()]);
+    page += &format!("{ERROR_CODES}{}", table(["code", "meaning"], rows));
     literals::compare(&literals.iter().filter(|literal| is_key(literal)).collect::<Vec<_>>(), &listed, file!())?;
     Ok(page)
 }
 
 fn is_key(literal: &Literal) -> bool {
     let is_served = literal.is_in_server()
-        || ["crates/node/", "crates/base/"].iter().any(|path| literal.location.starts_with(path));
+        || ["crates/node/", "crates/base/", "crates/api/"].iter().any(|path| literal.location.starts_with(path));
     let has_prefix = ["sinew-", "grpc-"].iter().any(|prefix| literal.text.starts_with(prefix));
     let mentions = |words: &[&str]| words.iter().any(|word| literal.contexts.iter().any(|code| code.contains(word)));
     let accessors = ["get(", "get_all(", "_bin(", "contains_key(", "insert(", "append(", "remove(", "(metadata,"];

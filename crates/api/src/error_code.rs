@@ -1,0 +1,111 @@
+//! The stable codes of Sinew's own errors, which a failed call has in its metadata.
+//!
+//! Invariant: a name is never changed or reused. etcd's errors have no code, because their texts are fixed, and neither
+//! has an error for which the gRPC code is all that a program needs. `member::errors` assigns the codes.
+
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+macro_rules! error_codes {
+    ($(#[doc = $meaning:literal] $code:ident = $name:literal,)*) => {
+        /// Identifies an error that etcd does not have.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum ErrorCode {
+            $(#[doc = $meaning] $code,)*
+        }
+
+        impl ErrorCode {
+            /// All codes, in the order of the manual.
+            pub const ALL: &[Self] = &[$(Self::$code),*];
+
+            /// The value in the metadata.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$code => $name,)*
+                }
+            }
+
+            /// The description in the manual.
+            #[must_use]
+            pub const fn meaning(self) -> &'static str {
+                match self {
+                    $(Self::$code => $meaning.trim_ascii(),)*
+                }
+            }
+        }
+    };
+}
+
+error_codes! {
+    /// The write **was applied**, but its response is too large to be sent.
+    ResponseDropped = "response-dropped",
+    /// The write **was applied**, but not every member has confirmed it, as `sinew-ack: all` requires.
+    Unconfirmed = "unconfirmed",
+    /// A write with `sinew-ack: all` was not applied, because a member cannot confirm writes.
+    MembersMissing = "members-missing",
+    /// A fence does not hold.
+    FenceLost = "fence-lost",
+    /// A key, or the end of a range, is too long.
+    KeyTooLong = "key-too-long",
+    /// The range is too large to delete in one request.
+    DeleteTooLarge = "delete-too-large",
+    /// A cross-partition transaction reads too much in one partition.
+    ReadTooLarge = "read-too-large",
+    /// The response to a read is too large: paginate, or use `RangeStream`.
+    ResponseTooLarge = "response-too-large",
+    /// A new rule or a split is assigning the keys to another partition: retry.
+    KeysMoved = "keys-moved",
+    /// The request timed out while a partition was being split: retry.
+    Splitting = "splitting",
+    /// A change of members, alarms, users or leases has reached a partition instead of group 0.
+    WrongGroup = "wrong-group",
+    /// The cluster is a standby, and accepts no writes.
+    Standby = "standby",
+    /// The request is a step of an import, but the cluster is not a standby.
+    NotStandby = "not-standby",
+    /// The imported changes do not continue the history of the standby.
+    ImportDiverged = "import-diverged",
+    /// The import cannot be finished at the given revision, because it has accepted other changes.
+    ImportCursorMoved = "import-cursor-moved",
+    /// The import is being finished, and accepts no more changes.
+    ImportFrozen = "import-frozen",
+    /// The events or leases of an import are invalid, out of order or too many.
+    ImportMalformed = "import-malformed",
+    /// One revision of the source is too large to import.
+    ImportRevisionTooLarge = "import-revision-too-large",
+    /// An edge cannot confirm that its copy is recent enough for the read.
+    EdgeStale = "edge-stale",
+    /// An edge cannot reach an upstream, and has not forwarded the request.
+    UpstreamUnreachable = "upstream-unreachable",
+}
+
+impl ErrorCode {
+    /// The metadata key.
+    pub const METADATA: &str = "sinew-error";
+
+    /// The start of each text that a client needs to recognize from releases 0.1 to 0.3, which send no code. Their
+    /// tools match these texts too, so servers must keep them. A new error never gets a row.
+    pub const RELEASED_TEXTS: [(&str, Self); 5] = [
+        ("the request was executed at revision ", Self::ResponseDropped),
+        ("sinew: fence does not hold, nothing was done", Self::FenceLost),
+        ("etcdserver: too much to delete", Self::DeleteTooLarge),
+        ("sinew: the import is at another revision", Self::ImportCursorMoved),
+        ("sinew: the import is being finished", Self::ImportFrozen),
+    ];
+
+    /// The code of a status; `None` if it has none, or one of a later release.
+    #[must_use]
+    pub fn of(status: &Status) -> Option<Self> {
+        match status.metadata().get(Self::METADATA) {
+            Some(name) => Self::ALL.iter().copied().find(|code| name == code.name()),
+            None => Self::RELEASED_TEXTS.iter().find(|(start, _)| status.message().starts_with(start)).map(|row| row.1),
+        }
+    }
+
+    /// Adds this code to the metadata of a status.
+    pub fn attach(self, status: &mut Status) {
+        status.metadata_mut().insert(Self::METADATA, MetadataValue::from_static(self.name()));
+    }
+}
