@@ -34,6 +34,7 @@ mod edge_support;
 mod elastic;
 mod elastic_commands;
 mod elastic_demo;
+mod error_codes;
 mod etcd_export;
 mod etcd_restore;
 mod etcd_restore_support;

@@ -1,6 +1,7 @@
 //! Releases before the previous one: their clusters are upgraded through it, or with all members stopped, and their
 //! command-line tools still work. `support_window` tests the refusal of their members without their binaries.
 
+use api::ErrorCode;
 use api::etcdserverpb::AuthUserAddRequest;
 use api::etcdserverpb::auth_client::AuthClient;
 use api::sinew::v1::ImportLeasesRequest;
@@ -13,7 +14,8 @@ use crate::load::{Load, within};
 use crate::support_window::advice;
 use crate::transactions::SIXTEEN;
 use crate::upgrade::{
-    check_format, check_tools, check_unknown_outcomes, install, program, start_as, start_with_release, wait_for_format,
+    check_error_texts, check_format, check_tools, check_unknown_outcomes, install, program, start_as,
+    start_with_release, wait_for_format,
 };
 
 /// The releases, with the flags of their clusters.
@@ -106,4 +108,12 @@ fn the_tools_of_older_releases_work() {
     check_tools(ClusterVersion::FIRST);
     check_tools(ClusterVersion::SECOND);
     check_unknown_outcomes(ClusterVersion::SECOND);
+}
+
+#[test]
+#[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
+fn the_errors_of_older_releases_are_recognized() {
+    for release in [ClusterVersion::FIRST, ClusterVersion::SECOND] {
+        check_error_texts(release, &[ErrorCode::ImportCursorMoved, ErrorCode::ImportFrozen]);
+    }
 }

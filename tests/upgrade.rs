@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use api::ErrorCode;
 use base::ClusterVersion;
 use tonic::Code;
 
@@ -15,6 +16,7 @@ use crate::background::Background;
 use crate::client::prefix_request;
 use crate::cluster::{Cluster, run_to_end};
 use crate::elastic::{assert_complete, watch_everything};
+use crate::error_codes::lose_fence;
 use crate::joining::assert_even;
 use crate::judge::Judge;
 use crate::load::{Load, within};
@@ -178,6 +180,27 @@ fn after_the_upgrade_one_partition_grows_to_eight_on_five_nodes() {
 fn the_tools_of_the_previous_release_work() {
     check_tools(PREVIOUS);
     check_unknown_outcomes(PREVIOUS);
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn the_errors_of_the_previous_release_are_recognized() {
+    check_error_texts(PREVIOUS, &[]);
+}
+
+/// Checks the table of texts against a release that has no error codes, and none of the errors in `absent`.
+pub(crate) fn check_error_texts(release: ClusterVersion, absent: &[ErrorCode]) {
+    // Some of these errors need a crash at a certain step, or a huge response, so they are looked up in the binary.
+    let binary = fs::read(program(release)).expect("a readable binary");
+    let binary = String::from_utf8_lossy(&binary);
+    for (text, code) in ErrorCode::RELEASED_TEXTS {
+        assert_eq!(binary.contains(text), !absent.contains(&code), "{text}");
+    }
+    run(async {
+        let cluster = start_with_release(release, 1, &[]).await;
+        let status = lose_fence(&cluster.client(0), "key").await;
+        assert_eq!(ErrorCode::of(&status), Some(ErrorCode::FenceLost), "{status:?}");
+    });
 }
 
 /// Runs the subcommands that every release has against this one.

@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
@@ -39,8 +40,6 @@ use crate::convert;
 const TOKEN: &str = "sinew-fence-token";
 /// Metadata of a write under a token.
 const FENCE: &str = "sinew-fence-bin";
-/// The server's message when it rejects a write because its fence does not hold.
-const FENCE_LOST: &str = "sinew: fence does not hold, nothing was done";
 
 /// A connection.
 pub(crate) struct Connection {
@@ -317,7 +316,7 @@ fn is_refusal(status: &Status) -> bool {
             | Code::Unauthenticated
             | Code::ResourceExhausted
     );
-    is_code && (status.message().starts_with("etcdserver: ") || status.message().starts_with(FENCE_LOST))
+    is_code && (status.message().starts_with("etcdserver: ") || ErrorCode::of(status) == Some(ErrorCode::FenceLost))
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ mod transaction;
 
 use std::sync::Arc;
 
+pub use api::ErrorCode;
 pub use outcome::{Outcome, Recorded, TxnId};
 pub use retry::Retries;
 pub use store::{Credentials, Options, Store, Wire};
@@ -87,6 +88,15 @@ pub enum Error {
     /// The address is invalid or unreachable.
     #[error("{0}")]
     Address(String),
+}
+
+impl Error {
+    /// The stable code of a rejection that etcd does not have, such as [`ErrorCode::Standby`].
+    #[must_use]
+    pub fn code(&self) -> Option<ErrorCode> {
+        let Self::Refused(status) = self else { return None };
+        ErrorCode::of(status)
+    }
 }
 
 /// A handle to the cluster. Clones share the connection.

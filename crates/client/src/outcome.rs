@@ -17,7 +17,7 @@ use api::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
 use crate::store::Store;
-use crate::{Client, Error};
+use crate::{Client, Error, ErrorCode};
 
 /// The key prefix of records.
 const RECORDS: &str = "sinew-txn/";
@@ -124,7 +124,7 @@ impl<S: Store> Client<S> {
     pub(crate) async fn commit_unnamed(&self, request: TxnRequest) -> Result<Outcome, Error> {
         match self.store.txn(request).await {
             Ok(answer) => Ok(outcome_of(&answer)),
-            Err(status) if is_refusal(status.code()) => Err(Error::Refused(status)),
+            Err(status) if is_refusal(&status) => Err(Error::Refused(status)),
             Err(_) => Ok(Outcome::Unknown),
         }
     }
@@ -143,7 +143,7 @@ impl<S: Store> Client<S> {
                 Some(record) if record.value == NOT_DONE => Err(Error::IdClosed(id.clone())),
                 Some(record) => committed(record),
             },
-            (_, Err(status)) if is_refusal(status.code()) => Err(Error::Refused(status)),
+            (_, Err(status)) if is_refusal(&status) => Err(Error::Refused(status)),
             (lease, Err(_)) => {
                 // On the lease of the commit: only while that lives does a missing record prove anything.
                 let question = with_record(&TxnRequest::default(), id, NOT_DONE, lease);
@@ -219,9 +219,12 @@ fn outcome_of(answer: &TxnResponse) -> Outcome {
 }
 
 /// Whether the request was certainly not applied. `Unavailable` may also mean a lost connection.
-const fn is_refusal(code: Code) -> bool {
+fn is_refusal(status: &Status) -> bool {
+    if ErrorCode::of(status) == Some(ErrorCode::ResponseDropped) {
+        return false;
+    }
     matches!(
-        code,
+        status.code(),
         Code::InvalidArgument
             | Code::NotFound
             | Code::PermissionDenied
@@ -230,4 +233,17 @@ const fn is_refusal(code: Code) -> bool {
             | Code::FailedPrecondition
             | Code::OutOfRange
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_whose_response_was_dropped_is_not_a_refusal() {
+        let mut status = Status::out_of_range("any text");
+        assert!(is_refusal(&status));
+        ErrorCode::ResponseDropped.attach(&mut status);
+        assert!(!is_refusal(&status));
+    }
 }

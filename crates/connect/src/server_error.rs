@@ -1,8 +1,9 @@
-//! Recognizes server errors by their text.
+//! Recognizes server errors: Sinew's own by their [`ErrorCode`], and etcd's by their text.
 //!
 //! The etcd API uses one gRPC code for many errors, so the text is the only way to distinguish them. Invariant: only
 //! texts that are fixed by etcd or sent by a release of Sinew are listed here, and callers match on [`ServerError`].
 
+use api::ErrorCode;
 use api::etcdserverpb::WatchResponse;
 use tonic::Status;
 
@@ -44,18 +45,14 @@ pub enum ServerError {
     TimedOut,
     /// The requested revision is compacted.
     Compacted,
-    /// The range is too large to delete in one request.
-    DeleteTooLarge,
-    /// The finish of an import has begun, so it accepts no more changes.
-    ImportFrozen,
-    /// An import cannot be finished at the given revision, because it has accepted other changes.
-    ImportCursorMoved,
     /// The server does not implement the method.
     Unimplemented,
+    /// An error that etcd does not have.
+    Own(ErrorCode),
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 21] = [
+const PREFIXES: [(&str, ServerError); 18] = [
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
     ("etcdserver: revision of auth store is old", ServerError::StaleToken),
@@ -72,22 +69,20 @@ const PREFIXES: [(&str, ServerError); 21] = [
     ("etcdserver: no leader", ServerError::NoLeader),
     ("etcdserver: request timed out", ServerError::TimedOut),
     ("etcdserver: mvcc: required revision has been compacted", ServerError::Compacted),
-    // Sent only by Sinew.
-    ("etcdserver: too much to delete", ServerError::DeleteTooLarge),
-    ("sinew: the import is being finished", ServerError::ImportFrozen),
-    ("sinew: the import is at another revision", ServerError::ImportCursorMoved),
+    // Part of a successful response of Sinew, so it has no code.
     ("no leader in ", ServerError::PartitionsWithoutLeader),
     // The gRPC code, as `describe` formats it.
     ("rpc error: code = Unimplemented", ServerError::Unimplemented),
 ];
 
 impl ServerError {
-    /// Recognizes the message of a status.
+    /// Recognizes a status.
     pub fn of(status: &Status) -> Option<Self> {
-        Self::parse(status.message())
+        ErrorCode::of(status).map(Self::Own).or_else(|| Self::parse(status.message()))
     }
 
-    /// Recognizes a message from a server, or the output of [`describe`](crate::client::describe).
+    /// Recognizes a message from a server, or the output of [`describe`](crate::client::describe). Only a status has
+    /// the code for [`ServerError::Own`].
     pub fn parse(message: &str) -> Option<Self> {
         PREFIXES.iter().find(|(prefix, _)| message.starts_with(prefix)).map(|&(_, error)| error)
     }
@@ -120,8 +115,20 @@ mod tests {
     fn errors_are_recognized_after_formatting() {
         let parse = |status| ServerError::parse(&describe(&status));
         assert_eq!(parse(Status::unimplemented("")), Some(ServerError::Unimplemented));
-        let too_large = Status::invalid_argument("etcdserver: too much to delete at once: at most 128 MiB");
-        assert_eq!(parse(too_large), Some(ServerError::DeleteTooLarge));
+        let compacted = Status::out_of_range("etcdserver: mvcc: required revision has been compacted");
+        assert_eq!(parse(compacted), Some(ServerError::Compacted));
         assert_eq!(parse(Status::unknown("the key is named etcdserver: no leader")), None);
+    }
+
+    #[test]
+    fn own_errors_are_recognized_by_their_code_or_by_a_released_text() {
+        let mut status = Status::invalid_argument("etcdserver: too much to delete at once: at most 128 MiB");
+        assert_eq!(ServerError::of(&status), Some(ServerError::Own(ErrorCode::DeleteTooLarge)));
+        for &code in ErrorCode::ALL {
+            code.attach(&mut status);
+            assert_eq!(ServerError::of(&status), Some(ServerError::Own(code)));
+        }
+        status.metadata_mut().insert(ErrorCode::METADATA, "of-a-later-release".parse().expect("text"));
+        assert_eq!(ServerError::of(&status), None);
     }
 }

@@ -5,13 +5,14 @@ use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 use base::Consistency;
 use base::limits::REQUEST_BYTES_CEILING;
 use bytes::Bytes;
 use clap::Args;
-use connect::server_error::ServerError;
+use connect::client::AttemptError;
 use connect::{Failure, Format, Style};
 use mvcc::end_of_prefix;
 
@@ -344,12 +345,10 @@ pub struct DelArgs {
 }
 
 /// Suggests `--in-parts` if the range is too large for one request.
-pub(crate) fn suggest_in_parts(failure: Failure) -> Failure {
-    match failure {
-        Failure::Request(reason) if ServerError::parse(&reason) == Some(ServerError::DeleteTooLarge) => {
-            Failure::Request(format!("{reason}, or add --in-parts"))
-        }
-        failure => failure,
+pub(crate) fn suggest_in_parts(error: AttemptError) -> Failure {
+    match error.has_code(ErrorCode::DeleteTooLarge) {
+        true => Failure::Request(format!("{error}, or add --in-parts")),
+        false => error.into(),
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthenticateRequest, CompactionRequest, CompactionResponse, DefragmentRequest,
@@ -77,6 +78,11 @@ pub enum AttemptError {
 }
 
 impl AttemptError {
+    /// Whether the server rejected the request with this code.
+    pub fn has_code(&self, code: ErrorCode) -> bool {
+        matches!(self, Self::Refused(status) if ErrorCode::of(status) == Some(code))
+    }
+
     /// Whether the error shows that the server is running.
     pub fn is_rejection(&self) -> bool {
         match self {
@@ -138,8 +144,8 @@ impl Client {
     }
 
     /// Deletes a range.
-    pub async fn delete(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Failure> {
-        self.call_for_data(Kind::Write, request).await
+    pub async fn delete(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, AttemptError> {
+        self.try_call(Kind::Write, request, self.receive_bytes_max).await
     }
 
     /// Deletes a range that may be too large for one request. Each part is deleted at its own revision.
@@ -161,11 +167,11 @@ impl Client {
                     all.prev_kvs.extend(deleted.prev_kvs);
                 }
                 // The values are large.
-                Err(failure) if keys_max > 1 && failure.server_error() == Some(ServerError::DeleteTooLarge) => {
+                Err(error) if keys_max > 1 && error.has_code(ErrorCode::DeleteTooLarge) => {
                     keys_max /= 10;
                     continue;
                 }
-                Err(failure) => return Err(failure),
+                Err(error) => return Err(error.into()),
             }
             let Some(next) = next else { return Ok(all) };
             key = next;

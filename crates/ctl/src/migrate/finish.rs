@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use api::sinew::v1::ImportFinishRequest;
@@ -40,7 +41,7 @@ struct Observation {
 pub(super) async fn run(context: &Context<'_>, assumes_same_passwords: bool) -> Result<i64, Error> {
     match finish_if_quiet(context, assumes_same_passwords).await {
         // An earlier finish was interrupted after it had fixed the last revision.
-        Err(error) if error.is(ServerError::ImportFrozen) => finish_at_cursor(&context.target).await,
+        Err(error) if error.is(ServerError::Own(ErrorCode::ImportFrozen)) => finish_at_cursor(&context.target).await,
         result => result,
     }
 }
@@ -124,7 +125,7 @@ pub(super) async fn finish_at(target: &Store, cursor: i64) -> Result<Option<i64>
     // An attempt with an unknown outcome may have succeeded.
     let status = context::status(target).await?;
     // With several partitions, changes prevent the finish as soon as they are recorded, before the cursor shows them.
-    if status.importing && status.cursor == cursor && !error.is(ServerError::ImportCursorMoved) {
+    if status.importing && status.cursor == cursor && !error.is(ServerError::Own(ErrorCode::ImportCursorMoved)) {
         return Err(error);
     }
     Ok((!status.importing).then_some(status.cursor))

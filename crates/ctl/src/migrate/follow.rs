@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use api::ErrorCode;
 use connect::server_error::ServerError;
 use tokio::time::{Instant, sleep};
 
@@ -40,7 +41,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<i64, Error> {
         match error {
             Error::Unavailable(reason) => context.report(&format!("Warning: {reason}; retrying"))?,
             // With several partitions the finish has several steps, and leases keep expiring at the source.
-            error if error.is(ServerError::ImportFrozen) => {
+            error if error.is(ServerError::Own(ErrorCode::ImportFrozen)) => {
                 context.report("Waiting for the finish to complete; if it was interrupted, repeat it")?;
             }
             error => return Err(error),

@@ -7,6 +7,7 @@
 
 use std::io::Write;
 
+use api::ErrorCode;
 use api::etcdserverpb::CompactionRequest;
 use api::sinew::v1::ImportChangesRequest;
 use connect::server_error::ServerError;
@@ -28,7 +29,7 @@ pub(super) async fn run(target: &Store, bump: i64, err: &mut dyn Write) -> Resul
     if bump > 0 {
         match finish_above(target, bump).await {
             // That finish has copied everything from a source without writers, and has fixed the last revision.
-            Err(error) if error.is(ServerError::ImportFrozen) => {
+            Err(error) if error.is(ServerError::Own(ErrorCode::ImportFrozen)) => {
                 writeln!(err, "Warning: an earlier finish was interrupted; completing it, which keeps the revisions")?;
             }
             result => return result,
