@@ -20,7 +20,7 @@ mod settings;
 pub mod signals;
 pub mod transport;
 
-pub use client::Client;
+pub use client::{Client, Session};
 pub use failure::Failure;
 pub use fan_out::for_each;
 pub use output::{Format, Style, grouped};

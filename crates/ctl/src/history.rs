@@ -10,19 +10,14 @@ use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::watch_request::RequestUnion;
-use api::etcdserverpb::{
-    Compare, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchProgressRequest,
-    WatchRequest,
-};
+use api::etcdserverpb::{Compare, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest};
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
 use connect::client::describe;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use crate::kv::{GetArgs, PutArgs};
 use crate::print::{History, Output, Version};
@@ -212,11 +207,8 @@ async fn collect_from(
     idle_timeout: Duration,
     versions: &mut Versions,
 ) -> Result<Option<i64>, String> {
-    let (requests, outgoing) = mpsc::channel(REQUESTS_AHEAD);
-    let send = |union| requests.try_send(WatchRequest { request_union: Some(union) });
-    send(RequestUnion::CreateRequest(create.clone())).expect("the channel is empty");
-    let mut responses =
-        client.watch(endpoint, ReceiverStream::new(outgoing)).await.map_err(|error| error.to_string())?;
+    let stream = client.watch(endpoint, vec![create.clone()], REQUESTS_AHEAD).await;
+    let mut stream = stream.map_err(|error| error.to_string())?;
     let (mut last_event, mut interval, mut confirmations, mut id) = (Instant::now(), PROGRESS_INTERVAL, 0, None);
     while !versions.are_complete(confirmations >= CONFIRMATIONS) {
         if last_event.elapsed() > idle_timeout {
@@ -224,13 +216,13 @@ async fn collect_from(
                 "no history received for {idle_timeout:?}; if the history is long, increase --command-timeout"
             ));
         }
-        let Ok(response) = timeout(interval, responses.message()).await else {
+        let Ok(response) = timeout(interval, stream.responses.message()).await else {
             // The second watch serves only as a barrier. etcd before 3.5.8 reports progress while it is still reading
             // the history, but creates no watch during that time, so the progress response has to wait too. If the
             // queue is full, earlier requests are pending and no more are needed.
             let later = WatchCreateRequest { start_revision: 0, ..create.clone() };
-            let _ = send(RequestUnion::CreateRequest(later));
-            let _ = send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+            let _ = stream.send(RequestUnion::CreateRequest(later));
+            stream.request_progress();
             interval = (interval * 2).min(PROGRESS_INTERVAL_MAX);
             continue;
         };

@@ -11,6 +11,7 @@ use api::etcdserverpb as pb;
 use api::mvccpb::event::EventType;
 use api::mvccpb::{Event, KeyValue};
 use base::{Fault, Instant, LeaseId, Revision};
+use connect::client::WatchStream;
 use connect::server_error::watch_cancellation;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use member::clock;
@@ -19,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::copy::LocalCopy;
-use crate::link::{Confirmation, Feed, Link, STALL_TIMEOUT};
+use crate::link::{Confirmation, Link, STALL_TIMEOUT};
 use crate::standing::Unconfirmed;
 use crate::state::EdgeState;
 
@@ -71,7 +72,7 @@ impl From<ReadError> for Interruption {
 pub(crate) struct Tail<'a> {
     edge: &'a EdgeState,
     copy: &'a LocalCopy,
-    feed: Feed,
+    feed: WatchStream,
     batcher: ImportBatcher,
     cursor: Revision,
     unconfirmed: Unconfirmed,
@@ -82,7 +83,7 @@ pub(crate) struct Tail<'a> {
 }
 
 impl<'a> Tail<'a> {
-    pub(crate) fn new(edge: &'a EdgeState, copy: &'a LocalCopy, feed: Feed) -> Self {
+    pub(crate) fn new(edge: &'a EdgeState, copy: &'a LocalCopy, feed: WatchStream) -> Self {
         let (start, progressed) = (copy.store.cursor(), clock::now());
         let (batcher, unconfirmed) = (ImportBatcher::new(start), Unconfirmed::default());
         Self { edge, copy, feed, batcher, cursor: start.revision, unconfirmed, recorded: None, progressed }

@@ -25,7 +25,7 @@ use crate::client_port::streaming;
 // These are looked up in every request, which is faster with a `HeaderName` than with a string.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The metadata key with which etcd's clients require a leader.
-pub static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 /// etcd's Go client sends its major and minor version here.
 pub static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 /// The maximum number of digits in a timeout, according to the gRPC protocol.

@@ -3,14 +3,14 @@
 mod encoded;
 mod methods;
 mod retry;
+mod session;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use api::ErrorCode;
-use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthenticateRequest, CompactionRequest, CompactionResponse, DefragmentRequest,
     DeleteRangeRequest, DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse,
@@ -18,7 +18,7 @@ use api::etcdserverpb::{
     LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberAddRequest, MemberAddResponse,
     MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
     MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
+    RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use api::sinew::v1::{
     AddRuleRequest, AddRuleResponse, ListPartitionsRequest, ListPartitionsResponse, ListTransactionsRequest,
@@ -28,10 +28,9 @@ use base::{Ack, Consistency};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Extensions, Request, Status};
 
 use crate::identity::Identity;
 use crate::security::Security;
@@ -42,6 +41,7 @@ use crate::{Failure, Settings};
 pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};
 pub use methods::UnaryRequest;
 pub use retry::Kind;
+pub use session::{Session, WatchStream};
 
 /// The maximum number of keys per request when a range is deleted in parts.
 const PART_KEYS_MAX: i64 = 10_000;
@@ -213,23 +213,6 @@ impl Client {
         self.call_for_data(Kind::Read, LeaseLeasesRequest {}).await
     }
 
-    /// Connects to the first reachable endpoint and builds a request without a timeout, for blocking calls and streams.
-    pub async fn connected<M>(&self, message: M) -> Result<(Channel, Request<M>), Failure> {
-        let mut unreachable = Vec::new();
-        for (at, endpoint) in self.endpoints_in_order() {
-            match self.connect(endpoint).await {
-                Ok(channel) => {
-                    self.first.store(at, Ordering::Relaxed);
-                    let request = self.with_new_token(&channel, message).await;
-                    let request = request.map_err(|status| Failure::Request(self.explain(status)))?;
-                    return Ok((channel, request));
-                }
-                Err(reason) => unreachable.push(format!("{endpoint}: {reason}")),
-            }
-        }
-        Err(Failure::Request(format!("cannot connect ({})", unreachable.join("; "))))
-    }
-
     /// Lists the members.
     pub async fn members(&self, linearizable: bool) -> Result<MemberListResponse, Failure> {
         self.call(Kind::Read, MemberListRequest { linearizable }).await
@@ -337,19 +320,6 @@ impl Client {
         self.call(Kind::Write, MoveLeaderRequest { target_id }).await.map(drop)
     }
 
-    /// Opens a watch stream at one endpoint. The stream terminates when that member has no leader.
-    pub async fn watch(
-        &self,
-        endpoint: &str,
-        requests: ReceiverStream<WatchRequest>,
-    ) -> Result<Streaming<WatchResponse>, AttemptError> {
-        let channel = self.try_connect(endpoint).await?;
-        let mut request = self.with_new_token(&channel, requests).await.map_err(|status| self.classify(status))?;
-        let mut client = WatchClient::new(channel).max_decoding_message_size(self.receive_bytes_max);
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        client.watch(request).await.map(Response::into_inner).map_err(|status| self.classify(status))
-    }
-
     /// Distinguishes a rejected connection from a rejected request.
     fn classify(&self, status: Status) -> AttemptError {
         match self.tls_rejection.take() {
@@ -374,12 +344,6 @@ impl Client {
         matches!(self.identity, Identity::Password { .. }) && is_stale_token(status)
     }
 
-    /// Builds a request with a new token. Used for streams, which outlive a cached token.
-    async fn with_new_token<M>(&self, channel: &Channel, message: M) -> Result<Request<M>, Status> {
-        let token = self.token(channel.clone()).await?;
-        self.with_metadata(token, message)
-    }
-
     /// Returns the cached token or obtains one, and whether it is new.
     async fn cached_token(&self, channel: &Channel) -> Result<(Option<String>, bool), Status> {
         if let Some(token) = self.token.lock().clone() {
@@ -392,12 +356,15 @@ impl Client {
 
     /// Builds a request with `token` and this client's fences, acknowledgement mode and consistency level.
     pub fn with_metadata<M>(&self, token: Option<String>, message: M) -> Result<Request<M>, Status> {
-        let mut request = Request::new(message);
+        let mut request = Request::from_parts(self.options(), Extensions::new(), message);
         if let Some(token) = token {
-            let token = MetadataValue::try_from(token)
-                .map_err(|_| Status::unauthenticated("the token contains non-printable characters"))?;
-            request.metadata_mut().insert("token", token);
+            request.metadata_mut().insert("token", token_value(token)?);
         }
+        Ok(request)
+    }
+
+    fn options(&self) -> MetadataMap {
+        let mut request = Request::new(());
         for fence in &self.fences {
             request.metadata_mut().append_bin("sinew-fence-bin", MetadataValue::from_bytes(fence));
         }
@@ -407,7 +374,7 @@ impl Client {
         if let Some(level) = self.consistency {
             set_consistency(&mut request, level);
         }
-        Ok(request)
+        request.into_parts().0
     }
 
     /// Connects to one endpoint.
@@ -464,6 +431,10 @@ impl Client {
             Err(status) => Err(status),
         }
     }
+}
+
+fn token_value(token: String) -> Result<AsciiMetadataValue, Status> {
+    token.try_into().map_err(|_| Status::unauthenticated("the token contains non-printable characters"))
 }
 
 /// Describes a failure to connect.

@@ -12,17 +12,15 @@ use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, WatchCreateReques
 use api::sinew::v1::TimeRequest;
 use base::Revision;
 use bytes::Bytes;
-use connect::client::{RECEIVE_BYTES_DEFAULT, describe, unary};
+use connect::client::{RECEIVE_BYTES_DEFAULT, describe};
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Settings};
+use connect::{Client, Failure, Session, Settings};
 use jobs::{StoreResponse, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt as _;
-use tonic::metadata::MetadataMap;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::convert;
 
@@ -34,31 +32,23 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 pub(super) struct Connection {
     pub(super) client: Client,
     timeout: Duration,
-    open: Arc<Mutex<Option<Open>>>,
+    session: Arc<Mutex<Option<Arc<Session>>>>,
     last_error: Arc<Mutex<String>>,
-}
-
-#[derive(Clone)]
-struct Open {
-    channel: Channel,
-    /// The token and other request metadata.
-    metadata: MetadataMap,
 }
 
 impl Connection {
     pub(super) fn new(settings: &Settings) -> Self {
         let (client, timeout) = (Client::new(settings), settings.command_timeout);
-        Self { client, timeout, open: Arc::default(), last_error: Arc::default() }
+        Self { client, timeout, session: Arc::default(), last_error: Arc::default() }
     }
 
-    async fn open(&self) -> Result<Open, Failure> {
-        if let Some(open) = self.open.lock().clone() {
-            return Ok(open);
+    async fn session(&self) -> Result<Arc<Session>, Failure> {
+        if let Some(session) = self.session.lock().clone() {
+            return Ok(session);
         }
-        let (channel, request) = self.client.connected(()).await?;
-        let open = Open { channel, metadata: request.metadata().clone() };
-        *self.open.lock() = Some(open.clone());
-        Ok(open)
+        let session = Arc::new(self.client.session().await?);
+        *self.session.lock() = Some(Arc::clone(&session));
+        Ok(session)
     }
 
     /// Why the last failed request got no response.
@@ -68,24 +58,19 @@ impl Connection {
 
     fn failed(&self, reason: String) -> StoreResponse {
         *self.last_error.lock() = reason;
-        *self.open.lock() = None;
+        *self.session.lock() = None;
         self.client.skip_endpoint();
         StoreResponse::Unknown
     }
 
     /// Sends a transaction once.
     pub(super) async fn send(&self, txn: &Txn) -> StoreResponse {
-        let open = match self.open().await {
-            Ok(open) => open,
-            Err(Failure::Request(reason) | Failure::Usage(reason)) => return self.failed(reason),
-            Err(Failure::Silent | Failure::Exit(_)) => return self.failed("cannot connect".to_owned()),
+        let session = match self.session().await {
+            Ok(session) => session,
+            Err(failure) => return self.failed(failure.reason()),
         };
-        let mut request = Request::new(convert::request(txn));
-        *request.metadata_mut() = open.metadata;
-        request.set_timeout(self.timeout);
-        match unary(open.channel, request, usize::MAX).await {
+        match session.call(convert::request(txn), usize::MAX).await {
             Ok(response) => {
-                let response = response.into_inner();
                 let revision = response.header.as_ref().map_or(0, |header| header.revision);
                 StoreResponse::Done(Revision(revision), convert::result(response))
             }
@@ -113,12 +98,8 @@ impl Connection {
     pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
         let deadline = Instant::now() + self.timeout;
         loop {
-            let open = self.open().await?;
-            let mut request = Request::new(TimeRequest {});
-            *request.metadata_mut() = open.metadata;
-            request.set_timeout(self.timeout);
-            let status = match unary(open.channel, request, RECEIVE_BYTES_DEFAULT).await {
-                Ok(response) => return Ok(Some(response.into_inner().unix_ms)),
+            let status = match self.session().await?.call(TimeRequest {}, RECEIVE_BYTES_DEFAULT).await {
+                Ok(response) => return Ok(Some(response.unix_ms)),
                 Err(status) if status.code() == Code::Unimplemented => return Ok(None),
                 Err(status) => status,
             };
@@ -168,31 +149,25 @@ impl Connection {
     /// Grants a lease, and returns its ID and its TTL in seconds.
     pub(super) async fn grant(&self, ttl: i64) -> Result<(i64, i64), Failure> {
         // Not retried, so it must not use the token of the kept connection, which may have expired.
-        let (channel, mut request) = self.client.connected(LeaseGrantRequest { id: 0, ttl }).await?;
-        request.set_timeout(self.timeout);
-        let granted = unary(channel, request, RECEIVE_BYTES_DEFAULT).await;
-        let granted = granted.map_err(|status| Failure::Request(self.client.explain(status)))?.into_inner();
+        let granted = self.client.session().await?.call(LeaseGrantRequest { id: 0, ttl }, RECEIVE_BYTES_DEFAULT).await;
+        let granted = granted.map_err(|status| Failure::Request(self.client.explain(status)))?;
         Ok((granted.id, granted.ttl))
     }
 
     /// Revokes a lease. Errors are ignored, because the lease then expires.
     pub(super) async fn revoke(&self, id: i64) {
-        let Ok(open) = self.open().await else { return };
-        let mut request = Request::new(LeaseRevokeRequest { id });
-        *request.metadata_mut() = open.metadata;
-        request.set_timeout(self.timeout);
-        let _ = unary(open.channel, request, RECEIVE_BYTES_DEFAULT).await;
+        let Ok(session) = self.session().await else { return };
+        let _ = session.call(LeaseRevokeRequest { id }, RECEIVE_BYTES_DEFAULT).await;
     }
 
     /// Watches all keys with this prefix for new events.
     pub(super) async fn watch(&self, prefix: Bytes) -> Result<Streaming<WatchResponse>, Failure> {
-        let open = self.open().await?;
         let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The stream of requests stays open, or the server ends the watch.
-        let mut request = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
-        *request.metadata_mut() = open.metadata;
-        let responses = WatchClient::new(open.channel).watch(request).await;
+        let (channel, request) =
+            self.session().await?.prepare(tokio_stream::once(create).chain(tokio_stream::pending()));
+        let responses = WatchClient::new(channel).watch(request).await;
         responses.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
     }
 }

@@ -7,15 +7,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use api::etcdserverpb::watch_client::WatchClient;
-use api::etcdserverpb::watch_request::RequestUnion;
-use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use api::mvccpb::Event;
-use tokio::sync::mpsc;
+use connect::client::WatchStream;
 use tokio::time::timeout;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataValue;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use crate::store::{ALL_KEYS, Error, Link, Store};
 use crate::watch::resume::rejection;
@@ -29,8 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Feed<'a> {
     store: &'a Store,
     link: Rc<Link>,
-    requests: mpsc::Sender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
+    stream: WatchStream,
     tracker: Tracker,
 }
 
@@ -66,18 +61,11 @@ impl<'a> Feed<'a> {
         };
         let open = store.with_link(async |link| {
             let is_dense = link.version().await? < RELIABLE_PROGRESS_VERSION;
-            let (requests, outgoing) = mpsc::channel(1);
-            let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
-            requests.try_send(create).expect("a new channel has capacity");
-            let (channel, mut request) = link.prepare(ReceiverStream::new(outgoing))?;
-            // A member that is cut off from its cluster ends the stream instead of falling silent.
-            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
             // etcd does not fragment a response that is ready before it has confirmed the watch.
-            let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-            let responses = link.in_time(client.watch(request)).await?.into_inner();
+            let stream = link.in_time(link.session.watch(vec![create.clone()], 1, usize::MAX)).await?;
             let tracker = Tracker { seen: after, is_dense, complete: after };
-            let mut feed = Self { store, link: Rc::clone(link), requests, responses, tracker };
-            let created = link.in_time(feed.responses.message()).await;
+            let mut feed = Self { store, link: Rc::clone(link), stream, tracker };
+            let created = link.in_time(feed.stream.responses.message()).await;
             feed.accept(created)?;
             feed.request_progress();
             Ok(feed)
@@ -88,7 +76,7 @@ impl<'a> Feed<'a> {
     /// Waits for the next response. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Update, Error> {
         let response = loop {
-            match timeout(PROGRESS_INTERVAL, self.responses.message()).await {
+            match timeout(PROGRESS_INTERVAL, self.stream.responses.message()).await {
                 Ok(response) => break response.map_err(|status| self.link.error(status)),
                 Err(_) => self.request_progress(),
             }
@@ -100,9 +88,7 @@ impl<'a> Feed<'a> {
     /// Requests a progress notification, if the server's are reliable.
     pub(super) fn request_progress(&self) {
         if !self.tracker.is_dense {
-            let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
-            // If the queue is full, a request is pending. If it is closed, `next` reports the end of the stream.
-            let _ = self.requests.try_send(request);
+            self.stream.request_progress();
         }
     }
 

@@ -83,7 +83,7 @@ async fn download(link: &Link) -> Result<NamedTempFile, Error> {
         ))
     };
     let mut file = NamedTempFile::with_prefix("sinew-migrate-").map_err(unwritable)?;
-    let (channel, request) = link.prepare(SnapshotRequest {})?;
+    let (channel, request) = link.session.prepare(SnapshotRequest {});
     // Preparing a snapshot may take longer than the command timeout. Pings detect a member that has failed.
     let response = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX).snapshot(request).await;
     let mut chunks = response.map_err(|status| link.error(status))?.into_inner();

@@ -1,6 +1,6 @@
 //! A cluster that `migrate` and `verify` work with for a long time: Sinew, or etcd 3.4 or later.
 //!
-//! Unlike [`Client`], which connects for each request, a [`Store`] keeps one connection and replaces it when it fails.
+//! Unlike [`Client`], which connects for each request, a [`Store`] keeps one [`Session`] and replaces it when it fails.
 //! Invariants: it sends only requests that are safe to repeat, and every member that it uses belongs to the cluster
 //! that it reached first.
 
@@ -16,14 +16,13 @@ use std::time::Duration;
 use api::etcdserverpb::{RangeRequest, StatusRequest};
 use api::sinew::v1::{ImportStatusRequest, ImportStatusResponse};
 use bytes::Bytes;
-use connect::client::{UnaryRequest, unary};
+use connect::client::UnaryRequest;
 use connect::identity::Identity;
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Settings};
+use connect::{Client, Failure, Session, Settings};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 pub(crate) use flags::{AgainstFlags, FromFlags};
 pub(crate) use keys::{ALL_KEYS, Pages};
@@ -108,10 +107,7 @@ pub(crate) struct Store {
 pub(crate) struct Link {
     name: &'static str,
     user_flag: &'static str,
-    endpoint: String,
-    client: Client,
-    channel: Channel,
-    token: Option<String>,
+    pub(crate) session: Session,
     has_password: bool,
     timeout: Duration,
 }
@@ -208,21 +204,17 @@ impl Store {
     }
 
     async fn connect(&self, endpoint: &str) -> Result<Link, Error> {
-        let client = Client::new(&self.settings);
-        let channel = client.connect(endpoint).await;
+        let session = Client::new(&self.settings).open(endpoint).await;
         let unreachable =
             |reason| Error::Unavailable(format!("cannot connect to {} at {endpoint}: {reason}", self.name));
-        let mut link = Link {
+        let link = Link {
             name: self.name,
             user_flag: self.user_flag,
-            endpoint: endpoint.to_owned(),
-            channel: channel.map_err(unreachable)?,
-            client,
-            token: None,
+            session: session.map_err(unreachable)?,
             has_password: matches!(self.settings.identity, Identity::Password { .. }),
             timeout: self.settings.command_timeout,
         };
-        link.token = link.in_time(link.client.token(link.channel.clone())).await?;
+        link.in_time(link.session.authenticate()).await?;
         Ok(link)
     }
 
@@ -236,7 +228,7 @@ impl Store {
         match self.cluster.get() {
             Some(first) if first != header.cluster_id => Err(Error::fatal(format!(
                 "{} belongs to cluster {:x}, but {} is cluster {first:x}; specify members of only one cluster",
-                link.endpoint, header.cluster_id, self.name
+                link.session.endpoint, header.cluster_id, self.name
             ))),
             Some(_) | None => {
                 self.cluster.set(Some(header.cluster_id));
@@ -249,15 +241,7 @@ impl Store {
 impl Link {
     /// Sends a request once.
     pub(crate) async fn call<M: UnaryRequest>(&self, message: M) -> Result<M::Response, Error> {
-        let (channel, mut request) = self.prepare(message)?;
-        request.set_timeout(self.timeout);
-        Ok(self.in_time(unary(channel, request, RESPONSE_BYTES_MAX)).await?.into_inner())
-    }
-
-    /// The connection, and a request with the token. For streams.
-    pub(crate) fn prepare<M>(&self, message: M) -> Result<(Channel, Request<M>), Error> {
-        let request = self.client.with_metadata(self.token.clone(), message).map_err(|status| self.error(status))?;
-        Ok((self.channel.clone(), request))
+        self.in_time(self.session.call(message, RESPONSE_BYTES_MAX)).await
     }
 
     /// The major and minor version of the etcd API that the member reports.
@@ -280,7 +264,7 @@ impl Link {
         let is_temporary = match error {
             // The next connection obtains a new token.
             Some(ServerError::StaleToken) => self.has_password,
-            Some(ServerError::UserNameEmpty) => self.has_password && self.token.is_none(),
+            Some(ServerError::UserNameEmpty) => self.has_password && !self.session.has_token(),
             Some(ServerError::NotSupportedForLearner) => true,
             // The rejection of a watch has no code.
             Some(ServerError::PermissionDenied) => false,
@@ -300,7 +284,8 @@ impl Link {
             Some(ServerError::PermissionDenied) => format!("; give {} a user with the root role", self.user_flag),
             _ => String::new(),
         };
-        let message = format!("{} at {}: {}{advice}", self.name, self.endpoint, self.client.explain(status.clone()));
+        let Session { endpoint, client, .. } = &self.session;
+        let message = format!("{} at {endpoint}: {}{advice}", self.name, client.explain(status.clone()));
         if is_temporary { Error::Unavailable(message) } else { Error::Rejected { status, message } }
     }
 }

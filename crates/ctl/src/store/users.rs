@@ -49,7 +49,7 @@ impl Store {
         if let Some(version) = self.auth_version().await? {
             return Ok(version.is_enabled);
         }
-        if self.link().await?.token.is_some() {
+        if self.link().await?.session.has_token() {
             return Ok(true);
         }
         // etcd 3.4 reveals it only to a client that tries to authenticate. No user has the empty name.

@@ -8,14 +8,12 @@ use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::watch_request::RequestUnion;
-use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
-use connect::client::{AttemptError, describe};
+use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
+use connect::client::{AttemptError, WatchStream, describe};
 use connect::server_error::watch_cancellation;
 use connect::{Client, Failure, Settings};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
-use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 /// The capacity of the request queue.
 const REQUESTS_AHEAD: usize = 1024;
@@ -41,8 +39,7 @@ pub(crate) struct Watcher {
 }
 
 struct Connection {
-    requests: mpsc::Sender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
+    stream: WatchStream,
     endpoint: String,
 }
 
@@ -82,9 +79,7 @@ impl Watcher {
     }
 
     fn send(&mut self, request: RequestUnion) {
-        let request = WatchRequest { request_union: Some(request) };
-        let sent = self.connection.as_ref().map(|connection| connection.requests.try_send(request));
-        if matches!(sent, Some(Err(_))) {
+        if self.connection.as_ref().is_some_and(|connection| !connection.stream.send(request)) {
             // The watches are recreated on the next connection.
             self.connection = None;
         }
@@ -101,7 +96,7 @@ impl Watcher {
                 self.connect(err).await?;
             }
             let Some(connection) = &mut self.connection else { continue };
-            let lost = match connection.responses.message().await {
+            let lost = match connection.stream.responses.message().await {
                 // The token belongs to the stream, so a new one needs a new connection.
                 Ok(Some(response))
                     if let Some(status) = rejection(&response)
@@ -199,13 +194,9 @@ impl Watcher {
     }
 
     async fn attempt(&self, endpoint: &str) -> Result<Connection, AttemptError> {
-        let (requests, outgoing) = mpsc::channel(REQUESTS_AHEAD.max(self.watches.len()));
-        for create in self.watches.iter().flatten() {
-            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create.clone())) };
-            requests.try_send(request).expect("the channel has capacity for all watches");
-        }
-        let responses = self.client.watch(endpoint, ReceiverStream::new(outgoing)).await?;
-        Ok(Connection { requests, responses, endpoint: endpoint.to_owned() })
+        let stream =
+            self.client.watch(endpoint, self.watches.iter().flatten().cloned().collect(), REQUESTS_AHEAD).await?;
+        Ok(Connection { stream, endpoint: endpoint.to_owned() })
     }
 }
 

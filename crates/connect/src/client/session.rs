@@ -1,0 +1,149 @@
+//! One connection to one endpoint, with its token, for programs that send many requests or keep a stream open.
+//!
+//! Invariant: a session sends each request once. Its owner decides whether to retry, and when to replace the session,
+//! because that depends on what the requests do.
+
+use std::sync::atomic::Ordering;
+
+use api::etcdserverpb::watch_client::WatchClient;
+use api::etcdserverpb::watch_request::RequestUnion;
+use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{AttemptError, Boxed, Client, UnaryRequest, token_value, unary};
+use crate::Failure;
+
+/// A connection to one endpoint.
+pub struct Session {
+    /// The client that opened it, which describes its errors.
+    pub client: Client,
+    /// The endpoint, as the user gave it.
+    pub endpoint: String,
+    /// The metadata of every request, apart from the token.
+    pub metadata: MetadataMap,
+    channel: Channel,
+    token: Mutex<Option<AsciiMetadataValue>>,
+}
+
+/// An open watch stream. It ends when its member has no leader, instead of falling silent.
+pub struct WatchStream {
+    /// The responses to all watches on the stream.
+    pub responses: Streaming<WatchResponse>,
+    requests: mpsc::Sender<WatchRequest>,
+}
+
+impl Client {
+    /// Connects to one endpoint, without authenticating.
+    pub fn open<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Session, AttemptError>> {
+        Box::pin(async move {
+            let channel = self.try_connect(endpoint).await?;
+            let (client, endpoint, metadata) = (self.clone(), endpoint.to_owned(), self.options());
+            Ok(Session { client, endpoint, metadata, channel, token: Mutex::default() })
+        })
+    }
+
+    /// Connects to the first reachable endpoint, and obtains a new token.
+    pub async fn session(&self) -> Result<Session, Failure> {
+        let mut unreachable = Vec::new();
+        for (at, endpoint) in self.endpoints_in_order() {
+            match self.open(endpoint).await {
+                Ok(session) => {
+                    self.first.store(at, Ordering::Relaxed);
+                    session.authenticate().await.map_err(|status| Failure::Request(self.explain(status)))?;
+                    return Ok(session);
+                }
+                Err(reason) => unreachable.push(format!("{endpoint}: {reason}")),
+            }
+        }
+        Err(Failure::Request(format!("cannot connect ({})", unreachable.join("; "))))
+    }
+
+    /// Opens a new session and builds a request without a timeout, for blocking calls and streams.
+    pub async fn connected<M>(&self, message: M) -> Result<(Channel, Request<M>), Failure> {
+        Ok(self.session().await?.prepare(message))
+    }
+
+    /// Opens a watch stream on a new session with one endpoint. See [`Session::watch`].
+    pub async fn watch(
+        &self,
+        endpoint: &str,
+        watches: Vec<WatchCreateRequest>,
+        requests_max: usize,
+    ) -> Result<WatchStream, AttemptError> {
+        let session = self.open(endpoint).await?;
+        session.authenticate().await.map_err(|status| self.classify(status))?;
+        session.watch(watches, requests_max, self.receive_bytes_max).await.map_err(|status| self.classify(status))
+    }
+}
+
+impl Session {
+    /// Obtains a token, or replaces one that has expired.
+    pub fn authenticate(&self) -> Boxed<'_, Result<(), Status>> {
+        Box::pin(async move {
+            let token = self.client.token(self.channel.clone()).await?.map(token_value).transpose()?;
+            *self.token.lock() = token;
+            Ok(())
+        })
+    }
+
+    /// Whether requests have a token. They have none while authentication is disabled.
+    pub fn has_token(&self) -> bool {
+        self.token.lock().is_some()
+    }
+
+    /// The connection, and a request with the metadata and the token, but without a timeout.
+    pub fn prepare<M>(&self, message: M) -> (Channel, Request<M>) {
+        let mut request = Request::new(message);
+        request.metadata_mut().clone_from(&self.metadata);
+        if let Some(token) = self.token.lock().clone() {
+            request.metadata_mut().insert("token", token);
+        }
+        (self.channel.clone(), request)
+    }
+
+    /// Sends a request with the command timeout, and accepts a response of up to `receive_bytes_max` bytes.
+    pub async fn call<M: UnaryRequest>(&self, message: M, receive_bytes_max: usize) -> Result<M::Response, Status> {
+        let (channel, mut request) = self.prepare(message);
+        request.set_timeout(self.client.command_timeout);
+        unary(channel, request, receive_bytes_max).await.map(Response::into_inner)
+    }
+
+    /// Opens a stream with these watches. Its queue holds `requests_max` unsent requests, or one for each watch.
+    pub fn watch(
+        &self,
+        watches: Vec<WatchCreateRequest>,
+        requests_max: usize,
+        receive_bytes_max: usize,
+    ) -> Boxed<'static, Result<WatchStream, Status>> {
+        let (requests, outgoing) = mpsc::channel(requests_max.max(watches.len()));
+        for create in watches {
+            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            requests.try_send(request).expect("the channel has capacity for all watches");
+        }
+        let (channel, mut request) = self.prepare(ReceiverStream::new(outgoing));
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        Box::pin(async move {
+            let mut client = WatchClient::new(channel).max_decoding_message_size(receive_bytes_max);
+            Ok(WatchStream { responses: client.watch(request).await?.into_inner(), requests })
+        })
+    }
+}
+
+impl WatchStream {
+    /// Queues a request. Returns `false` if the queue is full, or the stream has ended.
+    #[must_use]
+    pub fn send(&self, request: RequestUnion) -> bool {
+        self.requests.try_send(WatchRequest { request_union: Some(request) }).is_ok()
+    }
+
+    /// Requests a progress notification, which closes the gap between the last event and the current revision.
+    pub fn request_progress(&self) {
+        // If the queue is full, a request is pending. If it is closed, `responses` reports the end of the stream.
+        let _ = self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    }
+}
