@@ -89,9 +89,13 @@ impl ServerError {
 }
 
 /// The error with which a watch was canceled or rejected. Servers send it as text, formatted by `grpc-go`.
-pub fn watch_cancellation(response: &WatchResponse) -> Status {
-    let reason = response.cancel_reason.as_str();
+pub fn watch_cancellation(reason: &str) -> Status {
     Status::unknown(reason.split_once(" desc = ").map_or(reason, |(_, message)| message))
+}
+
+/// The error with which the creation of a watch was rejected.
+pub fn watch_rejection(response: &WatchResponse) -> Option<Status> {
+    (response.created && response.canceled).then(|| watch_cancellation(&response.cancel_reason))
 }
 
 /// Whether a message has the prefix of etcd's errors.

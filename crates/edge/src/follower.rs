@@ -14,6 +14,7 @@ use api::etcdserverpb as pb;
 use base::{Fault, Instant, Revision};
 use connect::Client;
 use connect::server_error::ServerError;
+use futures_util::FutureExt as _;
 use member::clock;
 use member::convert;
 use member::shared::readiness::Readiness;
@@ -27,7 +28,7 @@ use crate::directory::Directory;
 use crate::link::{Confirmation, Link, STALL_TIMEOUT, is_auth_refusal, within};
 use crate::standing::LinkState;
 use crate::state::EdgeState;
-use crate::tail::{COMPACTED, Interruption, Tail, accepted, put, unix_ms_of};
+use crate::tail::{COMPACTED, Interruption, Tail, put, unix_ms_of};
 
 /// While authentication is enabled, the edge checks this often whether it still is.
 const AUTH_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -144,7 +145,7 @@ impl Follower {
             None => self.load(&link, upstream, confirmation).await?,
         };
         let mut feed = link.watch(copy.store.cursor().revision).await?;
-        accepted(link.in_time(feed.responses.message()).await?)?;
+        link.in_time(feed.next().map(Ok)).await??;
         self.set_auth(has_auth)?;
         self.set_link(LinkState::Following);
         self.following_since = Some(clock::now());

@@ -8,7 +8,8 @@ use std::time::Duration;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::kv_client::KvClient;
 use base::{Instant, Revision};
-use connect::client::{UnaryRequest, WatchStream, unary};
+use connect::client::{UnaryRequest, unary};
+use connect::follow::{Follow, Position};
 use connect::server_error::ServerError;
 use connect::{Client, Session};
 use http::HeaderValue;
@@ -107,10 +108,10 @@ impl<'a> Link<'a> {
     }
 
     /// Requests the changes of the prefix after a revision.
-    pub(crate) async fn watch(&self, after: Revision) -> Result<WatchStream, Status> {
+    pub(crate) async fn watch(&self, after: Revision) -> Result<Follow, Status> {
         let ((key, range_end), start_revision) = (self.edge.prefix.range(), after.0 + 1);
-        let create = pb::WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
-        self.in_time(self.session.watch(vec![create], 1, MESSAGE_BYTES_MAX)).await
+        let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+        self.in_time(Follow::open(&self.session, create, Position::new(after.0, false), MESSAGE_BYTES_MAX)).await
     }
 
     /// Applies the timeout for one request.

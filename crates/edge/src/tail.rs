@@ -7,11 +7,10 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
-use api::etcdserverpb as pb;
 use api::mvccpb::event::EventType;
 use api::mvccpb::{Event, KeyValue};
 use base::{Fault, Instant, LeaseId, Revision};
-use connect::client::WatchStream;
+use connect::follow::{Ended, Follow, Update};
 use connect::server_error::watch_cancellation;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use member::clock;
@@ -53,6 +52,17 @@ impl From<Status> for Interruption {
     }
 }
 
+impl From<Ended> for Interruption {
+    fn from(ended: Ended) -> Self {
+        match ended {
+            Ended::Failed(status) => status.into(),
+            Ended::Closed => Status::unavailable("the watch has ended").into(),
+            Ended::Compacted(_) => Self::Outdated(COMPACTED.to_owned()),
+            Ended::Canceled(reason) => watch_cancellation(&reason).into(),
+        }
+    }
+}
+
 impl From<Fault> for Interruption {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
@@ -72,7 +82,7 @@ impl From<ReadError> for Interruption {
 pub(crate) struct Tail<'a> {
     edge: &'a EdgeState,
     copy: &'a LocalCopy,
-    feed: WatchStream,
+    feed: Follow,
     batcher: ImportBatcher,
     cursor: Revision,
     unconfirmed: Unconfirmed,
@@ -83,7 +93,7 @@ pub(crate) struct Tail<'a> {
 }
 
 impl<'a> Tail<'a> {
-    pub(crate) fn new(edge: &'a EdgeState, copy: &'a LocalCopy, feed: WatchStream) -> Self {
+    pub(crate) fn new(edge: &'a EdgeState, copy: &'a LocalCopy, feed: Follow) -> Self {
         let (start, progressed) = (copy.store.cursor(), clock::now());
         let (batcher, unconfirmed) = (ImportBatcher::new(start), Unconfirmed::default());
         Self { edge, copy, feed, batcher, cursor: start.revision, unconfirmed, recorded: None, progressed }
@@ -99,7 +109,7 @@ impl<'a> Tail<'a> {
         self.on_confirmation(first)?;
         loop {
             tokio::select! {
-                response = self.feed.responses.message() => self.on_responses(response?).await?,
+                update = self.feed.next() => self.on_responses(update?).await?,
                 Some(confirmation) = confirmations.next() => self.on_confirmation(confirmation?)?,
                 () = sleep(PROGRESS_INTERVAL), if !self.unconfirmed.is_empty() => self.feed.request_progress(),
             }
@@ -124,15 +134,15 @@ impl<'a> Tail<'a> {
     }
 
     /// Applies a response, and those that have arrived with it.
-    async fn on_responses(&mut self, first: Option<pb::WatchResponse>) -> Result<(), Interruption> {
-        let mut bytes = self.take(accepted(first)?)?;
+    async fn on_responses(&mut self, first: Update) -> Result<(), Interruption> {
+        let mut bytes = self.take(first)?;
         let mut outcome = Ok(());
         for _ in 1..RESPONSES_PER_BATCH_MAX {
-            let Some(response) = self.feed.responses.message().now_or_never() else { break };
-            match response.map_err(Interruption::from).and_then(accepted) {
-                Ok(response) => bytes += self.take(response)?,
-                Err(interruption) => {
-                    outcome = Err(interruption);
+            let Some(update) = self.feed.next().now_or_never() else { break };
+            match update {
+                Ok(update) => bytes += self.take(update)?,
+                Err(ended) => {
+                    outcome = Err(ended);
                     break;
                 }
             }
@@ -148,14 +158,14 @@ impl<'a> Tail<'a> {
     }
 
     /// Passes a response to the batcher, and returns the bytes of its pairs.
-    fn take(&mut self, response: pb::WatchResponse) -> Result<usize, Interruption> {
-        let (complete, mut bytes) = (complete_revision(&response), 0);
-        for event in response.events {
+    fn take(&mut self, update: Update) -> Result<usize, Interruption> {
+        let mut bytes = 0;
+        for event in update.events {
             bytes += event.kv.as_ref().map_or(0, |pair| pair.key.len() + pair.value.len());
             let full = self.batcher.push(import_event(event));
             self.import(full)?;
         }
-        self.batcher.complete(complete);
+        self.batcher.complete(Revision(update.complete));
         Ok(bytes)
     }
 
@@ -180,26 +190,6 @@ impl<'a> Tail<'a> {
     }
 }
 
-/// The response, unless it ends the watch.
-pub(crate) fn accepted(response: Option<pb::WatchResponse>) -> Result<pb::WatchResponse, Interruption> {
-    match response {
-        None => Err(Status::unavailable("the watch has ended").into()),
-        Some(response) if response.compact_revision > 0 => Err(Interruption::Outdated(COMPACTED.to_owned())),
-        Some(response) if response.canceled => Err(watch_cancellation(&response).into()),
-        Some(response) => Ok(response),
-    }
-}
-
-/// The revision up to which a watch has delivered all events, with this response. Only in a progress notification is
-/// that the header's.
-fn complete_revision(response: &pb::WatchResponse) -> Revision {
-    Revision(match response.events.last() {
-        // The last revision of a fragment may continue in the next one.
-        Some(last) => last.kv.as_ref().map_or(0, |pair| pair.mod_revision).saturating_sub(response.fragment.into()),
-        None => response.header.filter(|_| !response.created).map_or(0, |header| header.revision),
-    })
-}
-
 fn import_event(event: Event) -> ImportEvent {
     let (kind, pair) = (event.r#type(), event.kv.unwrap_or_default());
     match kind {
@@ -218,20 +208,4 @@ pub(crate) fn put(pair: KeyValue) -> ImportEvent {
 pub(crate) fn unix_ms_of(moment: Instant) -> u64 {
     let unix_ms = clock::unix_ms();
     unix_ms.saturating_sub(clock::now().0.saturating_sub(moment.0).div_ceil(1000))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_whole_revisions_and_progress_notifications_advance_the_cursor() {
-        let header = Some(pb::ResponseHeader { revision: 20, ..Default::default() });
-        let progress = pb::WatchResponse { header, ..Default::default() };
-        let event = Event { kv: Some(KeyValue { mod_revision: 9, ..Default::default() }), ..Default::default() };
-        let events = pb::WatchResponse { events: vec![event], ..progress.clone() };
-        let fragment = pb::WatchResponse { fragment: true, ..events.clone() };
-        let created = pb::WatchResponse { created: true, ..progress.clone() };
-        assert_eq!([progress, events, fragment, created].map(|response| complete_revision(&response).0), [20, 9, 8, 0]);
-    }
 }

@@ -11,13 +11,14 @@ use api::mvccpb::{Event, KeyValue};
 use api::sinew::v1::{ImportChangesRequest, ImportStatusResponse};
 use base::{LeaseId, Revision};
 use connect::Failure;
+use connect::follow::{Update, revision_of};
 use futures_util::FutureExt as _;
 use mvcc::{ImportBatcher, ImportChanges, ImportCursor, ImportEvent};
 use tokio::time::timeout;
 use tonic::Code;
 
 use super::context::Context;
-use super::feed::{Feed, Update, revision_of};
+use super::feed::Feed;
 use super::origin;
 use crate::store::Error;
 

@@ -11,13 +11,14 @@ use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use api::sinew::v1::ImportFinishRequest;
 use connect::Failure;
+use connect::follow::revision_of;
 use connect::server_error::ServerError;
 use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
 use super::changes::Copier;
 use super::context::{self, Context};
-use super::feed::{Feed, revision_of};
+use super::feed::Feed;
 use super::leases;
 use super::users::{self, UsersState};
 use crate::quote::quoted;

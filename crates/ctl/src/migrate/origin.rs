@@ -6,9 +6,10 @@
 use api::etcdserverpb::RangeRequest;
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
+use connect::follow::revision_of;
 use connect::server_error::ServerError;
 
-use super::feed::{compacted, revision_of};
+use super::feed::compacted;
 use crate::quote::quoted;
 use crate::store::{Error, Pages, Store};
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use connect::client::{AttemptError, WatchStream, describe};
-use connect::server_error::watch_cancellation;
+use connect::follow::complete_revision;
+use connect::server_error::watch_rejection;
 use connect::{Client, Failure, Settings};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -99,7 +100,7 @@ impl Watcher {
             let lost = match connection.stream.responses.message().await {
                 // The token belongs to the stream, so a new one needs a new connection.
                 Ok(Some(response))
-                    if let Some(status) = rejection(&response)
+                    if let Some(status) = watch_rejection(&response)
                         && self.client.can_reauthenticate(&status) =>
                 {
                     status
@@ -127,7 +128,6 @@ impl Watcher {
     /// Advances the resume revision of a watch. Creation responses are not passed on.
     fn take(&mut self, response: WatchResponse) -> Option<Notification> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let last = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
         if response.watch_id < 0 && !response.canceled {
             for watch in self.watches.iter_mut().flatten() {
                 watch.start_revision = watch.start_revision.max(revision + 1);
@@ -150,7 +150,7 @@ impl Watcher {
             }
             return None;
         }
-        watch.start_revision = watch.start_revision.max(last.unwrap_or(revision) + 1);
+        watch.start_revision = watch.start_revision.max(complete_revision(&response) + 1);
         Some(Notification { number, response })
     }
 
@@ -198,11 +198,6 @@ impl Watcher {
             self.client.watch(endpoint, self.watches.iter().flatten().cloned().collect(), REQUESTS_AHEAD).await?;
         Ok(Connection { stream, endpoint: endpoint.to_owned() })
     }
-}
-
-/// The error with which the creation of a watch was rejected.
-pub(crate) fn rejection(response: &WatchResponse) -> Option<Status> {
-    (response.created && response.canceled).then(|| watch_cancellation(response))
 }
 
 /// Whether every other endpoint would return the same error.
