@@ -16,7 +16,7 @@ pub mod threshold;
 pub mod time;
 
 pub use cluster_version::ClusterVersion;
-pub use codec::{DecodeError, Reader};
+pub use codec::{Code, DecodeError, Reader};
 pub use consistency::{Ack, Consistency};
 pub use fault::Fault;
 pub use ids::{Ballot, ClusterId, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Revision};

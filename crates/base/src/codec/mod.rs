@@ -1,8 +1,14 @@
 //! Byte encodings shared by the log, the engine rows and the peer frames: little-endian integers, LEB128 varints,
 //! length-prefixed byte strings. Decoding never panics and never allocates more than the input holds.
+//!
+//! `code` builds the encodings of structs and enums from these.
+
+mod code;
 
 use bytes::{Buf, Bytes};
 use thiserror::Error;
+
+pub use code::{Code, decode, encode, list_up_to, put_slice};
 
 /// The input does not match the format.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -58,6 +64,12 @@ impl Reader {
         Self { total: input.len(), rest: input }
     }
 
+    /// Reads `input`, whose first byte must be this version of its format.
+    pub fn versioned(input: Bytes, version: u8, what: &'static str) -> Result<Self, DecodeError> {
+        let mut reader = Self::new(input);
+        if reader.u8(what)? == version { Ok(reader) } else { Err(reader.error(what)) }
+    }
+
     /// Bytes not yet read.
     #[must_use]
     pub fn remaining(&self) -> usize {
@@ -74,6 +86,30 @@ impl Reader {
     #[must_use]
     pub fn error(&self, what: &'static str) -> DecodeError {
         DecodeError { what, at: self.position() }
+    }
+
+    /// A value of any type with an encoding.
+    pub fn read<T: Code>(&mut self, what: &'static str) -> Result<T, DecodeError> {
+        T::read(self, what)
+    }
+
+    /// A value that must satisfy a condition.
+    pub fn read_if<T: Code>(&mut self, what: &'static str, is_valid: fn(&T) -> bool) -> Result<T, DecodeError> {
+        let value = T::read(self, what)?;
+        if is_valid(&value) { Ok(value) } else { Err(self.error(what)) }
+    }
+
+    /// A value that must end where the input ends.
+    pub fn read_last<T: Code>(mut self, what: &'static str) -> Result<T, DecodeError> {
+        let value = T::read(&mut self, what)?;
+        self.finish(what)?;
+        Ok(value)
+    }
+
+    /// The next byte, which is not consumed.
+    #[must_use]
+    pub fn peek(&self) -> Option<u8> {
+        self.rest.first().copied()
     }
 
     /// One byte.
