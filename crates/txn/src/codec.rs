@@ -3,25 +3,19 @@
 //! Invariant: decoding rejects every value that [`Txn::new`] and the protocol cannot produce. The formats are described
 //! in `docs/formats/txn.md`.
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{DecodeError, GroupId, NodeId, Reader, Revision};
+use base::codec::put_slice;
+use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};
 use bytes::Bytes;
 
 use crate::entry::{Answer, Entry, Message, Prepare};
 use crate::footprint::{Footprint, Span};
 use crate::record::{Attempt, Decision, Outcome, Progress, Record, Vote};
-use crate::transaction::{Age, Groups, Txn, TxnId};
+use crate::transaction::{Age, CommitProtocol, Groups, Txn, TxnId};
 
 /// The first byte of every top-level value.
 const VERSION: u8 = 1;
 /// The initial capacity for an encoded value. Growing it from nothing would cost more than the encoding.
 const USUAL_BYTES: usize = 512;
-
-/// A type with a binary encoding.
-pub(crate) trait Code: Sized {
-    fn put(&self, out: &mut Vec<u8>);
-    fn read(from: &mut Reader) -> Result<Self, DecodeError>;
-}
 
 /// Implements `encode` and `decode` for top-level values.
 macro_rules! whole {
@@ -31,7 +25,7 @@ macro_rules! whole {
             #[must_use]
             pub fn encode(&self) -> Vec<u8> {
                 let mut out = Vec::with_capacity(USUAL_BYTES);
-out.push(VERSION);
+                out.push(VERSION);
                 self.put(&mut out);
                 out
             }
@@ -41,13 +35,7 @@ out.push(VERSION);
             /// # Errors
             /// The input is malformed.
             pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-                let mut reader = Reader::new(bytes);
-                if reader.u8("version of a transaction's bytes")? != VERSION {
-                    return Err(reader.error("version of a transaction's bytes"));
-                }
-                let value = Self::read(&mut reader)?;
-                reader.finish($what)?;
-                Ok(value)
+                Reader::versioned(bytes, VERSION, "version of a transaction's bytes")?.read_last($what)
             }
         })+
     };
@@ -60,238 +48,84 @@ whole! {
     Decision, "end of a decision record";
 }
 
-/// Encodes a struct as the sequence of its fields.
-macro_rules! fields {
-    ($($name:ident { $($field:ident),+ })+) => {
-        $(impl Code for $name {
-            fn put(&self, out: &mut Vec<u8>) {
-                $(self.$field.put(out);)+
-            }
-
-            fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-                $(let $field = Code::read(from)?;)+
-                Ok(Self { $($field),+ })
-            }
-        })+
-    };
-}
-
-fields! {
-    TxnId { node, number }
-    Age { begin, id }
-    Attempt { round, by }
-    Vote { revision, evaluation }
-    Footprint { shared, exclusive }
-    Prepare { txn, footprint, operations }
-    Record { txn, vote, progress }
-    Decision { txn, promised, accepted, is_late }
-}
-
-/// Encodes an enum as a tag byte followed by the variant's fields.
-macro_rules! variants {
-    ($($name:ident, $what:literal {
-        $($number:literal = $variant:ident $(($($part:ident),+))? $({$($field:ident),+})?,)+
-    })+) => {
-        $(impl Code for $name {
-            fn put(&self, out: &mut Vec<u8>) {
-                match self {
-                    $(Self::$variant $(($($part),+))? $({$($field),+})? => {
-                        out.push($number);
-                        $($($part.put(out);)+)?
-                        $($($field.put(out);)+)?
-                    })+
-                }
-            }
-
-            fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-                Ok(match from.u8($what)? {
-                    $($number => {
-                        $($(let $part = Code::read(from)?;)+)?
-                        $($(let $field = Code::read(from)?;)+)?
-                        Self::$variant $(($($part),+))? $({$($field),+})?
-                    })+
-                    _ => return Err(from.error($what)),
-                })
-            }
-        })+
-    };
-}
-
-variants! {
-    Entry, "kind of a transaction's entry" {
-        1 = Prepare(part),
-        2 = Finish(txn, outcome),
-        3 = Veto(txn),
-        4 = Promise(txn, attempt),
-        5 = Accept(txn, attempt, outcome, is_late),
-        6 = Forget(ids),
-    }
-    Message, "kind of a transaction's message" {
-        1 = Propose(group, entry),
-        2 = Inquire(group, txn),
-        3 = Answer(group, id, answer),
-    }
-    Answer, "kind of a group's answer" {
-        1 = Prepared(vote),
-        2 = Refused { is_late },
-        3 = Promised { attempt, accepted, is_late },
-        4 = Accepted(attempt),
-        5 = Outbid { attempt, promised },
-        6 = Closed(outcome),
-    }
-    Outcome, "outcome of a transaction" {
-        1 = Committed { revision, branch },
-        2 = Aborted,
-    }
-    Progress, "progress of a transaction" {
-        1 = Open { footprint, operations },
-        2 = Closed(outcome),
-    }
-    Span, "kind of a span" {
-        1 = Key(key),
-        2 = Range(from_key, end),
-    }
-}
-
-impl Code for u64 {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, *self);
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        from.varint("number in a transaction")
-    }
-}
-
-impl Code for NodeId {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        Code::read(from).map(Self)
-    }
-}
-
-impl Code for GroupId {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        Code::read(from).map(Self)
-    }
-}
-
-impl Code for Revision {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_varint_signed(out, self.0);
-    }
-
-    /// Accepts only revisions that the revision oracle can have issued.
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        let what = "revision in a transaction";
-        from.varint_signed(what)
-            .and_then(|revision| if revision < 0 { Err(from.error(what)) } else { Ok(Self(revision)) })
-    }
-}
-
-impl Code for bool {
-    fn put(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(*self));
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        match from.u8("flag of a transaction")? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(from.error("flag of a transaction")),
-        }
-    }
-}
-
-impl Code for Bytes {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self);
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        from.bytes("bytes in a transaction")
-    }
-}
-
-impl<T: Code> Code for Option<T> {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.is_some().put(out);
-        self.iter().for_each(|value| value.put(out));
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        if bool::read(from)? { T::read(from).map(Some) } else { Ok(None) }
-    }
-}
-
-pub(crate) fn put_list<T: Code>(list: &[T], out: &mut Vec<u8>) {
-    (list.len() as u64).put(out);
-    list.iter().for_each(|value| value.put(out));
-}
-
-impl<T: Code> Code for Vec<T> {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_list(self, out);
-    }
-
-    /// Does not preallocate for the claimed length, which may be corrupt.
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        let count = u64::read(from)?;
-        (0..count).map(|_| T::read(from)).collect()
-    }
-}
-
-impl Code for Groups {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_list(self, out);
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        let count = u64::read(from)?;
-        (0..count).map(|_| GroupId::read(from)).collect()
-    }
-}
-
-impl<A: Code, B: Code> Code for (A, B) {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.0.put(out);
-        self.1.put(out);
-    }
-
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        Ok((A::read(from)?, B::read(from)?))
-    }
-}
+codec!(struct TxnId { node, number });
+codec!(struct Age { begin: read_revision, id });
+codec!(struct Attempt { round, by });
+codec!(struct Vote { revision: read_revision, evaluation });
+codec!(struct Footprint { shared, exclusive });
+codec!(struct Prepare { txn, footprint, operations });
+codec!(struct Record { txn, vote, progress });
+codec!(struct Decision { txn, promised, accepted, is_late });
+codec!(enum Entry {
+    1 => Prepare(part),
+    2 => Finish(txn, outcome),
+    3 => Veto(txn),
+    4 => Promise(txn, attempt),
+    5 => Accept(txn, attempt, outcome, is_late),
+    6 => Forget(ids),
+});
+codec!(enum Message {
+    1 => Propose(group, entry),
+    2 => Inquire(group, txn),
+    3 => Answer(group, id, answer),
+});
+codec!(enum Answer {
+    1 => Prepared(vote),
+    2 => Refused { is_late },
+    3 => Promised { attempt, accepted, is_late },
+    4 => Accepted(attempt),
+    5 => Outbid { attempt, promised },
+    6 => Closed(outcome),
+});
+codec!(enum Outcome {
+    1 => Committed { revision: read_revision, branch },
+    2 => Aborted,
+});
+codec!(enum Progress {
+    1 => Open { footprint, operations },
+    2 => Closed(outcome),
+});
+codec!(enum Span {
+    1 => Key(key),
+    2 => Range(from_key, end),
+});
+codec!(enum CommitProtocol {
+    1 => Parallel,
+    2 => TwoPhase,
+    3 => ThreePhase,
+});
 
 impl Code for Txn {
     fn put(&self, out: &mut Vec<u8>) {
-        self.id.put(out);
-        self.begin.put(out);
-        self.age.put(out);
-        put_list(self.participants(), out);
-        put_list(self.acceptors(), out);
+        put!(out, self.id, self.begin, self.age);
+        put_slice(out, self.participants());
+        put_slice(out, self.acceptors());
     }
 
-    fn read(from: &mut Reader) -> Result<Self, DecodeError> {
-        let (id, begin, age) = (Code::read(from)?, Code::read(from)?, Code::read(from)?);
-        let (participants, acceptors) = (Code::read(from)?, Code::read(from)?);
-        Self::from_parts(id, begin, age, participants, acceptors).ok_or_else(|| from.error("groups of a transaction"))
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        let (id, begin, age) = (reader.read(what)?, read_revision(reader, "Txn.begin")?, reader.read(what)?);
+        read_groups(reader, id, begin, age)
     }
+}
+
+/// Reads the participants and acceptors, which complete a transaction.
+pub(crate) fn read_groups(reader: &mut Reader, id: TxnId, begin: Revision, age: Age) -> Result<Txn, DecodeError> {
+    let what = "groups of a transaction";
+    let mut groups = || (0..reader.varint(what)?).map(|_| GroupId::read(reader, what)).collect::<Result<Groups, _>>();
+    Txn::from_parts(id, begin, age, groups()?, groups()?).ok_or_else(|| reader.error(what))
+}
+
+/// Accepts only revisions that the revision oracle can have issued.
+fn read_revision(reader: &mut Reader, what: &'static str) -> Result<Revision, DecodeError> {
+    reader.read_if(what, |revision: &Revision| revision.0 >= 0)
 }
 
 #[cfg(test)]
 mod tests {
+    use base::NodeId;
     use fuzz::Fuzz;
 
     use super::*;
-    use crate::CommitProtocol;
 
     fn txn(protocol: CommitProtocol) -> Txn {
         let id = TxnId { node: NodeId(1), number: 7 };

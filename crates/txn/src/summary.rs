@@ -3,10 +3,11 @@
 //! Invariant: a summary has no vote, which may be megabytes long, and refers to no buffer of the log. It is never
 //! stored or sent, so its encoding is not a format.
 
-use base::{DecodeError, Reader, Revision};
+use base::codec::put_slice;
+use base::{Code, DecodeError, Reader, Revision};
 use bytes::Bytes;
 
-use crate::codec::{Code, put_list};
+use crate::codec::read_groups;
 use crate::record::Outcome;
 use crate::transaction::{Age, Txn, TxnId};
 
@@ -34,8 +35,8 @@ impl Summary {
         outcome.iter().for_each(|outcome| outcome.put(&mut out));
         txn.begin.put(&mut out);
         (txn.age != Age { begin: txn.begin, id: txn.id }).then_some(txn.age).put(&mut out);
-        put_list(txn.participants(), &mut out);
-        put_list(txn.acceptors(), &mut out);
+        put_slice(&mut out, txn.participants());
+        put_slice(&mut out, txn.acceptors());
         let mut inline = [0; INLINE_BYTES];
         let Some(used) = inline.get_mut(..out.len()) else { return Self(Packed::Allocated(out.into())) };
         used.copy_from_slice(&out);
@@ -79,10 +80,8 @@ impl Summary {
 }
 
 fn read(id: TxnId, from: &mut Reader) -> Result<(Txn, Option<Outcome>), DecodeError> {
-    let (outcome, begin) = (Code::read(from)?, Code::read(from)?);
-    let age = Option::<Age>::read(from)?.unwrap_or(Age { begin, id });
-    let txn = Txn::from_parts(id, begin, age, Code::read(from)?, Code::read(from)?);
-    Ok((txn.ok_or_else(|| from.error("groups of a transaction"))?, outcome))
+    let (outcome, begin, age): (_, _, Option<Age>) = from.read("summary")?;
+    Ok((read_groups(from, id, begin, age.unwrap_or(Age { begin, id }))?, outcome))
 }
 
 #[cfg(test)]
