@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::codec::{put_bytes, put_varint};
-use base::{Ballot, DecodeError, GroupId, Index, NodeId, Reader, ReplicaId};
+use base::{Ballot, Code, DecodeError, Index, NodeId, Reader, ReplicaId, codec, put};
 use bytes::Bytes;
 
 use crate::config::Protocol;
@@ -21,29 +21,23 @@ const VERSION: u8 = 1;
 
 /// Appends `message`.
 pub fn encode(message: &Message, out: &mut Vec<u8>) {
-    out.push(VERSION);
-    out.push(body_tag(&message.body));
-    out.push(message.protocol.id());
-    put_varint(out, message.group.0);
-    put_varint(out, message.from.0);
-    put_varint(out, message.to.0);
-    put_ballot(out, message.ballot);
+    out.extend([VERSION, body_tag(&message.body), message.protocol.id()]);
+    put!(out, message.group, message.from, message.to, message.ballot);
     put_body(out, &message.body);
 }
 
 /// Reads a message that fills `input`.
 pub fn decode(input: Bytes) -> Result<Message, DecodeError> {
-    let mut reader = Reader::new(input);
-    version(&mut reader)?;
+    let mut reader = Reader::versioned(input, VERSION, "version")?;
     let tag = reader.u8("body tag")?;
     let protocol = reader.u8("protocol")?;
     let protocol = Protocol::from_id(protocol).ok_or_else(|| reader.error("protocol"))?;
     let message = Message {
         protocol,
-        group: GroupId(reader.varint("group")?),
-        from: ReplicaId(reader.varint("from")?),
-        to: ReplicaId(reader.varint("to")?),
-        ballot: ballot(&mut reader)?,
+        group: reader.read("group")?,
+        from: reader.read("from")?,
+        to: reader.read("to")?,
+        ballot: reader.read("ballot")?,
         body: body(&mut reader, tag)?,
     };
     reader.finish("end of message")?;
@@ -52,19 +46,16 @@ pub fn decode(input: Bytes) -> Result<Message, DecodeError> {
 
 /// Appends `mark`.
 pub fn encode_mark(mark: &Mark, out: &mut Vec<u8>) {
-    out.push(VERSION);
-    put_position(out, mark.position);
-    put_ballot(out, mark.max_origin);
+    put!(out, VERSION, mark.position, mark.max_origin);
     encode_membership(&mark.membership, out);
 }
 
 /// Reads a mark that fills `input`.
 pub fn decode_mark(input: Bytes) -> Result<Mark, DecodeError> {
-    let mut reader = Reader::new(input);
-    version(&mut reader)?;
+    let mut reader = Reader::versioned(input, VERSION, "version")?;
     let mark = Mark {
-        position: position(&mut reader)?,
-        max_origin: ballot(&mut reader)?,
+        position: reader.read("position")?,
+        max_origin: reader.read("max_origin")?,
         membership: decode_membership(&mut reader)?.into(),
     };
     reader.finish("end of mark")?;
@@ -73,44 +64,23 @@ pub fn decode_mark(input: Bytes) -> Result<Mark, DecodeError> {
 
 /// Appends `entry`.
 pub fn encode_entry(entry: &Entry, out: &mut Vec<u8>) {
-    put_varint(out, entry.index.0);
-    put_ballot(out, entry.stamp);
-    put_ballot(out, entry.origin);
-    out.push(entry.kind as u8);
-    put_bytes(out, &entry.payload);
+    entry.put(out);
 }
 
 /// Reads one entry.
 pub fn decode_entry(reader: &mut Reader) -> Result<Entry, DecodeError> {
-    Ok(Entry {
-        index: index(reader)?,
-        stamp: ballot(reader)?,
-        origin: ballot(reader)?,
-        kind: entry_kind(reader)?,
-        payload: reader.bytes("payload")?,
-    })
+    reader.read("entry")
 }
 
 /// Appends `membership`.
 pub fn encode_membership(membership: &Membership, out: &mut Vec<u8>) {
-    put_varint(out, membership.index.0);
-    put_varint(out, membership.nodes.len() as u64);
-    for (replica, node) in &membership.nodes {
-        put_varint(out, replica.0);
-        put_varint(out, node.0);
-    }
-    for set in [&membership.voters, &membership.outgoing, &membership.learners] {
-        put_varint(out, set.len() as u64);
-        for replica in set {
-            put_varint(out, replica.0);
-        }
-    }
+    put!(out, membership.index, membership.nodes, membership.voters, membership.outgoing, membership.learners);
 }
 
 /// Reads one membership. Its validity is checked elsewhere. This only checks that lists are strictly ascending, so that
 /// equal memberships have equal encodings.
 pub fn decode_membership(reader: &mut Reader) -> Result<Membership, DecodeError> {
-    let index = index(reader)?;
+    let index = reader.read("membership index")?;
     let mut nodes = BTreeMap::new();
     for _ in 0..reader.varint("number of nodes")? {
         let replica = ReplicaId(reader.varint("replica")?);
@@ -135,16 +105,14 @@ pub fn decode_membership(reader: &mut Reader) -> Result<Membership, DecodeError>
 
 /// Appends the payload of a config entry.
 pub(crate) fn put_change(out: &mut Vec<u8>, base: Index, next: &Membership) {
-    out.push(VERSION);
-    put_varint(out, base.0);
+    put!(out, VERSION, base);
     encode_membership(next, out);
 }
 
 /// Reads the payload of a config entry: the index of the membership it replaces, and the new one.
 pub(crate) fn decode_change(input: Bytes) -> Result<(Index, Membership), DecodeError> {
-    let mut reader = Reader::new(input);
-    version(&mut reader)?;
-    let base = index(&mut reader)?;
+    let mut reader = Reader::versioned(input, VERSION, "version")?;
+    let base = reader.read("replaced membership")?;
     let next = decode_membership(&mut reader)?;
     reader.finish("end of change")?;
     Ok((base, next))
@@ -184,55 +152,29 @@ const fn body_tag(body: &Body) -> u8 {
 
 fn put_body(out: &mut Vec<u8>, body: &Body) {
     match body {
-        Body::PreVote { last, accepted, commit, membership } => {
-            put_position(out, *last);
-            put_ballot(out, *accepted);
-            put_varint(out, commit.0);
-            put_varint(out, membership.0);
-        }
-        Body::PreVoteReply { granted, promised } => {
-            out.push(u8::from(*granted));
-            put_ballot(out, *promised);
-        }
+        Body::PreVote { last, accepted, commit, membership } => put!(out, last, accepted, commit, membership),
+        Body::PreVoteReply { granted, promised } => put!(out, granted, promised),
         Body::Elect { last, accepted, commit, forced, membership } => {
-            put_position(out, *last);
-            put_ballot(out, *accepted);
-            put_varint(out, commit.0);
-            out.push(u8::from(*forced));
-            put_varint(out, membership.0);
+            put!(out, last, accepted, commit, forced, membership);
         }
         Body::ElectReply { granted, promised, accepted, commit, last, suffix } => {
-            out.push(u8::from(*granted));
-            put_ballot(out, *promised);
-            put_ballot(out, *accepted);
-            put_varint(out, commit.0);
-            put_position(out, *last);
-            put_varint(out, suffix.from.0);
+            put!(out, granted, promised, accepted, commit, last, suffix.from);
             put_entries(out, &suffix.entries);
         }
         Body::Append { prev, entries, commit, sync_index, confirm_seq, preferred } => {
-            put_position(out, *prev);
-            put_varint(out, commit.0);
-            put_varint(out, sync_index.0);
-            put_varint(out, *confirm_seq);
-            out.push(*preferred);
+            put!(out, prev, commit, sync_index, confirm_seq, preferred);
             put_entries(out, entries);
         }
         Body::AppendReply { ok, matched, hint, promised, confirm_seq, priority } => {
-            out.push(u8::from(*ok));
-            put_varint(out, matched.0);
-            put_position(out, *hint);
-            put_ballot(out, *promised);
-            put_varint(out, *confirm_seq);
-            out.push(*priority);
+            put!(out, ok, matched, hint, promised, confirm_seq, priority);
         }
         Body::ReadIndex { id } => put_varint(out, id.0),
         Body::ReadIndexReply { id, at } => {
             put_varint(out, id.0);
             put_read_answer(out, at);
         }
-        Body::TimeoutNow { last } => put_position(out, *last),
-        Body::SnapshotInstalled { position } => put_position(out, *position),
+        Body::TimeoutNow { last } => last.put(out),
+        Body::SnapshotInstalled { position } => position.put(out),
         Body::Removed { index } => put_varint(out, index.0),
         Body::FetchLog { from } => put_varint(out, from.0),
         Body::FetchLogReply { from, entries } => {
@@ -245,50 +187,50 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
 fn body(reader: &mut Reader, tag: u8) -> Result<Body, DecodeError> {
     Ok(match tag {
         PRE_VOTE => Body::PreVote {
-            last: position(reader)?,
-            accepted: ballot(reader)?,
-            commit: index(reader)?,
-            membership: index(reader)?,
+            last: reader.read("last")?,
+            accepted: reader.read("accepted")?,
+            commit: reader.read("commit")?,
+            membership: reader.read("membership")?,
         },
-        PRE_VOTE_REPLY => Body::PreVoteReply { granted: flag(reader)?, promised: ballot(reader)? },
+        PRE_VOTE_REPLY => Body::PreVoteReply { granted: reader.read("granted")?, promised: reader.read("promised")? },
         ELECT => Body::Elect {
-            last: position(reader)?,
-            accepted: ballot(reader)?,
-            commit: index(reader)?,
-            forced: flag(reader)?,
-            membership: index(reader)?,
+            last: reader.read("last")?,
+            accepted: reader.read("accepted")?,
+            commit: reader.read("commit")?,
+            forced: reader.read("forced")?,
+            membership: reader.read("membership")?,
         },
         ELECT_REPLY => Body::ElectReply {
-            granted: flag(reader)?,
-            promised: ballot(reader)?,
-            accepted: ballot(reader)?,
-            commit: index(reader)?,
-            last: position(reader)?,
-            suffix: Suffix { from: index(reader)?, entries: entries(reader)? }.into(),
+            granted: reader.read("granted")?,
+            promised: reader.read("promised")?,
+            accepted: reader.read("accepted")?,
+            commit: reader.read("commit")?,
+            last: reader.read("last")?,
+            suffix: Suffix { from: reader.read("from")?, entries: entries(reader)? }.into(),
         },
         APPEND => Body::Append {
-            prev: position(reader)?,
-            commit: index(reader)?,
-            sync_index: index(reader)?,
+            prev: reader.read("prev")?,
+            commit: reader.read("commit")?,
+            sync_index: reader.read("sync_index")?,
             confirm_seq: reader.varint("confirm_seq")?,
             preferred: reader.u8("preferred")?,
             entries: entries(reader)?,
         },
         APPEND_REPLY => Body::AppendReply {
-            ok: flag(reader)?,
-            matched: index(reader)?,
-            hint: position(reader)?,
-            promised: ballot(reader)?,
+            ok: reader.read("ok")?,
+            matched: reader.read("matched")?,
+            hint: reader.read("hint")?,
+            promised: reader.read("promised")?,
             confirm_seq: reader.varint("confirm_seq")?,
             priority: reader.u8("priority")?,
         },
         READ_INDEX => Body::ReadIndex { id: ReadId(reader.varint("read id")?) },
         READ_INDEX_REPLY => Body::ReadIndexReply { id: ReadId(reader.varint("read id")?), at: read_answer(reader)? },
-        TIMEOUT_NOW => Body::TimeoutNow { last: position(reader)? },
-        SNAPSHOT_INSTALLED => Body::SnapshotInstalled { position: position(reader)? },
-        REMOVED => Body::Removed { index: index(reader)? },
-        FETCH_LOG => Body::FetchLog { from: index(reader)? },
-        FETCH_LOG_REPLY => Body::FetchLogReply { from: index(reader)?, entries: entries(reader)? },
+        TIMEOUT_NOW => Body::TimeoutNow { last: reader.read("last")? },
+        SNAPSHOT_INSTALLED => Body::SnapshotInstalled { position: reader.read("position")? },
+        REMOVED => Body::Removed { index: reader.read("index")? },
+        FETCH_LOG => Body::FetchLog { from: reader.read("from")? },
+        FETCH_LOG_REPLY => Body::FetchLogReply { from: reader.read("from")?, entries: entries(reader)? },
         _ => return Err(reader.error("body tag")),
     })
 }
@@ -313,7 +255,7 @@ fn put_read_answer(out: &mut Vec<u8>, at: &Result<Index, Refusal>) {
 
 fn read_answer(reader: &mut Reader) -> Result<Result<Index, Refusal>, DecodeError> {
     Ok(match reader.u8("read answer")? {
-        0 => Ok(index(reader)?),
+        0 => Ok(reader.read("read index")?),
         1 => Err(Refusal::NotLeader(Some(NodeId(reader.varint("leader")?)).filter(|node| node.0 != 0))),
         2 => Err(Refusal::NotReady),
         3 => Err(Refusal::Overloaded),
@@ -336,8 +278,7 @@ fn put_entries(out: &mut Vec<u8>, entries: &[Entry]) {
         let repeated = ballots == previous;
         out.push(entry.kind as u8 | if repeated { REPEATED } else { 0 });
         if !repeated {
-            put_ballot(out, entry.stamp);
-            put_ballot(out, entry.origin);
+            ballots.put(out);
         }
         put_bytes(out, &entry.payload);
         previous = ballots;
@@ -355,7 +296,7 @@ fn entries(reader: &mut Reader) -> Result<Entries, DecodeError> {
     if count == 0 {
         return Ok(Entries::default());
     }
-    let first = index(reader)?;
+    let first: Index = reader.read("index")?;
     if first.0.checked_add(count as u64).is_none() {
         return Err(reader.error("index"));
     }
@@ -365,7 +306,7 @@ fn entries(reader: &mut Reader) -> Result<Entries, DecodeError> {
         let tag = reader.u8("entry kind")?;
         let kind = kind_of(tag & !REPEATED).ok_or_else(|| reader.error("entry kind"))?;
         if tag & REPEATED == 0 {
-            (stamp, origin) = (ballot(reader)?, ballot(reader)?);
+            (stamp, origin) = (reader.read("stamp")?, reader.read("origin")?);
         }
         let payload = reader.bytes("payload")?;
         entries.push(Entry { index: Index(first.0 + offset), stamp, origin, kind, payload });
@@ -382,43 +323,17 @@ const fn kind_of(kind: u8) -> Option<EntryKind> {
     }
 }
 
-fn entry_kind(reader: &mut Reader) -> Result<EntryKind, DecodeError> {
-    let kind = reader.u8("entry kind")?;
-    kind_of(kind).ok_or_else(|| reader.error("entry kind"))
-}
+codec!(struct Entry { index, stamp, origin, kind, payload });
+codec!(struct Position { index, stamp });
 
-fn version(reader: &mut Reader) -> Result<(), DecodeError> {
-    if reader.u8("version")? == VERSION { Ok(()) } else { Err(reader.error("version")) }
-}
-
-fn flag(reader: &mut Reader) -> Result<bool, DecodeError> {
-    match reader.u8("flag")? {
-        0 => Ok(false),
-        1 => Ok(true),
-        _ => Err(reader.error("flag")),
+impl Code for EntryKind {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(*self as u8);
     }
-}
 
-fn index(reader: &mut Reader) -> Result<Index, DecodeError> {
-    reader.varint("index").map(Index)
-}
-
-fn put_ballot(out: &mut Vec<u8>, ballot: Ballot) {
-    put_varint(out, ballot.round);
-    put_varint(out, ballot.node.0);
-}
-
-fn ballot(reader: &mut Reader) -> Result<Ballot, DecodeError> {
-    Ok(Ballot::new(reader.varint("round")?, NodeId(reader.varint("node")?)))
-}
-
-fn put_position(out: &mut Vec<u8>, position: Position) {
-    put_varint(out, position.index.0);
-    put_ballot(out, position.stamp);
-}
-
-fn position(reader: &mut Reader) -> Result<Position, DecodeError> {
-    Ok(Position { index: index(reader)?, stamp: ballot(reader)? })
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        kind_of(reader.u8(what)?).ok_or_else(|| reader.error(what))
+    }
 }
 
 #[cfg(test)]

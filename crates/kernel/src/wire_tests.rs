@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base::GroupId;
 use base::codec::put_varint;
 use proptest::prelude::*;
 

@@ -8,7 +8,7 @@
 //! earlier use of the same file left behind.
 
 use base::planted::{Defect, planted};
-use base::{Ballot, Fault, GroupId, Index, NodeId, Reader, codec};
+use base::{Ballot, Fault, GroupId, Index, Reader, codec, put};
 use bytes::Bytes;
 use kernel::{Entry, EntryKind, Position};
 
@@ -75,40 +75,30 @@ pub(crate) enum Change {
     Forget,
 }
 
-fn put_ballot(out: &mut Vec<u8>, ballot: Ballot) {
-    codec::put_varint(out, ballot.round);
-    codec::put_varint(out, ballot.node.0);
-}
+codec!(struct HardState { promised, accepted, commit });
 
 /// Appends a record with an empty checksum; [`seal_record`] fills it in once the address is known.
 pub(crate) fn put_record(out: &mut Vec<u8>, group: GroupId, change: &Change, entry: Option<&Entry>) {
     let start = out.len();
     out.extend_from_slice(&[0; RECORD_HEADER_BYTES]);
-    codec::put_varint(out, group.0);
+    put!(out, group);
     let kind = match change {
         Change::HardState(hard) => {
-            put_ballot(out, hard.promised);
-            put_ballot(out, hard.accepted);
-            codec::put_varint(out, hard.commit.0);
+            put!(out, hard);
             KIND_HARD
         }
         Change::Entry { index, stamp, origin } => {
             let entry = entry.expect("an entry record is written from an entry");
-            codec::put_varint(out, index.0);
-            put_ballot(out, *stamp);
-            put_ballot(out, *origin);
-            out.push(entry.kind as u8);
+            put!(out, index, stamp, origin, entry.kind);
             out.extend_from_slice(&entry.payload);
             KIND_ENTRY
         }
         Change::Truncate { from } => {
-            codec::put_varint(out, from.0);
+            put!(out, from);
             KIND_TRUNCATE
         }
         Change::Compact { base, keep_suffix } => {
-            codec::put_varint(out, base.index.0);
-            put_ballot(out, base.stamp);
-            out.push(u8::from(*keep_suffix));
+            put!(out, base, keep_suffix);
             KIND_COMPACT
         }
         Change::Forget => KIND_FORGET,
@@ -149,10 +139,6 @@ impl Decoded {
     }
 }
 
-fn ballot(reader: &mut Reader, what: &'static str) -> Result<Ballot, base::DecodeError> {
-    Ok(Ballot::new(reader.varint(what)?, NodeId(reader.varint(what)?)))
-}
-
 /// Decodes the record at the start of `bytes`, which were read at `address`. The error names the check that failed.
 pub(crate) fn decode_record(bytes: &Bytes, address: Address) -> Result<Decoded, String> {
     if bytes.len() < RECORD_HEADER_BYTES {
@@ -174,35 +160,15 @@ fn parse(record: u8, body: Bytes, bytes: usize) -> Result<Decoded, base::DecodeE
     let group = GroupId(reader.varint("group")?);
     let (mut kind, mut payload) = (EntryKind::Command, Bytes::new());
     let change = match record {
-        KIND_HARD => Change::HardState(HardState {
-            promised: ballot(&mut reader, "promised")?,
-            accepted: ballot(&mut reader, "accepted")?,
-            commit: Index(reader.varint("commit")?),
-        }),
+        KIND_HARD => Change::HardState(reader.read("hard state")?),
         KIND_ENTRY => {
-            let index = Index(reader.varint("index")?);
-            let stamp = ballot(&mut reader, "stamp")?;
-            let origin = ballot(&mut reader, "origin")?;
-            kind = match reader.u8("entry kind")? {
-                1 => EntryKind::EpochStart,
-                2 => EntryKind::Command,
-                3 => EntryKind::Config,
-                _ => return Err(reader.error("entry kind")),
-            };
+            let (index, stamp, origin) = (reader.read("index")?, reader.read("stamp")?, reader.read("origin")?);
+            kind = reader.read("entry kind")?;
             payload = reader.take(reader.remaining(), "payload")?;
             Change::Entry { index, stamp, origin }
         }
-        KIND_TRUNCATE => Change::Truncate { from: Index(reader.varint("from")?) },
-        KIND_COMPACT => {
-            let index = Index(reader.varint("base")?);
-            let stamp = ballot(&mut reader, "base stamp")?;
-            let keep_suffix = match reader.u8("keep suffix")? {
-                0 => false,
-                1 => true,
-                _ => return Err(reader.error("keep suffix")),
-            };
-            Change::Compact { base: Position { index, stamp }, keep_suffix }
-        }
+        KIND_TRUNCATE => Change::Truncate { from: reader.read("from")? },
+        KIND_COMPACT => Change::Compact { base: reader.read("base")?, keep_suffix: reader.read("keep suffix")? },
         KIND_FORGET => Change::Forget,
         _ => return Err(reader.error("record kind")),
     };
@@ -223,6 +189,8 @@ pub(crate) fn damaged(file: &str, offset: u64, detail: &str) -> Fault {
 
 #[cfg(test)]
 mod tests {
+    use base::NodeId;
+
     use super::*;
 
     const PLACE: Address = Address { incarnation: 7, segment: 3, offset: 4160 };
