@@ -3,10 +3,9 @@
 //! Invariant: a report replaces the previous one. The memberships in it are committed and everything else is a hint, so
 //! it may be lost, repeated or late.
 
-use base::codec::{put_bytes, put_list, put_varint};
-use base::{DecodeError, GroupId, Index, NodeId, Reader, ReplicaId};
+use base::{GroupId, Index, NodeId, ReplicaId, codec};
 
-use crate::topology::{NodeRecord, Replica, put_replicas, read_replicas};
+use crate::topology::{NodeRecord, Replica};
 
 /// The state of one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -70,59 +69,8 @@ impl Report {
         }
         record.is_dead = record.is_given_up();
     }
-
-    /// Appends the wire form.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.zone.as_bytes());
-        out.push(u8::from(self.is_healthy));
-        for number in [self.weight.into(), self.topology_version, self.quota_bytes, self.used_bytes] {
-            put_varint(out, number);
-        }
-        put_list(out, self.free_bytes, put_varint);
-        put_list(out, &self.replicas, |out, replica| {
-            for number in [replica.partition.0, replica.id.0, replica.bytes, replica.last.0, replica.last.1.0] {
-                put_varint(out, number);
-            }
-            put_list(out, &replica.leadership, put_leadership);
-        });
-    }
-
-    /// Reads the wire form.
-    pub fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(Self {
-            zone: reader.text("zone")?,
-            is_healthy: reader.flag("health flag")?,
-            weight: reader.varint("weight")?.try_into().map_err(|_| reader.error("weight"))?,
-            topology_version: reader.varint("topology version")?,
-            quota_bytes: reader.varint("quota")?,
-            used_bytes: reader.varint("used bytes")?,
-            free_bytes: reader.option(|reader| reader.varint("free bytes"))?,
-            replicas: reader.list(|reader| {
-                Ok(ReplicaReport {
-                    partition: GroupId(reader.varint("partition")?),
-                    id: ReplicaId(reader.varint("replica")?),
-                    bytes: reader.varint("size of a replica")?,
-                    last: (reader.varint("round of a ballot")?, Index(reader.varint("last index")?)),
-                    leadership: reader.option(read_leadership)?,
-                })
-            })?,
-        })
-    }
 }
 
-fn put_leadership(out: &mut Vec<u8>, leadership: &LeaderReport) {
-    put_list(out, &leadership.membership, |out, (index, members)| {
-        put_varint(out, index.0);
-        put_replicas(out, members);
-    });
-    put_list(out, &leadership.missing, |out, node| put_varint(out, node.0));
-    put_varint(out, leadership.requests);
-}
-
-fn read_leadership(reader: &mut Reader) -> Result<LeaderReport, DecodeError> {
-    Ok(LeaderReport {
-        membership: reader.option(|reader| Ok((Index(reader.varint("membership index")?), read_replicas(reader)?)))?,
-        missing: reader.list(|reader| reader.varint("node").map(NodeId))?,
-        requests: reader.varint("number of requests")?,
-    })
-}
+codec!(struct Report { zone, is_healthy, weight, topology_version, quota_bytes, used_bytes, free_bytes, replicas });
+codec!(struct ReplicaReport { partition, id, bytes, last, leadership });
+codec!(struct LeaderReport { membership, missing, requests });

@@ -165,7 +165,7 @@ impl TopologyEditor {
 /// This member's response to [`REPORT`].
 pub fn own_report(me: NodeId, node_status: &NodeStatus) -> ReportResponse {
     let mut report = Vec::new();
-    node_status.report().encode(&mut report);
+    base::put!(&mut report, node_status.report());
     ReportResponse { member_id: me.0, report: report.into() }
 }
 
@@ -173,7 +173,7 @@ pub fn own_report(me: NodeId, node_status: &NodeStatus) -> ReportResponse {
 pub async fn fetch_report(member: &mut OtherMember, id: NodeId, may_be_older: bool) -> Result<Report, String> {
     match member.call::<_, ReportResponse>(REPORT, ReportRequest {}).await {
         Ok(response) if response.member_id == id.0 => {
-            Report::decode(&mut base::Reader::new(response.report)).map_err(|error| error.to_string())
+            base::Reader::new(response.report).read::<Report>("report").map_err(|error| error.to_string())
         }
         Ok(response) => Err(format!("member {:x} responded at its address", response.member_id)),
         // An older release has no report, but its response shows that it runs.

@@ -3,13 +3,11 @@
 //! Invariant: a store imports exactly while it has the row of [`ImportState`]. A log entry creates that row only in
 //! the unused target of a split, so a store never imports twice. `apply::machine::import` writes the rows.
 
-use base::codec::{put_varint, put_varint_signed};
-use base::{DecodeError, Fault, LeaseId, Reader, Revision};
+use base::{Code, DecodeError, Fault, LeaseId, Reader, Revision, codec, put};
 use bytes::Bytes;
 
 use crate::metadata::lease::{self, Lease};
 use crate::metadata::split::without_split;
-use crate::model::import::codec::read_events;
 use crate::model::import::{ImportChanges, ImportCursor, ImportEvent};
 use crate::store::engine::View;
 use crate::store::keys;
@@ -43,22 +41,22 @@ impl ImportState {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = vec![VERSION];
-        self.cursor.write(&mut out);
-        put_varint_signed(&mut out, self.floor.0);
-        put_varint(&mut out, self.held_bytes);
-        put_varint(&mut out, self.auth_revision);
-        put_varint(&mut out, self.copy_number.unwrap_or(0));
-        out.into()
+        codec::encode(self)
+    }
+}
+
+impl Code for ImportState {
+    fn put(&self, out: &mut Vec<u8>) {
+        put!(out, VERSION, self.cursor, self.floor, self.held_bytes, self.auth_revision, self.copy_number.unwrap_or(0));
     }
 
-    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
         if reader.u8("import version")? != VERSION {
             return Err(reader.error("import version"));
         }
         Ok(Self {
-            cursor: ImportCursor::read(reader)?,
-            floor: Revision(reader.varint_signed("floor")?),
+            cursor: reader.read("cursor")?,
+            floor: reader.read("floor")?,
             held_bytes: reader.varint("held bytes")?,
             auth_revision: reader.varint("auth revision")?,
             copy_number: Some(reader.varint("number of the copies")?).filter(|number| *number > 0),
@@ -68,17 +66,17 @@ impl ImportState {
 
 /// The progress of the import, if the store imports.
 pub fn import_state(view: &dyn View) -> Result<Option<ImportState>, Fault> {
-    read_row(view, keys::IMPORT, ImportState::read)
+    read_row(view, keys::IMPORT)
 }
 
 /// In group 0: the revision at which an import was finished, if one was.
 pub fn imported_revision(view: &dyn View) -> Result<Option<Revision>, Fault> {
-    read_row(view, keys::IMPORT_END, |reader| reader.varint_signed("revision").map(Revision))
+    read_row(view, keys::IMPORT_END)
 }
 
 /// In group 0: the changes that some partitions may have applied and others not.
 pub fn recorded_changes(view: &dyn View) -> Result<Option<ImportChanges>, Fault> {
-    read_row(view, keys::IMPORT_RECORD, ImportChanges::read)
+    read_row(view, keys::IMPORT_RECORD)
 }
 
 /// The events of the incomplete revision, in order.
@@ -86,7 +84,7 @@ pub(crate) fn held_events(view: &dyn View) -> Result<Vec<ImportEvent>, Fault> {
     let ((from, to), mut events) = (keys::held_events_bounds(), Vec::new());
     for found in view.scan(from, to) {
         let (row_key, row) = found?;
-        events.extend(decoded(&row_key, row, read_events)?);
+        events.extend(decoded::<Vec<ImportEvent>>(&row_key, row)?);
     }
     Ok(events)
 }
@@ -119,17 +117,13 @@ pub(crate) fn add_unknown_leases(staged: &mut Staged) -> Result<Vec<Lease>, Faul
     Ok(added)
 }
 
-type Read<T> = fn(&mut Reader) -> Result<T, DecodeError>;
-
-fn read_row<T>(view: &dyn View, row_key: &[u8], read: Read<T>) -> Result<Option<T>, Fault> {
-    view.get(row_key)?.map(|row| decoded(row_key, row, read)).transpose()
+fn read_row<T: Code>(view: &dyn View, row_key: &[u8]) -> Result<Option<T>, Fault> {
+    view.get(row_key)?.map(|row| decoded(row_key, row)).transpose()
 }
 
-fn decoded<T>(row_key: &[u8], row: Bytes, read: Read<T>) -> Result<T, Fault> {
-    let mut reader = Reader::new(row);
-    let value = read(&mut reader).and_then(|value| reader.finish("end of row").map(|()| value));
+fn decoded<T: Code>(row_key: &[u8], row: Bytes) -> Result<T, Fault> {
     let place = || format!("row {}", row_key.escape_ascii());
-    value.map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
+    codec::decode(row, "value").map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
 }
 
 #[cfg(test)]
@@ -142,7 +136,7 @@ mod tests {
         let state = ImportState { cursor, floor: Revision(-1), held_bytes: 5, auth_revision: 6, copy_number: Some(7) };
         let row = state.encode();
         assert_eq!(row.as_ref(), b"\x01\xd8\x04\x02\x01\x05\x06\x07");
-        let read = |row: &[u8]| decoded(keys::IMPORT, Bytes::copy_from_slice(row), ImportState::read);
+        let read = |row: &[u8]| decoded::<ImportState>(keys::IMPORT, Bytes::copy_from_slice(row));
         assert_eq!(read(&row), Ok(state));
         assert!((0..row.len()).all(|end| read(&row[..end]).is_err()));
         assert!(read(&[&row[..], &[0]].concat()).is_err());

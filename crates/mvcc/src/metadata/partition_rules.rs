@@ -11,8 +11,7 @@
 //! host                                                             checks that there is no key under the prefix
 //! ```
 
-use base::codec::{put_bytes, put_varint_signed};
-use base::{DecodeError, Fault, Reader, Revision};
+use base::{Code, DecodeError, Fault, Reader, Revision, codec};
 use bytes::Bytes;
 
 use crate::model::auth::Need;
@@ -114,18 +113,7 @@ impl AddedRules {
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
-        for rule in &self.0 {
-            put_bytes(&mut out, &rule.prefix);
-            put_bytes(&mut out, &rule.text);
-            match rule.fate {
-                RuleFate::Proposed => out.push(0),
-                RuleFate::Dropped => out.push(1),
-                RuleFate::InForce(since) => {
-                    out.push(2);
-                    put_varint_signed(&mut out, since.0);
-                }
-            }
-        }
+        self.0.iter().for_each(|rule| rule.put(&mut out));
         out.into()
     }
 
@@ -133,18 +121,18 @@ impl AddedRules {
         let mut reader = Reader::new(row);
         let mut rules = Vec::new();
         while reader.remaining() > 0 {
-            let (prefix, text) = (reader.bytes("prefix of a rule")?, reader.bytes("rule")?);
-            let fate = match reader.u8("rule status")? {
-                0 => RuleFate::Proposed,
-                1 => RuleFate::Dropped,
-                2 => RuleFate::InForce(Revision(reader.varint_signed("revision of a rule")?)),
-                _ => return Err(reader.error("rule status")),
-            };
-            rules.push(AddedRule { prefix, text, fate });
+            rules.push(reader.read("rule")?);
         }
         Ok(Self(rules))
     }
 }
+
+codec!(struct AddedRule { prefix, text, fate });
+codec!(enum RuleFate {
+    0 => Proposed,
+    1 => Dropped,
+    2 => InForce(since),
+});
 
 /// Whether a key of the span may begin with the prefix.
 #[must_use]

@@ -6,9 +6,8 @@
 //! Invariant: the use of the reserve is part of the replicated state, so all members admit the same writes. The reserve
 //! is refilled only when no member is out of space.
 
-use base::codec::put_varint;
 use base::limits::{RESERVED_BYTES, RESERVED_WRITE_BYTES_MAX};
-use base::{Fault, Reader};
+use base::{Fault, codec};
 use bytes::Bytes;
 
 use crate::model::reject::Reject;
@@ -26,8 +25,7 @@ impl Reserve {
 
     pub(crate) fn load(view: &dyn View) -> Result<Self, Fault> {
         let Some(row) = view.get(keys::RESERVE)? else { return Ok(Self::default()) };
-        let mut reader = Reader::new(row);
-        let used = reader.varint("used reserve").and_then(|used| reader.finish("end of the reserve").map(|()| used));
+        let used = codec::decode(row, "used reserve");
         used.map(Self)
             .map_err(|error| Fault::Corrupt { place: String::from("row mreserve"), detail: error.to_string() })
     }
@@ -47,8 +45,6 @@ impl Reserve {
         if self.0 == 0 {
             return staged.delete(row);
         }
-        let mut used = Vec::new();
-        put_varint(&mut used, self.0);
-        staged.put(row, used.into());
+        staged.put(row, codec::encode(&self.0));
     }
 }

@@ -3,8 +3,7 @@
 //! Invariant: the row holds the highest reservation applied so far, so a member that starts from this state knows it
 //! without reading the log. The oracle itself is in `node::revision_oracle`.
 
-use base::codec::put_varint_signed;
-use base::{DecodeError, Fault, Reader, Revision};
+use base::{DecodeError, Fault, Revision, codec};
 use bytes::Bytes;
 
 use crate::model::outcome::OutcomeResult;
@@ -18,24 +17,15 @@ use crate::store::staged::Staged;
 /// The store is corrupt.
 pub fn reserved_revisions(view: &dyn View) -> Result<Option<Revision>, Fault> {
     let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mclock".into(), detail: error.to_string() };
-    view.get(keys::RESERVED_REVISIONS)?.map(|row| decode(row).map_err(corrupt)).transpose()
+    view.get(keys::RESERVED_REVISIONS)?.map(|row| codec::decode(row, "reserved revision").map_err(corrupt)).transpose()
 }
 
 /// Applies [`Command::ReserveRevisions`](crate::Command::ReserveRevisions).
 pub(crate) fn reserve(staged: &mut Staged, until: Revision) -> Result<OutcomeResult, Fault> {
     if reserved_revisions(staged)? < Some(until) {
-        let mut row = Vec::new();
-        put_varint_signed(&mut row, until.0);
-        staged.put(Bytes::from_static(keys::RESERVED_REVISIONS), row.into());
+        staged.put(Bytes::from_static(keys::RESERVED_REVISIONS), codec::encode(&until));
     }
     Ok(OutcomeResult::ReserveRevisions)
-}
-
-fn decode(row: Bytes) -> Result<Revision, DecodeError> {
-    let mut reader = Reader::new(row);
-    let until = Revision(reader.varint_signed("reserved revision")?);
-    reader.finish("end of the reservation")?;
-    Ok(until)
 }
 
 #[cfg(test)]

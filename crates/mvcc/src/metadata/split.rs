@@ -2,8 +2,7 @@
 //!
 //! Invariant: no lease is noted for a retired group, since its end could never be applied there.
 
-use base::codec::{put_list, put_varint};
-use base::{DecodeError, Fault, GroupId, Reader};
+use base::{Fault, GroupId, codec};
 use bytes::Bytes;
 
 use crate::model::split::SplitState;
@@ -34,22 +33,15 @@ pub fn without_split(store: Box<dyn View>) -> Result<Box<dyn View>, Fault> {
 /// In group 0: the sources of all finished splits, oldest first.
 pub(crate) fn retired_groups(view: &dyn View) -> Result<Vec<GroupId>, Fault> {
     let Some(row) = view.get(keys::RETIRED)? else { return Ok(Vec::new()) };
-    decode(row).map_err(|error| Fault::Corrupt { place: "row mretired".into(), detail: error.to_string() })
+    let groups = codec::decode(row, "retired groups");
+    groups.map_err(|error| Fault::Corrupt { place: "row mretired".into(), detail: error.to_string() })
 }
 
 pub(crate) fn add_retired(staged: &mut Staged, source: GroupId) -> Result<(), Fault> {
-    let (mut groups, mut row) = (retired_groups(staged)?, Vec::new());
+    let mut groups = retired_groups(staged)?;
     groups.push(source);
-    put_list(&mut row, groups, |out, group| put_varint(out, group.0));
-    staged.put(Bytes::from_static(keys::RETIRED), row.into());
+    staged.put(Bytes::from_static(keys::RETIRED), codec::encode(&groups));
     Ok(())
-}
-
-fn decode(row: Bytes) -> Result<Vec<GroupId>, DecodeError> {
-    let mut reader = Reader::new(row);
-    let groups = reader.list(|reader| reader.varint("retired group").map(GroupId))?;
-    reader.finish("end of the retired groups")?;
-    Ok(groups)
 }
 
 #[cfg(test)]

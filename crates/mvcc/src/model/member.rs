@@ -1,15 +1,12 @@
 //! The record of a member and its encoding, which commands and rows share.
 //!
-//! Invariant: the encoding omits the member ID, which is in the row key or precedes the record in a command.
+//! Invariant: a row omits the member ID, which is in its key. In a command, the ID precedes the record.
 //! `metadata::member` reads the rows.
 
-use base::codec::{put_bytes, put_varint};
-use base::{DecodeError, NodeId, Reader};
+use base::{Code, DecodeError, NodeId, Reader, put};
 use bytes::Bytes;
 
 const VERSION: u8 = 1;
-const REMOVED: u8 = 1;
-const PROMOTES: u8 = 2;
 
 /// A current or removed member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -29,35 +26,25 @@ pub struct MemberRecord {
 impl MemberRecord {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
-        self.write(&mut out);
+        self.put_fields(&mut out);
         out.into()
     }
 
     pub(crate) fn decode(id: NodeId, row: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(row);
-        if reader.u8("member version")? != VERSION {
-            return Err(reader.error("member version"));
-        }
-        let member = Self::read(&mut reader, id)?;
+        let mut reader = Reader::versioned(row, VERSION, "member version")?;
+        let member = Self::read_fields(&mut reader, id)?;
         reader.finish("end of member")?;
         Ok(member)
     }
 
     /// Everything but the id.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        out.push(if self.removed { REMOVED } else { 0 } | if self.promotes { PROMOTES } else { 0 });
-        put_bytes(out, self.name.as_bytes());
-        write_urls(out, &self.peer_urls);
+    fn put_fields(&self, out: &mut Vec<u8>) {
+        put!(out, [self.removed, self.promotes], self.name, self.peer_urls);
     }
 
-    pub(crate) fn read(reader: &mut Reader, id: NodeId) -> Result<Self, DecodeError> {
-        let flags = reader.u8("member flags")?;
-        if flags & !(REMOVED | PROMOTES) != 0 {
-            return Err(reader.error("member flags"));
-        }
-        let name = read_text(reader, "member name")?;
-        let peer_urls = read_urls(reader)?;
-        Ok(Self { id, name, peer_urls, promotes: flags & PROMOTES != 0, removed: flags & REMOVED != 0 })
+    fn read_fields(reader: &mut Reader, id: NodeId) -> Result<Self, DecodeError> {
+        let [removed, promotes] = reader.read("member flags")?;
+        Ok(Self { id, name: reader.read("member name")?, peer_urls: reader.read("peer URLs")?, promotes, removed })
     }
 
     /// Whether both are current members and share a peer URL.
@@ -67,26 +54,16 @@ impl MemberRecord {
     }
 }
 
-pub(crate) fn write_urls(out: &mut Vec<u8>, urls: &[String]) {
-    put_varint(out, urls.len() as u64);
-    for url in urls {
-        put_bytes(out, url.as_bytes());
+impl Code for MemberRecord {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.id.put(out);
+        self.put_fields(out);
     }
-}
 
-/// Each URL consumes input, so an excessive count fails at the end of the input.
-pub(crate) fn read_urls(reader: &mut Reader) -> Result<Vec<String>, DecodeError> {
-    let count = reader.varint("number of urls")?;
-    let mut urls = Vec::new();
-    for _ in 0..count {
-        urls.push(read_text(reader, "url")?);
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let id = reader.read("member")?;
+        Self::read_fields(reader, id)
     }
-    Ok(urls)
-}
-
-fn read_text(reader: &mut Reader, what: &'static str) -> Result<String, DecodeError> {
-    let bytes = reader.bytes(what)?;
-    String::from_utf8(bytes.to_vec()).map_err(|_| reader.error(what))
 }
 
 #[cfg(test)]

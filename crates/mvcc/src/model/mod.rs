@@ -10,7 +10,7 @@ pub mod import;
 pub mod member;
 mod nospace_admission;
 pub mod outcome;
-pub mod outcome_codec;
+mod outcome_codec;
 pub mod reject;
 pub(crate) mod response_budget;
 pub mod rule_step;

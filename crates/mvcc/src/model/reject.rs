@@ -2,7 +2,7 @@
 //!
 //! Invariant: where etcd has the same error, the text is exactly etcd's, because clients match on it.
 
-use base::{DecodeError, Fault, Reader};
+use base::{Code, DecodeError, Fault, Reader};
 
 use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};
 
@@ -277,7 +277,7 @@ impl Reject {
     }
 
     /// The code in an encoded outcome; codes are never reused.
-    pub(crate) const fn code(self) -> u8 {
+    const fn code(self) -> u8 {
         match self {
             Self::EmptyKey => 1,
             Self::KeyNotFound => 2,
@@ -322,10 +322,16 @@ impl Reject {
             Self::ImportRevisionTooLarge => 41,
         }
     }
+}
 
-    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let code = reader.u8("reject code")?;
-        Self::ALL.into_iter().find(|reject| reject.code() == code).ok_or_else(|| reader.error("reject code"))
+impl Code for Reject {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(self.code());
+    }
+
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        let code = reader.u8(what)?;
+        Self::ALL.into_iter().find(|reject| reject.code() == code).ok_or_else(|| reader.error(what))
     }
 }
 
@@ -337,9 +343,9 @@ mod tests {
     fn codes_are_one_to_one() {
         for (at, reject) in Reject::ALL.into_iter().enumerate() {
             assert_eq!(usize::from(reject.code()), at + 1);
-            assert_eq!(Reject::read(&mut Reader::new(vec![reject.code()].into())), Ok(reject));
+            assert_eq!(Reject::read(&mut Reader::new(vec![reject.code()].into()), "code"), Ok(reject));
         }
-        assert!(Reject::read(&mut Reader::new(vec![0].into())).is_err());
-        assert!(Reject::read(&mut Reader::new(vec![42].into())).is_err());
+        assert!(Reject::read(&mut Reader::new(vec![0].into()), "code").is_err());
+        assert!(Reject::read(&mut Reader::new(vec![42].into()), "code").is_err());
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! Invariant: applying a step twice has the same effect as applying it once. `metadata::partition_rules` applies it.
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{DecodeError, Reader, Revision};
+use base::{Revision, codec, put};
 use bytes::Bytes;
 
 /// A step in adding a partition rule.
@@ -27,39 +26,15 @@ pub enum RuleStep {
     },
 }
 
-impl RuleStep {
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Add { number, prefix, text } => {
-                out.push(1);
-                put_varint(out, u64::from(*number));
-                put_bytes(out, prefix);
-                put_bytes(out, text);
-            }
-            Self::Decide { number, since } => {
-                out.push(2);
-                put_varint(out, u64::from(*number));
-                put_varint_signed(out, since.map_or(0, |since| since.0));
-            }
-        }
-    }
+const DECIDE: u8 = 2;
 
-    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let step = reader.u8("step of a rule")?;
-        let number = read_rule_count(reader)?;
-        Ok(match step {
-            1 => Self::Add { number, prefix: reader.bytes("prefix of a rule")?, text: reader.bytes("rule")? },
-            2 => {
-                let since = reader.varint_signed("revision of a rule")?;
-                Self::Decide { number, since: (since != 0).then_some(Revision(since)) }
-            }
-            _ => return Err(reader.error("step of a rule")),
-        })
-    }
-}
-
-/// A number of rules.
-pub(crate) fn read_rule_count(reader: &mut Reader) -> Result<u32, DecodeError> {
-    let number = reader.varint("number of rules")?;
-    u32::try_from(number).map_err(|_| reader.error("number of rules"))
-}
+codec!(enum RuleStep {
+    1 => Add { number, prefix, text },
+} put(out) {
+    Self::Decide { number, since } => put!(out, DECIDE, number, since.unwrap_or(Revision(0))),
+} read(reader) {
+    DECIDE => Self::Decide {
+        number: reader.read("number of a rule")?,
+        since: Some(reader.read("revision of a rule")?).filter(|since| *since != Revision(0)),
+    },
+});

@@ -17,6 +17,12 @@ pub enum Span {
     From(Bytes),
 }
 
+base::codec!(enum Span {
+    1 => Key(key),
+    2 => Range(start, end),
+    3 => From(start),
+});
+
 impl Span {
     /// Reads `key` and `range_end`: an empty end means the key alone, a single zero byte means no upper end.
     #[must_use]

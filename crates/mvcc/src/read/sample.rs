@@ -31,6 +31,8 @@ pub struct Sampled {
     pub stands_for: u64,
 }
 
+base::codec!(struct Sampled { key, bytes, stands_for });
+
 /// Samples about `keys_max` keys, and reads little more than `bytes_max`.
 ///
 /// # Errors

@@ -4,11 +4,9 @@
 //! in question. A log therefore yields the same state and hashes whichever release applies it, and however far a member
 //! has progressed.
 
-use base::codec::{put_varint, put_varint_signed};
-use base::{ClusterVersion, DecodeError, Fault, Reader, Revision};
+use base::{ClusterVersion, Code, DecodeError, Fault, Reader, Revision};
 use bytes::Bytes;
 
-use crate::model::command_codec::read_cluster_version;
 use crate::store::engine::View;
 use crate::store::keys;
 
@@ -65,10 +63,7 @@ impl VersionHistory {
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
-        for (version, since) in &self.0 {
-            put_varint(&mut out, u64::from(version.0));
-            put_varint_signed(&mut out, since.0);
-        }
+        self.0.iter().for_each(|reached| reached.put(&mut out));
         out.into()
     }
 
@@ -76,8 +71,7 @@ impl VersionHistory {
         let mut reader = Reader::new(row);
         let mut versions = Vec::new();
         while reader.remaining() > 0 {
-            let version = read_cluster_version(&mut reader)?;
-            let since = Revision(reader.varint_signed("revision of a cluster version")?);
+            let (version, since) = reader.read("cluster version and its revision")?;
             if versions.last().map_or(ClusterVersion::FIRST, |(version, _)| *version) >= version {
                 return Err(reader.error("order of cluster versions"));
             }

@@ -117,7 +117,7 @@ impl State {
             put_varint(&mut out, self.ahead);
         }
         if has_split {
-            self.split.write(&mut out);
+            base::put!(&mut out, self.split);
         }
         out.into()
     }
@@ -144,7 +144,7 @@ impl State {
                 state.ahead > 0
             }
             VERSION_SPLIT => {
-                (state.ahead, state.split) = (reader.varint("newest revision")?, SplitState::read(&mut reader)?);
+                (state.ahead, state.split) = (reader.varint("newest revision")?, reader.read("split state")?);
                 state.split != SplitState::Unused
             }
             _ => return Err(reader.error("state version")),

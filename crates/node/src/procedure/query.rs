@@ -3,8 +3,7 @@
 //!
 //! Invariant: decoding never panics, and allocates in proportion to its input.
 
-use base::codec::{put_bytes, put_list, put_varint, put_varint_signed};
-use base::{DecodeError, GroupId, LeaseId, Reader, Revision};
+use base::{Code, DecodeError, LeaseId, Reader, Revision, codec, put};
 use bytes::Bytes;
 use mvcc::{Identity, ImportChanges, Need, Right};
 
@@ -69,168 +68,77 @@ impl LeaseNeed {
             None => Need::AllAttached(self.right),
         }
     }
-
-    fn write(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(self.right == Right::Write) | u8::from(self.lease.is_some()) << 1);
-        if let Some(lease) = self.lease {
-            put_varint_signed(out, lease.0);
-        }
-    }
-
-    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let flags = reader.u8("flags of a need")?;
-        if flags > 3 {
-            return Err(reader.error("flags of a need"));
-        }
-        let right = if flags & 1 == 0 { Right::Read } else { Right::Write };
-        Ok(Self { right, lease: if flags & 2 == 0 { None } else { Some(read_lease(reader)?) } })
-    }
 }
 
 impl Query {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
-        match self {
-            Self::Settle => out.push(1),
-            Self::CountKeys(prefix) => {
-                out.push(2);
-                put_bytes(&mut out, prefix);
-            }
-            Self::Prepare { space_bytes, copies } => {
-                out.push(3);
-                put_varint(&mut out, *space_bytes);
-                write_copies(&mut out, copies);
-            }
-            Self::RenewCopies(copies) => {
-                out.push(4);
-                write_copies(&mut out, copies);
-            }
-            Self::Authorize { identity, needs } => {
-                out.push(5);
-                put_bytes(&mut out, identity.user.as_bytes());
-                put_varint(&mut out, identity.revision);
-                put_varint(&mut out, needs.len() as u64);
-                needs.iter().for_each(|need| need.write(&mut out));
-            }
-            Self::Attached { lease, bytes_max } => {
-                out.push(6);
-                put_varint_signed(&mut out, lease.0);
-                put_varint(&mut out, *bytes_max as u64);
-            }
-            Self::CheckImport(changes) => {
-                out.push(7);
-                changes.write(&mut out);
-            }
-            Self::ImportedLeases { revision, first } => {
-                out.push(8);
-                put_varint_signed(&mut out, revision.0);
-                put_varint_signed(&mut out, first.0);
-            }
-        }
-        out.into()
+        codec::encode(self)
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut input = Reader::new(input);
-        let reader = &mut input;
-        let query = match reader.u8("query kind")? {
-            1 => Self::Settle,
-            2 => Self::CountKeys(reader.bytes("prefix")?),
-            3 => Self::Prepare { space_bytes: read_u32(reader, "size")?.into(), copies: read_copies(reader)? },
-            4 => Self::RenewCopies(read_copies(reader)?),
-            5 => Self::Authorize { identity: read_identity(reader)?, needs: reader.list(LeaseNeed::read)? },
-            6 => Self::Attached { lease: read_lease(reader)?, bytes_max: read_u32(reader, "size limit")? as usize },
-            7 => Self::CheckImport(ImportChanges::read(reader)?),
-            8 => Self::ImportedLeases {
-                revision: Revision(reader.varint_signed("revision")?),
-                first: read_lease(reader)?,
-            },
-            _ => return Err(reader.error("query kind")),
-        };
-        input.finish("end of query")?;
-        Ok(query)
+        codec::decode(input, "end of query")
     }
 }
 
 impl Response {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
-        match self {
-            Self::Done => out.push(1),
-            Self::Floor(floor) => {
-                out.push(2);
-                put_varint_signed(&mut out, floor.0);
-            }
-            Self::KeyCount(revision, keys) => {
-                out.push(3);
-                put_varint_signed(&mut out, revision.0);
-                put_varint_signed(&mut out, *keys);
-            }
-            Self::Renewed(existing) => {
-                out.push(4);
-                put_varint(&mut out, *existing as u64);
-            }
-            Self::Attached(Some(keys)) => {
-                out.push(5);
-                put_varint(&mut out, keys.len() as u64);
-                keys.iter().for_each(|key| put_bytes(&mut out, key));
-            }
-            Self::Attached(None) => out.push(6),
-            Self::Leases(leases) => {
-                out.push(7);
-                put_list(&mut out, leases, |out, lease| put_varint_signed(out, lease.0));
-            }
-        }
-        out.into()
+        codec::encode(self)
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut input = Reader::new(input);
-        let reader = &mut input;
-        let response = match reader.u8("response kind")? {
-            1 => Self::Done,
-            2 => Self::Floor(Revision(reader.varint_signed("floor")?)),
-            3 => Self::KeyCount(Revision(reader.varint_signed("revision")?), reader.varint_signed("number of keys")?),
-            4 => Self::Renewed(read_u32(reader, "number of copies")? as usize),
-            5 => Self::Attached(Some(reader.list(|reader| reader.bytes("key"))?)),
-            6 => Self::Attached(None),
-            7 => Self::Leases(reader.list(read_lease)?),
-            _ => return Err(reader.error("response kind")),
-        };
-        input.finish("end of response")?;
-        Ok(response)
+        codec::decode(input, "end of response")
     }
 }
 
-fn write_copies(out: &mut Vec<u8>, copies: &LeaseCopies) {
-    put_varint(out, copies.0.len() as u64);
-    for (lease, partition) in &copies.0 {
-        put_varint_signed(out, lease.0);
-        put_varint(out, partition.0);
+codec!(enum Query {
+    1 => Settle,
+    2 => CountKeys(prefix),
+    3 => Prepare { space_bytes: read_small, copies },
+    4 => RenewCopies(copies),
+    5 => Authorize { identity, needs },
+    6 => Attached { lease, bytes_max: read_small },
+    7 => CheckImport(changes),
+    8 => ImportedLeases { revision, first },
+});
+codec!(enum Response {
+    1 => Done,
+    2 => Floor(floor),
+    3 => KeyCount(revision, keys),
+    4 => Renewed(existing: read_small),
+    7 => Leases(leases),
+} put(out) {
+    Self::Attached(Some(keys)) => put!(out, 5u8, keys),
+    Self::Attached(None) => out.push(6),
+} read(reader) {
+    5 => Self::Attached(Some(reader.read("attached keys")?)),
+    6 => Self::Attached(None),
+});
+codec!(struct LeaseCopies(_));
+
+impl Code for LeaseNeed {
+    fn put(&self, out: &mut Vec<u8>) {
+        [self.right == Right::Write, self.lease.is_some()].put(out);
+        if let Some(lease) = self.lease {
+            lease.put(out);
+        }
     }
-}
 
-fn read_copies(reader: &mut Reader) -> Result<LeaseCopies, DecodeError> {
-    let copies = reader.list(|reader| Ok((read_lease(reader)?, GroupId(reader.varint("partition")?))))?;
-    Ok(LeaseCopies(copies.into_iter().collect()))
-}
-
-fn read_identity(reader: &mut Reader) -> Result<Identity, DecodeError> {
-    let user = String::from_utf8(reader.bytes("user")?.into()).map_err(|_| reader.error("user"))?;
-    Ok(Identity { user, revision: reader.varint("auth revision")? })
-}
-
-fn read_lease(reader: &mut Reader) -> Result<LeaseId, DecodeError> {
-    reader.varint_signed("lease").map(LeaseId)
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let [writes, has_lease] = reader.read("flags of a need")?;
+        let right = if writes { Right::Write } else { Right::Read };
+        Ok(Self { right, lease: if has_lease { Some(reader.read("lease")?) } else { None } })
+    }
 }
 
 /// Reads a number that is small enough for sums of it not to overflow.
-fn read_u32(reader: &mut Reader, what: &'static str) -> Result<u32, DecodeError> {
-    u32::try_from(reader.varint(what)?).map_err(|_| reader.error(what))
+fn read_small<T: TryFrom<u32>>(reader: &mut Reader, what: &'static str) -> Result<T, DecodeError> {
+    T::try_from(reader.read(what)?).map_err(|_| reader.error(what))
 }
 
 #[cfg(test)]
 mod tests {
+    use base::GroupId;
+
     use super::*;
 
     fn queries() -> [(Query, &'static [u8]); 8] {

@@ -2,8 +2,7 @@
 //!
 //! Invariant: a request is sent once. Without a response, its outcome is unknown.
 
-use base::codec::{put_bytes, put_list, put_varint, put_varint_signed};
-use base::{DecodeError, GroupId, Reader, Revision};
+use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};
 use bytes::Bytes;
 use txn::CommitProtocol;
 
@@ -40,60 +39,29 @@ pub enum BatchResult {
     Unknown,
 }
 
+/// It follows the id, where a response has the tag of its result.
 const REQUEST: u8 = 1;
-const COMMITTED: u8 = 2;
-const RETURNED: u8 = 3;
-const UNKNOWN: u8 = 4;
 
-impl Message {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let (Self::Request { id, .. } | Self::Response { id, .. }) = self;
-        put_varint(out, *id);
+codec!(enum BatchResult {
+    2 => Committed(revision, evaluations),
+    3 => Returned,
+    4 => Unknown,
+});
+
+impl Code for Message {
+    fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Request { protocol, parts, .. } => {
-                out.extend([REQUEST, protocol_code(*protocol)]);
-                put_list(out, parts, |out, (group, operations)| {
-                    put_varint(out, group.0);
-                    put_bytes(out, operations);
-                });
-            }
-            Self::Response { result: BatchResult::Committed(revision, evaluations), .. } => {
-                out.push(COMMITTED);
-                put_varint_signed(out, revision.0);
-                put_list(out, evaluations, |out, evaluation| put_bytes(out, evaluation));
-            }
-            Self::Response { result: BatchResult::Returned, .. } => out.push(RETURNED),
-            Self::Response { result: BatchResult::Unknown, .. } => out.push(UNKNOWN),
+            Self::Request { id, protocol, parts } => put!(out, id, REQUEST, protocol, parts),
+            Self::Response { id, result } => put!(out, id, result),
         }
     }
 
-    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let id = reader.varint("id of a batched request")?;
-        let result = match reader.u8("batch message kind")? {
-            REQUEST => {
-                let code = reader.u8("commit protocol")?;
-                let protocol = CommitProtocol::ALL.into_iter().find(|protocol| protocol_code(*protocol) == code);
-                let protocol = protocol.ok_or_else(|| reader.error("commit protocol"))?;
-                let parts =
-                    reader.list(|reader| Ok((GroupId(reader.varint("group")?), reader.bytes("operations")?)))?;
-                return Ok(Self::Request { id, protocol, parts });
-            }
-            COMMITTED => {
-                let revision = Revision(reader.varint_signed("revision")?);
-                BatchResult::Committed(revision, reader.list(|reader| reader.bytes("evaluation"))?)
-            }
-            RETURNED => BatchResult::Returned,
-            UNKNOWN => BatchResult::Unknown,
-            _ => return Err(reader.error("batch message kind")),
-        };
-        Ok(Self::Response { id, result })
-    }
-}
-
-const fn protocol_code(protocol: CommitProtocol) -> u8 {
-    match protocol {
-        CommitProtocol::Parallel => 1,
-        CommitProtocol::TwoPhase => 2,
-        CommitProtocol::ThreePhase => 3,
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let id = reader.read("id of a batched request")?;
+        if reader.peek() != Some(REQUEST) {
+            return Ok(Self::Response { id, result: reader.read("result of a batched request")? });
+        }
+        let (_, protocol, parts): (u8, _, _) = reader.read("batched request")?;
+        Ok(Self::Request { id, protocol, parts })
     }
 }

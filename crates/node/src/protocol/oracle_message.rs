@@ -1,7 +1,7 @@
 //! The messages of the revision oracle, and their encoding. A cluster with one partition sends none.
 
-use base::codec::{put_varint, put_varint_signed};
-use base::{Ballot, DecodeError, GroupId, Index, NodeId, Reader, Revision};
+use base::codec::list_up_to;
+use base::{Ballot, GroupId, Index, Revision, codec};
 
 /// The most partitions that a message lists. It leaves room for the groups that splits have retired.
 pub(crate) const LISTED_MAX: usize = 4 * placement::PARTITIONS_MAX as usize;
@@ -73,12 +73,15 @@ pub enum Message {
     },
 }
 
-const ASK: u8 = 1;
-const TIME: u8 = 2;
-const SETTLE: u8 = 3;
-const SETTLED: u8 = 4;
-const ASK_FOR: u8 = 5;
-const GRANTS: u8 = 6;
+codec!(struct End { ballot, index });
+codec!(enum Message {
+    1 => Ask { number, count },
+    2 => Time { number, before },
+    3 => Settle { number, group },
+    4 => Settled { number, group, end },
+    5 => AskFor { number, shares: list_up_to::<LISTED_MAX, _>, since },
+    6 => Grants { number, before, epoch, last: list_up_to::<LISTED_MAX, _> },
+});
 
 impl Message {
     /// The group whose leader receives the request or sends the response.
@@ -89,98 +92,4 @@ impl Message {
             Self::Settle { group, .. } | Self::Settled { group, .. } => *group,
         }
     }
-
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Ask { number, count } => {
-                out.push(ASK);
-                put_varint(out, *number);
-                put_varint(out, *count);
-            }
-            Self::Time { number, before } => {
-                out.push(TIME);
-                put_varint(out, *number);
-                put_varint_signed(out, before.0);
-            }
-            Self::AskFor { number, shares, since } => {
-                out.push(ASK_FOR);
-                put_varint(out, *number);
-                put_list(out, shares, put_varint);
-                out.push(u8::from(since.is_some()));
-                if let Some(since) = since {
-                    put_varint_signed(out, since.0);
-                }
-            }
-            Self::Grants { number, before, epoch, last } => {
-                out.push(GRANTS);
-                put_varint(out, *number);
-                put_varint_signed(out, before.0);
-                put_varint(out, epoch.0);
-                put_list(out, last, |out, revision| put_varint_signed(out, revision.0));
-            }
-            Self::Settle { number, group } => {
-                out.push(SETTLE);
-                put_varint(out, *number);
-                put_varint(out, group.0);
-            }
-            Self::Settled { number, group, end } => {
-                out.push(SETTLED);
-                put_varint(out, *number);
-                put_varint(out, group.0);
-                put_varint(out, end.ballot.round);
-                put_varint(out, end.ballot.node.0);
-                put_varint(out, end.index.0);
-            }
-        }
-    }
-
-    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let kind = reader.u8("oracle message kind")?;
-        let number = reader.varint("oracle message number")?;
-        Ok(match kind {
-            ASK => Self::Ask { number, count: reader.varint("number of revisions")? },
-            TIME => Self::Time { number, before: Revision(reader.varint_signed("revision")?) },
-            ASK_FOR => {
-                let shares = read_list(reader, |reader| reader.varint("number of revisions"))?;
-                let since = match reader.u8("grants flag")? {
-                    0 => None,
-                    1 => Some(Revision(reader.varint_signed("revision")?)),
-                    _ => return Err(reader.error("grants flag")),
-                };
-                Self::AskFor { number, shares, since }
-            }
-            GRANTS => Self::Grants {
-                number,
-                before: Revision(reader.varint_signed("revision")?),
-                epoch: Index(reader.varint("epoch")?),
-                last: read_list(reader, |reader| reader.varint_signed("revision").map(Revision))?,
-            },
-            SETTLE => Self::Settle { number, group: GroupId(reader.varint("group")?) },
-            SETTLED => {
-                let group = GroupId(reader.varint("group")?);
-                let ballot = Ballot::new(reader.varint("ballot")?, NodeId(reader.varint("ballot")?));
-                Self::Settled { number, group, end: End { ballot, index: Index(reader.varint("end of the log")?) } }
-            }
-            _ => return Err(reader.error("oracle message kind")),
-        })
-    }
-}
-
-fn put_list<T: Copy>(out: &mut Vec<u8>, list: &[(GroupId, T)], put: impl Fn(&mut Vec<u8>, T)) {
-    put_varint(out, list.len() as u64);
-    for (group, value) in list {
-        put_varint(out, group.0);
-        put(out, *value);
-    }
-}
-
-fn read_list<T>(
-    reader: &mut Reader,
-    read: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<(GroupId, T)>, DecodeError> {
-    let count = reader.varint("number of partitions")?;
-    if count > LISTED_MAX as u64 {
-        return Err(reader.error("number of partitions"));
-    }
-    (0..count).map(|_| Ok((GroupId(reader.varint("group")?), read(reader)?))).collect()
 }

@@ -3,8 +3,8 @@
 //! Decoding accepts any input and never panics. A message that does not decode closes its connection, so a new kind of
 //! message needs a new [`ClusterVersion`]: older members would disconnect.
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{Ballot, ClusterVersion, DecodeError, GroupId, Index, LeaseId, NodeId, Reader, ReplicaId};
+use base::codec::put_bytes;
+use base::{Ballot, ClusterVersion, Code, DecodeError, GroupId, Index, LeaseId, Reader, ReplicaId, codec, put};
 use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 use placement::Report;
@@ -194,280 +194,94 @@ const SNAPSHOT_CHUNK_TO: u8 = 20;
 impl PeerMessage {
     /// Appends the encoded message to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Group(message) => {
-                out.push(GROUP);
-                kernel::wire::encode(message, out);
-            }
-            Self::Forward { id, group, payload } => {
-                out.push(FORWARD);
-                put_varint(out, *id);
-                put_varint(out, group.0);
-                put_bytes(out, payload);
-            }
-            Self::ForwardReply { id, answer } => {
-                out.push(FORWARD_REPLY);
-                put_varint(out, *id);
-                answer.encode(out);
-            }
-            Self::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last } => {
-                out.push(if to.is_some() { SNAPSHOT_CHUNK_TO } else { SNAPSHOT_CHUNK });
-                to.iter().for_each(|to| put_varint(out, to.0));
-                put_varint(out, group.0);
-                put_varint(out, ballot.round);
-                put_varint(out, ballot.node.0);
-                put_varint(out, id.0);
-                put_varint(out, *sequence);
-                out.push(u8::from(*last));
-                let mut encoded = Vec::new();
-                kernel::wire::encode_mark(mark, &mut encoded);
-                put_bytes(out, &encoded);
-                put_bytes(out, chunk);
-            }
-            Self::SnapshotAck { id, next } => {
-                out.push(SNAPSHOT_ACK);
-                put_varint(out, id.0);
-                put_varint(out, *next);
-            }
-            Self::SnapshotRefused { id } => {
-                out.push(SNAPSHOT_REFUSED);
-                put_varint(out, id.0);
-            }
-            Self::Understands(version) => {
-                out.push(SNAPSHOT_REFUSED);
-                put_varint(out, VERSIONS | u64::from(version.0));
-            }
-            Self::Host(value) => {
-                out.push(SNAPSHOT_REFUSED);
-                put_varint(out, HOSTS | value);
-            }
-            Self::Oracle { promised, auth_index, message } => {
-                out.push(ORACLE);
-                put_varint(out, promised.round);
-                put_varint(out, promised.node.0);
-                put_varint(out, auth_index.0);
-                message.encode(out);
-            }
-            Self::Transaction(message) => {
-                out.push(TRANSACTION);
-                out.extend_from_slice(&message.encode());
-            }
-            Self::Quiesce(idle) => {
-                out.push(QUIESCE);
-                encode_idle(idle, out);
-            }
-            Self::Quiesced { accepted, awake } => {
-                out.push(QUIESCED);
-                encode_idle(accepted, out);
-                put_varint(out, awake.len() as u64);
-                awake.iter().for_each(|group| put_varint(out, group.0));
-            }
-            Self::Batch(message) => {
-                out.push(BATCH);
-                message.encode(out);
-            }
-            Self::Holder(message) => {
-                out.push(HOLDER);
-                message.encode(out);
-            }
-            Self::Report(report) => {
-                out.push(REPORT);
-                report.encode(out);
-            }
-            Self::Ping => out.push(PING),
-            Self::Pong { reach } => {
-                out.push(PONG);
-                put_varint(out, *reach);
-            }
-            Self::LeaseAsk { id, group, lease, ask } => {
-                out.push(LEASE_ASK);
-                put_varint(out, *id);
-                put_varint(out, group.0);
-                put_varint_signed(out, lease.0);
-                encode_lease_ask(*ask, out);
-            }
-            Self::LeaseReply { id, answer } => {
-                out.push(LEASE_REPLY);
-                put_varint(out, *id);
-                answer.encode(out);
-            }
-        }
+        self.put(out);
     }
 
     /// Reads one message; everything in `input` must belong to it.
     pub fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let message = match reader.u8("peer message kind")? {
-            GROUP => {
-                let rest = reader.remaining();
-                return kernel::wire::decode(reader.take(rest, "group message")?).map(Self::Group);
-            }
-            TRANSACTION => {
-                let rest = reader.remaining();
-                return txn::Message::decode(reader.take(rest, "transaction message")?).map(Self::Transaction);
-            }
-            FORWARD => Self::Forward {
-                id: reader.varint("forward id")?,
-                group: GroupId(reader.varint("group")?),
-                payload: reader.bytes("forwarded command")?,
-            },
-            FORWARD_REPLY => {
-                Self::ForwardReply { id: reader.varint("forward id")?, answer: ForwardAnswer::decode(&mut reader)? }
-            }
-            kind @ (SNAPSHOT_CHUNK | SNAPSHOT_CHUNK_TO) => Self::SnapshotChunk {
-                to: (kind == SNAPSHOT_CHUNK_TO).then(|| reader.varint("replica").map(ReplicaId)).transpose()?,
-                group: GroupId(reader.varint("group")?),
-                ballot: Ballot::new(reader.varint("ballot")?, NodeId(reader.varint("ballot")?)),
-                id: SnapshotId(reader.varint("snapshot id")?),
-                sequence: reader.varint("chunk number")?,
-                last: reader.u8("last chunk flag")? != 0,
-                mark: kernel::wire::decode_mark(reader.bytes("snapshot mark")?)?,
-                chunk: reader.bytes("snapshot chunk")?,
-            },
-            SNAPSHOT_ACK => {
-                Self::SnapshotAck { id: SnapshotId(reader.varint("snapshot id")?), next: reader.varint("next chunk")? }
-            }
-            SNAPSHOT_REFUSED => refused_snapshot(reader.varint("snapshot id")?),
-            LEASE_ASK => Self::LeaseAsk {
-                id: reader.varint("lease request id")?,
-                group: GroupId(reader.varint("group")?),
-                lease: LeaseId(reader.varint_signed("lease")?),
-                ask: decode_lease_ask(&mut reader)?,
-            },
-            LEASE_REPLY => {
-                Self::LeaseReply { id: reader.varint("lease request id")?, answer: LeaseReply::decode(&mut reader)? }
-            }
-            ORACLE => Self::Oracle {
-                promised: Ballot::new(reader.varint("promise")?, NodeId(reader.varint("promise")?)),
-                auth_index: Index(reader.varint("auth index")?),
-                message: OracleMessage::decode(&mut reader)?,
-            },
-            BATCH => Self::Batch(BatchMessage::decode(&mut reader)?),
-            HOLDER => Self::Holder(HolderMessage::decode(&mut reader)?),
-            REPORT => Self::Report(Box::new(Report::decode(&mut reader)?)),
-            PING => Self::Ping,
-            PONG => Self::Pong { reach: reader.varint("reach")? },
-            QUIESCE => Self::Quiesce(decode_idle(&mut reader)?),
-            QUIESCED => Self::Quiesced { accepted: decode_idle(&mut reader)?, awake: decode_groups(&mut reader)? },
-            _ => return Err(DecodeError { what: "peer message kind", at: 0 }),
-        };
-        reader.finish("end of peer message")?;
-        Ok(message)
+        codec::decode(input, "end of peer message")
     }
 }
 
-impl ForwardAnswer {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Accepted { index, origin } => {
-                out.push(1);
-                put_varint(out, index.0);
-                put_varint(out, origin.round);
-                put_varint(out, origin.node.0);
-            }
-            Self::Refused(refusal) => {
-                out.push(2);
-                out.push(refusal_code(*refusal));
-            }
-            Self::UsersChanged => out.push(3),
+codec!(enum PeerMessage {
+    FORWARD => Forward { id, group, payload },
+    FORWARD_REPLY => ForwardReply { id, answer },
+    SNAPSHOT_ACK => SnapshotAck { id, next },
+    LEASE_ASK => LeaseAsk { id, group, lease, ask },
+    LEASE_REPLY => LeaseReply { id, answer },
+    ORACLE => Oracle { promised, auth_index, message },
+    QUIESCE => Quiesce(idle),
+    QUIESCED => Quiesced { accepted, awake },
+    BATCH => Batch(message),
+    PING => Ping,
+    PONG => Pong { reach },
+    HOLDER => Holder(message),
+    REPORT => Report(report),
+} put(out) {
+    Self::Group(message) => {
+        out.push(GROUP);
+        kernel::wire::encode(message, out);
+    },
+    Self::Transaction(message) => {
+        out.push(TRANSACTION);
+        out.extend_from_slice(&message.encode());
+    },
+    Self::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last } => {
+        match to {
+            Some(to) => put!(out, SNAPSHOT_CHUNK_TO, to),
+            None => out.push(SNAPSHOT_CHUNK),
         }
-    }
+        put!(out, group, ballot, id, sequence, last);
+        let mut encoded = Vec::new();
+        kernel::wire::encode_mark(mark, &mut encoded);
+        put_bytes(out, &encoded);
+        put_bytes(out, chunk);
+    },
+    Self::SnapshotRefused { id } => put!(out, SNAPSHOT_REFUSED, id),
+    Self::Understands(version) => put!(out, SNAPSHOT_REFUSED, VERSIONS | u64::from(version.0)),
+    Self::Host(value) => put!(out, SNAPSHOT_REFUSED, HOSTS | value),
+} read(reader) {
+    GROUP => Self::Group(kernel::wire::decode(reader.take(reader.remaining(), "group message")?)?),
+    TRANSACTION => Self::Transaction(txn::Message::decode(reader.take(reader.remaining(), "transaction message")?)?),
+    kind @ (SNAPSHOT_CHUNK | SNAPSHOT_CHUNK_TO) => Self::SnapshotChunk {
+        to: if kind == SNAPSHOT_CHUNK_TO { Some(reader.read("replica")?) } else { None },
+        group: reader.read("group")?,
+        ballot: reader.read("ballot")?,
+        id: reader.read("snapshot id")?,
+        sequence: reader.read("chunk number")?,
+        last: reader.u8("last chunk flag")? != 0,
+        mark: kernel::wire::decode_mark(reader.bytes("snapshot mark")?)?,
+        chunk: reader.read("snapshot chunk")?,
+    },
+    SNAPSHOT_REFUSED => refused_snapshot(reader.read("snapshot id")?),
+});
 
-    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match reader.u8("forward response")? {
-            1 => Self::Accepted {
-                index: Index(reader.varint("index")?),
-                origin: Ballot::new(reader.varint("origin")?, NodeId(reader.varint("origin")?)),
-            },
-            2 => Self::Refused(refusal(reader)?),
-            3 => Self::UsersChanged,
-            _ => return Err(reader.error("forward response")),
-        })
-    }
-}
-
-impl LeaseReply {
-    fn encode(self, out: &mut Vec<u8>) {
-        match self {
-            Self::Times(LeaseTimes { ttl_s, remaining_s }) => {
-                out.push(1);
-                put_varint_signed(out, ttl_s);
-                put_varint_signed(out, remaining_s);
-            }
-            Self::NotFound => out.push(2),
-            Self::Noted(number) => {
-                out.push(4);
-                put_varint(out, number);
-            }
-            Self::Refused(why) => {
-                out.push(3);
-                out.push(refusal_code(why));
-            }
-        }
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match reader.u8("lease response")? {
-            1 => Self::Times(LeaseTimes {
-                ttl_s: reader.varint_signed("lease ttl")?,
-                remaining_s: reader.varint_signed("lease remaining")?,
-            }),
-            2 => Self::NotFound,
-            3 => Self::Refused(refusal(reader)?),
-            4 => Self::Noted(reader.varint("number of a copy")?),
-            _ => return Err(reader.error("lease response")),
-        })
-    }
-}
-
-fn encode_idle(idle: &[Idle], out: &mut Vec<u8>) {
-    put_varint(out, idle.len() as u64);
-    for Idle { group, round, commit } in idle {
-        put_varint(out, group.0);
-        put_varint(out, *round);
-        put_varint(out, commit.0);
-    }
-}
-
-fn decode_groups(reader: &mut Reader) -> Result<Vec<GroupId>, DecodeError> {
-    (0..reader.varint("number of groups")?).map(|_| reader.varint("group").map(GroupId)).collect()
-}
-
-fn decode_idle(reader: &mut Reader) -> Result<Vec<Idle>, DecodeError> {
-    let groups = reader.varint("number of groups")?;
-    // Each item consumes input, so a wrong count fails at the end of the message.
-    let idle = |_| {
-        let (group, round) = (GroupId(reader.varint("group")?), reader.varint("round of a ballot")?);
-        Ok(Idle { group, round, commit: Index(reader.varint("commit index")?) })
-    };
-    (0..groups).map(idle).collect()
-}
-
-fn encode_lease_ask(ask: LeaseAsk, out: &mut Vec<u8>) {
-    match ask {
-        LeaseAsk::KeepAlive => out.push(1),
-        LeaseAsk::TimeToLive => out.push(2),
-        LeaseAsk::EnsureCopy { partition, newer_than } => {
-            out.push(3);
-            put_varint(out, partition.0);
-            put_varint(out, newer_than);
-        }
-        LeaseAsk::WaitUntilEnded => out.push(4),
-    }
-}
-
-fn decode_lease_ask(reader: &mut Reader) -> Result<LeaseAsk, DecodeError> {
-    Ok(match reader.u8("lease request")? {
-        1 => LeaseAsk::KeepAlive,
-        2 => LeaseAsk::TimeToLive,
-        3 => LeaseAsk::EnsureCopy {
-            partition: GroupId(reader.varint("partition")?),
-            newer_than: reader.varint("number of a copy")?,
-        },
-        4 => LeaseAsk::WaitUntilEnded,
-        _ => return Err(reader.error("lease request")),
-    })
-}
+codec!(struct SnapshotId(_));
+codec!(struct Idle { group, round, commit });
+codec!(struct LeaseTimes { ttl_s, remaining_s });
+codec!(enum LeaseAsk {
+    1 => KeepAlive,
+    2 => TimeToLive,
+    3 => EnsureCopy { partition, newer_than },
+    4 => WaitUntilEnded,
+});
+codec!(enum ForwardAnswer {
+    1 => Accepted { index, origin },
+    3 => UsersChanged,
+} put(out) {
+    Self::Refused(refusal) => out.extend([2, refusal_code(*refusal)]),
+} read(reader) {
+    2 => Self::Refused(refusal(reader)?),
+});
+codec!(enum LeaseReply {
+    1 => Times(times),
+    2 => NotFound,
+    4 => Noted(number),
+} put(out) {
+    Self::Refused(refusal) => out.extend([3, refusal_code(*refusal)]),
+} read(reader) {
+    3 => Self::Refused(refusal(reader)?),
+});
 
 fn refused_snapshot(number: u64) -> PeerMessage {
     if number >= HOSTS {
@@ -506,7 +320,7 @@ fn refusal(reader: &mut Reader) -> Result<Refusal, DecodeError> {
 
 #[cfg(test)]
 mod tests {
-    use base::Revision;
+    use base::{NodeId, Revision};
     use placement::{LeaderReport, ReplicaReport};
 
     use super::*;

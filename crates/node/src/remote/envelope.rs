@@ -2,9 +2,9 @@
 //!
 //! Invariant: decoding never panics, and allocates in proportion to its input.
 
-use base::codec::{put_bytes, put_varint};
+use base::codec::{list_up_to, put_bytes};
 use base::limits::{ANSWER_BYTES_MAX, ENTRY_BYTES_MAX};
-use base::{Ballot, DecodeError, GroupId, NodeId, Reader, Revision};
+use base::{Code, DecodeError, GroupId, Reader, Revision, codec};
 use bytes::Bytes;
 use mvcc::{Outcome, OutcomeResult, Reject};
 
@@ -15,7 +15,7 @@ pub const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX + 64 * 1024;
 /// The size limit of an encoded reply: the pairs of the largest response, and as much again for their metadata.
 pub const REPLY_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 /// The most partitions that a call or a reply names.
-const PARTITIONS_MAX: u64 = 4096;
+const PARTITIONS_MAX: usize = 4096;
 /// A longer error message is truncated.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
@@ -64,18 +64,6 @@ impl Service {
             Self::Read | Self::Feed | Self::Inspect | Self::Snapshot | Self::Procedure | Self::Split => true,
         }
     }
-
-    const fn code(self) -> u8 {
-        match self {
-            Self::Write => 1,
-            Self::Read => 2,
-            Self::Feed => 3,
-            Self::Inspect => 4,
-            Self::Snapshot => 5,
-            Self::Procedure => 6,
-            Self::Split => 7,
-        }
-    }
 }
 
 /// A request to a holder.
@@ -121,13 +109,22 @@ pub enum HolderError {
     Unknown(String),
 }
 
+codec!(struct Call { service, partitions: list_up_to::<PARTITIONS_MAX, _>, body });
+codec!(struct Leader { node, ballot });
+codec!(enum Service {
+    1 => Write,
+    2 => Read,
+    3 => Feed,
+    4 => Inspect,
+    5 => Snapshot,
+    6 => Procedure,
+    7 => Split,
+});
+
 impl Call {
     /// Appends the encoded call.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.service.code());
-        put_varint(out, self.partitions.len() as u64);
-        self.partitions.iter().for_each(|partition| put_varint(out, partition.0));
-        put_bytes(out, &self.body);
+        self.put(out);
     }
 
     /// Decodes a call.
@@ -135,26 +132,14 @@ impl Call {
     /// # Errors
     /// If the input is not exactly one call.
     pub fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let code = reader.u8("service")?;
-        let service = Service::ALL.into_iter().find(|service| service.code() == code);
-        let service = service.ok_or_else(|| reader.error("service"))?;
-        let partitions = read_list(&mut reader, |reader| reader.varint("partition").map(GroupId))?;
-        let body = reader.bytes("call body")?;
-        reader.finish("end of call")?;
-        Ok(Self { service, partitions, body })
+        codec::decode(input, "end of call")
     }
 }
 
 impl Reply {
     /// Appends the encoded reply.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.leaders.len() as u64);
-        for (partition, Leader { node, ballot }) in &self.leaders {
-            for number in [partition.0, node.0, ballot.round, ballot.node.0] {
-                put_varint(out, number);
-            }
-        }
+        self.leaders.put(out);
         let rejection;
         let (kind, detail): (u8, &[u8]) = match &self.result {
             Ok(body) => (0, body),
@@ -181,7 +166,7 @@ impl Reply {
     /// If the input is not exactly one reply.
     pub fn decode(input: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(input);
-        let leaders = read_list(&mut reader, read_leader)?;
+        let leaders = list_up_to::<PARTITIONS_MAX, _>(&mut reader, "leaders")?;
         let (kind, detail) = (reader.u8("reply kind")?, reader.bytes("reply body")?);
         let message = || String::from_utf8_lossy(&detail[..detail.len().min(MESSAGE_BYTES_MAX)]).into_owned();
         let result = match kind {
@@ -209,25 +194,10 @@ fn truncated(message: &str) -> &[u8] {
     &message.as_bytes()[..message.floor_char_boundary(MESSAGE_BYTES_MAX)]
 }
 
-fn read_list<T>(
-    reader: &mut Reader,
-    read: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    let count = reader.varint("number of partitions")?;
-    if count > PARTITIONS_MAX {
-        return Err(reader.error("number of partitions"));
-    }
-    (0..count).map(|_| read(reader)).collect()
-}
-
-fn read_leader(reader: &mut Reader) -> Result<(GroupId, Leader), DecodeError> {
-    let (partition, node) = (GroupId(reader.varint("partition")?), NodeId(reader.varint("leader")?));
-    let ballot = Ballot::new(reader.varint("round")?, NodeId(reader.varint("node of a ballot")?));
-    Ok((partition, Leader { node, ballot }))
-}
-
 #[cfg(test)]
 mod tests {
+    use base::{Ballot, NodeId};
+
     use super::*;
 
     fn calls() -> [(Call, &'static [u8]); 3] {
@@ -285,7 +255,7 @@ mod tests {
         let mut out = Vec::new();
         unknown(MESSAGE_BYTES_MAX).encode(&mut out);
         assert_eq!(Reply::decode(out.into()), Ok(unknown(MESSAGE_BYTES_MAX / 3)));
-        let (partitions, mut out) = (vec![GroupId(1); PARTITIONS_MAX as usize + 1], Vec::new());
+        let (partitions, mut out) = (vec![GroupId(1); PARTITIONS_MAX + 1], Vec::new());
         Call { service: Service::Read, partitions, body: Bytes::new() }.encode(&mut out);
         assert!(Call::decode(out.into()).is_err());
     }

@@ -22,7 +22,7 @@ pub enum Factor {
 pub struct BadFactor(String);
 
 impl Factor {
-    pub(super) const EVERY: [Self; 4] = [Self::One, Self::Three, Self::Five, Self::All];
+    const EVERY: [Self; 4] = [Self::One, Self::Three, Self::Five, Self::All];
 
     /// The number of replicas; `None` for [`Factor::All`].
     #[must_use]

@@ -8,7 +8,6 @@
 mod codec;
 mod factor;
 mod growth;
-mod growth_codec;
 mod invariants;
 mod row;
 
@@ -21,7 +20,6 @@ use base::{GroupId, NodeId, ReplicaId};
 
 use crate::split::PartitionSplit;
 use crate::table::Table;
-pub(crate) use codec::{put_replicas, read_replicas};
 pub use factor::{BadFactor, Factor};
 pub use growth::{Attempt, Growth, Role};
 pub use row::{Recovery, Replica, Row};

@@ -1,6 +1,6 @@
 //! The stored form of the topology and the wire form of a report.
 
-use base::{GroupId, Index, NodeId, Reader, ReplicaId, Revision};
+use base::{Code, GroupId, Index, NodeId, Reader, ReplicaId, Revision};
 use bytes::Bytes;
 use fuzz::Fuzz;
 use placement::{
@@ -61,7 +61,7 @@ fn encoded_report() -> (Report, Vec<u8>) {
         replicas,
     };
     let mut bytes = Vec::new();
-    report.encode(&mut bytes);
+    report.put(&mut bytes);
     (report, bytes)
 }
 
@@ -99,7 +99,7 @@ fn splits_and_a_growth_have_golden_bytes() {
 fn a_report_has_golden_bytes() {
     let (report, bytes) = encoded_report();
     assert_eq!(bytes, [1, b'a', 1, 100, 4, 0xAC, 2, 30, 1, 99, 1, 3, 7, 20, 2, 10, 1, 1, 9, 1, 7, 1, 1, 1, 2, 11]);
-    assert_eq!(Report::decode(&mut Reader::new(bytes.into())), Ok(report));
+    assert_eq!(Report::read(&mut Reader::new(bytes.into()), "report"), Ok(report));
 }
 
 #[test]
@@ -123,10 +123,10 @@ fn no_bytes_crash_the_decoder_of_topologies() {
 #[test]
 fn no_bytes_crash_the_decoder_of_reports() {
     Fuzz::new("report", env!("CARGO_MANIFEST_DIR")).seed(encoded_report().1).run(|bytes| {
-        if let Ok(report) = Report::decode(&mut Reader::new(Bytes::copy_from_slice(bytes))) {
+        if let Ok(report) = Report::read(&mut Reader::new(Bytes::copy_from_slice(bytes)), "report") {
             let mut again = Vec::new();
-            report.encode(&mut again);
-            assert_eq!(Report::decode(&mut Reader::new(again.into())), Ok(report));
+            report.put(&mut again);
+            assert_eq!(Report::read(&mut Reader::new(again.into()), "report"), Ok(report));
         }
     });
 }

@@ -167,9 +167,7 @@ impl Apply<'_> {
     /// The first changes stay, because some partitions may have applied them.
     fn record(&mut self, changes: &ImportChanges) -> Result<(), Fault> {
         if !self.has_record()? {
-            let mut row = Vec::new();
-            changes.write(&mut row);
-            self.staged.put(Bytes::from_static(keys::IMPORT_RECORD), row.into());
+            self.staged.put(Bytes::from_static(keys::IMPORT_RECORD), base::codec::encode(changes));
         }
         Ok(())
     }

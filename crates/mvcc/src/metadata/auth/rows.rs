@@ -1,26 +1,19 @@
 //! The rows that store users and roles. The layout is specified in `docs/formats/mvcc.md`.
 
-use base::codec::{put_bytes, put_varint};
-use base::{DecodeError, Fault, Reader};
+use base::{Code, DecodeError, Fault, Reader, put};
 use bytes::Bytes;
 
 use super::{Auth, Role, User};
 use crate::model::auth::Secret;
-use crate::model::auth::codec::{read_name, read_permission, write_permission};
-use crate::model::command_codec::read_flags;
 use crate::store::engine::View;
 use crate::store::keys;
 
 const VERSION: u8 = 1;
-const ENABLED: u8 = 1;
-const HAS_PASSWORD: u8 = 1;
 
 type Row = (Bytes, Option<Bytes>);
 
 pub(super) fn state(auth: &Auth) -> Row {
-    let mut out = vec![VERSION, if auth.enabled { ENABLED } else { 0 }];
-    put_varint(&mut out, auth.revision);
-    (Bytes::from_static(keys::AUTH), Some(out.into()))
+    (Bytes::from_static(keys::AUTH), Some(encoded(&(auth.enabled, auth.revision))))
 }
 
 pub(super) fn secret(auth: &Auth) -> Row {
@@ -28,36 +21,17 @@ pub(super) fn secret(auth: &Auth) -> Row {
 }
 
 pub(super) fn user(name: &str, user: Option<&User>) -> Row {
-    let row = user.map(|user| {
-        let mut out = vec![VERSION, if user.password.is_some() { HAS_PASSWORD } else { 0 }];
-        put_varint(&mut out, user.since);
-        if let Some(password) = &user.password {
-            put_bytes(&mut out, &password.0);
-        }
-        put_varint(&mut out, user.roles.len() as u64);
-        user.roles.iter().for_each(|role| put_bytes(&mut out, role.as_bytes()));
-        Bytes::from(out)
-    });
-    (keys::named(keys::USER, name), row)
+    (keys::named(keys::USER, name), user.map(encoded))
 }
 
 pub(super) fn role(name: &str, role: Option<&Role>) -> Row {
-    let row = role.map(|role| {
-        let mut out = vec![VERSION];
-        put_varint(&mut out, role.len() as u64);
-        role.iter().for_each(|permission| write_permission(&mut out, permission));
-        Bytes::from(out)
-    });
-    (keys::named(keys::ROLE, name), row)
+    (keys::named(keys::ROLE, name), role.map(encoded))
 }
 
 pub(super) fn load(view: &dyn View) -> Result<Auth, Fault> {
     let mut auth = Auth::default();
     let Some(row) = view.get(keys::AUTH)? else { return Ok(auth) };
-    (auth.enabled, auth.revision) = decoded(keys::AUTH, row, |reader| {
-        let [enabled] = read_flags(reader, "auth flags")?;
-        Ok((enabled, reader.varint("auth revision")?))
-    })?;
+    (auth.enabled, auth.revision) = decoded(keys::AUTH, row)?;
     auth.secret = Secret(view.get(keys::TOKEN_SECRET)?.unwrap_or_default());
     for (tag, is_user) in [(keys::USER, true), (keys::ROLE, false)] {
         let (from, to) = keys::named_bounds(tag);
@@ -66,53 +40,41 @@ pub(super) fn load(view: &dyn View) -> Result<Auth, Fault> {
             let name = String::from_utf8(row_key[1..].to_vec())
                 .map_err(|error| Fault::Corrupt { place: format!("row {row_key:?}"), detail: error.to_string() })?;
             if is_user {
-                auth.users.insert(name, decoded(&row_key, row, read_user)?);
+                auth.users.insert(name, decoded(&row_key, row)?);
             } else {
-                auth.roles.insert(name, decoded(&row_key, row, read_role)?);
+                auth.roles.insert(name, decoded(&row_key, row)?);
             }
         }
     }
     Ok(auth)
 }
 
-fn decoded<T>(
-    row_key: &[u8],
-    row: Bytes,
-    read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<T, Fault> {
-    let mut reader = Reader::new(row);
-    let whole = || {
-        if reader.u8("version")? != VERSION {
-            return Err(reader.error("version"));
+fn encoded(value: &impl Code) -> Bytes {
+    let mut out = vec![VERSION];
+    value.put(&mut out);
+    out.into()
+}
+
+fn decoded<T: Code>(row_key: &[u8], row: Bytes) -> Result<T, Fault> {
+    let value = Reader::versioned(row, VERSION, "version").and_then(|reader| reader.read_last("value"));
+    let place = || format!("row {}", row_key.escape_ascii());
+    value.map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
+}
+
+impl Code for User {
+    fn put(&self, out: &mut Vec<u8>) {
+        put!(out, self.password.is_some(), self.since);
+        if let Some(password) = &self.password {
+            password.put(out);
         }
-        let value = read(&mut reader)?;
-        reader.finish("end of row")?;
-        Ok(value)
-    };
-    whole().map_err(|error: DecodeError| Fault::Corrupt {
-        place: format!("row {}", row_key.escape_ascii()),
-        detail: error.to_string(),
-    })
-}
-
-/// Each role and permission consumes input, so an excessive count fails at the end of the input.
-fn read_user(reader: &mut Reader) -> Result<User, DecodeError> {
-    let [has_password] = read_flags(reader, "user flags")?;
-    let since = reader.varint("revision of a user")?;
-    let password = if has_password { Some(Secret(reader.bytes("password")?)) } else { None };
-    let mut user = User { password, since, ..User::default() };
-    for _ in 0..reader.varint("number of roles")? {
-        user.roles.insert(read_name(reader, "role of a user")?);
+        self.roles.put(out);
     }
-    Ok(user)
-}
 
-fn read_role(reader: &mut Reader) -> Result<Role, DecodeError> {
-    let mut role = Role::new();
-    for _ in 0..reader.varint("number of permissions")? {
-        role.push(read_permission(reader)?);
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let (has_password, since) = (reader.flag("user flags")?, reader.read("revision of a user")?);
+        let password = if has_password { Some(reader.read("password")?) } else { None };
+        Ok(Self { password, since, roles: reader.read("roles of a user")? })
     }
-    Ok(role)
 }
 
 #[cfg(test)]

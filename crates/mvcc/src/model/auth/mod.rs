@@ -2,7 +2,7 @@
 //!
 //! Invariant: passwords appear only as hashes, wrapped in [`Secret`]. `metadata::auth` holds the users and roles.
 
-pub(crate) mod codec;
+mod codec;
 mod needs;
 
 use std::fmt;

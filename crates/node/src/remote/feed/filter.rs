@@ -3,7 +3,7 @@
 //! Invariant: a filter contains every key that was inserted. It may contain others, whose changes the hubs ignore.
 
 use base::codec::{put_bytes, put_varint};
-use base::{DecodeError, Reader};
+use base::{Code, DecodeError, Reader};
 use bytes::Bytes;
 use mvcc::{Span, end_of_prefix};
 
@@ -129,8 +129,10 @@ impl Filter {
             }
         }
     }
+}
 
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+impl Code for Filter {
+    fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.ranges.len() as u64);
         for Range { start, end } in &self.ranges {
             put_bytes(out, start);
@@ -141,7 +143,7 @@ impl Filter {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
         let count = reader.varint("number of ranges")?;
         if count > RANGES_MAX as u64 {
             return Err(reader.error("number of ranges"));
@@ -187,8 +189,8 @@ mod tests {
             }
             assert!(keys.iter().all(|key| filter.contains(key)), "seed {seed}: {filter:?}");
             let mut encoded = Vec::new();
-            filter.write(&mut encoded);
-            assert_eq!(Filter::read(&mut Reader::new(encoded.into())).unwrap().ranges, filter.ranges);
+            filter.put(&mut encoded);
+            assert_eq!(Filter::read(&mut Reader::new(encoded.into()), "filter").unwrap().ranges, filter.ranges);
         }
     }
 

@@ -3,20 +3,12 @@
 //! Invariant: decoding never panics. The changes of a decoded response are in ascending order within their interval,
 //! and no revision is so large that arithmetic on it could overflow.
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{DecodeError, Reader, Revision};
+use base::codec::put_list;
+use base::{Code, DecodeError, Reader, Revision, codec, put};
 use bytes::Bytes;
-use mvcc::model::outcome_codec::{read_kv, write_kv};
-use mvcc::{Change, Event, EventBudget, EventKind, EventQuery, KeyValue, Span};
+use mvcc::{Change, Event, EventBudget, EventKind, EventQuery, KeyValue};
 
 use super::filter::Filter;
-
-const FETCH: u8 = 1;
-const HISTORY: u8 = 2;
-
-const KEY: u8 = 1;
-const RANGE: u8 = 2;
-const FROM: u8 = 3;
 
 const REVISION_MAX: i64 = i64::MAX - 16;
 
@@ -89,148 +81,91 @@ pub(super) fn size_of_change(change: &Change) -> usize {
 
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(128);
-        match self {
-            Self::Fetch(filter, cursors) => {
-                out.push(FETCH);
-                filter.write(&mut out);
-                put_varint(&mut out, cursors.len() as u64);
-                for cursor in cursors {
-                    put_varint_signed(&mut out, cursor.after.0);
-                    put_varint_signed(&mut out, cursor.settle_at.0);
-                }
-            }
-            Self::History(History { query, until, budget }) => {
-                out.push(HISTORY);
-                write_span(&mut out, &query.span);
-                put_varint_signed(&mut out, query.from.0);
-                put_varint_signed(&mut out, until.0);
-                out.push(u8::from(query.prev_kv));
-                put_varint(&mut out, budget.events_max as u64);
-                put_varint(&mut out, budget.bytes_max as u64);
-            }
-        }
-        out.into()
+        codec::encode(self)
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let request = match reader.u8("feed request kind")? {
-            FETCH => Self::Fetch(Filter::read(&mut reader)?, reader.list(read_cursor)?),
-            HISTORY => Self::History(read_history(&mut reader)?),
-            _ => return Err(reader.error("feed request kind")),
-        };
-        reader.finish("end of feed request")?;
-        Ok(request)
+        codec::decode(input, "end of feed request")
     }
 }
 
 impl Response {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(128);
-        put_varint(&mut out, u64::from(self.rules));
-        out.push(u8::from(self.checks_permissions));
-        put_varint(&mut out, self.parts.len() as u64);
-        for part in &self.parts {
-            put_varint_signed(&mut out, part.after.0);
-            put_varint_signed(&mut out, part.through.0);
-            write_flags(&mut out, [part.changes.is_none(), part.is_stalled]);
-            if let Some(changes) = &part.changes {
-                put_varint(&mut out, changes.len() as u64);
-                changes.iter().for_each(|change| write_change(&mut out, change));
-            }
-        }
-        out.into()
+        codec::encode(self)
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let rules = u32::try_from(reader.varint("rule number")?).map_err(|_| reader.error("rule number"))?;
-        let [checks_permissions, false] = read_flags(&mut reader)? else { return Err(reader.error("flags")) };
-        let parts = reader.list(read_part)?;
-        reader.finish("end of feed response")?;
-        Ok(Self { rules, checks_permissions, parts })
+        codec::decode(input, "end of feed response")
     }
 }
 
-fn read_revision(reader: &mut Reader) -> Result<Revision, DecodeError> {
-    match reader.varint_signed("revision")? {
-        revision @ 0..=REVISION_MAX => Ok(Revision(revision)),
-        _ => Err(reader.error("revision")),
+codec!(enum Request {
+    1 => Fetch(filter, cursors),
+    2 => History(history),
+});
+codec!(
+    struct Cursor {
+        after: read_revision,
+        settle_at: read_revision,
+    }
+);
+codec!(struct Response { rules, checks_permissions, parts });
+
+impl Code for History {
+    fn put(&self, out: &mut Vec<u8>) {
+        let Self { query, until, budget } = self;
+        put!(out, query.span, query.from, until, query.prev_kv, budget.events_max, budget.bytes_max);
+    }
+
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let span = reader.read("span")?;
+        let (from, until) = (read_revision(reader, "first revision")?, read_revision(reader, "last revision")?);
+        if from.0 == 0 || from > until {
+            return Err(reader.error("revisions of a page"));
+        }
+        let prev_kv = reader.read("flags of a page")?;
+        let (events_max, bytes_max) = reader.read("size of a page")?;
+        Ok(Self { query: EventQuery { span, from, prev_kv }, until, budget: EventBudget { events_max, bytes_max } })
     }
 }
 
-fn write_flags(out: &mut Vec<u8>, [first, second]: [bool; 2]) {
-    out.push(u8::from(first) | (u8::from(second) << 1));
-}
+impl Code for Part {
+    fn put(&self, out: &mut Vec<u8>) {
+        put!(out, self.after, self.through, [self.changes.is_none(), self.is_stalled]);
+        if let Some(changes) = &self.changes {
+            put_list(out, changes, write_change);
+        }
+    }
 
-fn read_flags(reader: &mut Reader) -> Result<[bool; 2], DecodeError> {
-    match reader.u8("flags")? {
-        flags @ 0..=3 => Ok([flags & 1 != 0, flags & 2 != 0]),
-        _ => Err(reader.error("flags")),
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let (after, through) = (read_revision(reader, "start of a part")?, read_revision(reader, "end of a part")?);
+        let [is_gap, is_stalled]: [bool; 2] = reader.read("flags of a part")?;
+        let changes = if is_gap { None } else { Some(reader.list(read_change)?) };
+        let mut last = after;
+        let mut revisions = changes.iter().flatten().map(|change| change.revision);
+        if !revisions.all(|revision| std::mem::replace(&mut last, revision) < revision) || last > through {
+            return Err(reader.error("order of revisions"));
+        }
+        Ok(Self { after, through, changes, is_stalled })
     }
 }
 
-fn read_cursor(reader: &mut Reader) -> Result<Cursor, DecodeError> {
-    Ok(Cursor { after: read_revision(reader)?, settle_at: read_revision(reader)? })
-}
-
-fn write_span(out: &mut Vec<u8>, span: &Span) {
-    let (kind, end) = match span {
-        Span::Key(_) => (KEY, None),
-        Span::Range(_, end) => (RANGE, Some(end)),
-        Span::From(_) => (FROM, None),
-    };
-    out.push(kind);
-    put_bytes(out, span.start());
-    if let Some(end) = end {
-        put_bytes(out, end);
-    }
-}
-
-fn read_history(reader: &mut Reader) -> Result<History, DecodeError> {
-    let span = match (reader.u8("span kind")?, reader.bytes("key")?) {
-        (KEY, key) => Span::Key(key),
-        (RANGE, start) => Span::Range(start, reader.bytes("end of a range")?),
-        (FROM, start) => Span::From(start),
-        _ => return Err(reader.error("span kind")),
-    };
-    let (from, until) = (read_revision(reader)?, read_revision(reader)?);
-    if from.0 == 0 || from > until {
-        return Err(reader.error("revisions of a page"));
-    }
-    let [prev_kv, false] = read_flags(reader)? else { return Err(reader.error("flags")) };
-    let mut limit = || reader.varint("size of a page").map(|limit| usize::try_from(limit).unwrap_or(usize::MAX));
-    let budget = EventBudget { events_max: limit()?, bytes_max: limit()? };
-    Ok(History { query: EventQuery { span, from, prev_kv }, until, budget })
-}
-
-fn read_part(reader: &mut Reader) -> Result<Part, DecodeError> {
-    let (after, through) = (read_revision(reader)?, read_revision(reader)?);
-    let [is_gap, is_stalled] = read_flags(reader)?;
-    let changes = if is_gap { None } else { Some(reader.list(read_change)?) };
-    let mut last = after;
-    let mut revisions = changes.iter().flatten().map(|change| change.revision);
-    if !revisions.all(|revision| std::mem::replace(&mut last, revision) < revision) || last > through {
-        return Err(reader.error("order of revisions"));
-    }
-    Ok(Part { after, through, changes, is_stalled })
+fn read_revision(reader: &mut Reader, what: &'static str) -> Result<Revision, DecodeError> {
+    reader.read_if(what, |revision: &Revision| (0..=REVISION_MAX).contains(&revision.0))
 }
 
 fn write_change(out: &mut Vec<u8>, change: &Change) {
-    put_varint_signed(out, change.revision.0);
-    put_varint(out, change.events.len() as u64);
+    put!(out, change.revision, change.events.len());
     for event in &change.events {
-        write_flags(out, [event.kind == EventKind::Delete, event.prev_kv.is_some()]);
-        write_kv(out, &event.kv);
+        put!(out, [event.kind == EventKind::Delete, event.prev_kv.is_some()], event.kv);
         if let Some(previous) = &event.prev_kv {
-            write_kv(out, previous);
+            previous.put(out);
         }
     }
 }
 
 fn read_change(reader: &mut Reader) -> Result<Change, DecodeError> {
-    let (revision, events) = (read_revision(reader)?, reader.list(read_event)?);
+    let (revision, events) = (read_revision(reader, "revision of a change")?, reader.list(read_event)?);
     if events.is_empty() || events.iter().any(|event| event.kv.mod_revision != revision) {
         return Err(reader.error("events of a revision"));
     }
@@ -238,13 +173,15 @@ fn read_change(reader: &mut Reader) -> Result<Change, DecodeError> {
 }
 
 fn read_event(reader: &mut Reader) -> Result<Event, DecodeError> {
-    let [is_delete, has_previous] = read_flags(reader)?;
+    let [is_delete, has_previous]: [bool; 2] = reader.read("flags of an event")?;
     let kind = if is_delete { EventKind::Delete } else { EventKind::Put };
-    Ok(Event { kind, kv: read_kv(reader)?, prev_kv: has_previous.then(|| read_kv(reader)).transpose()? })
+    Ok(Event { kind, kv: reader.read("pair")?, prev_kv: has_previous.then(|| reader.read("pair")).transpose()? })
 }
 
 #[cfg(test)]
 mod tests {
+    use mvcc::Span;
+
     use super::*;
 
     fn requests() -> [(Request, &'static [u8]); 2] {

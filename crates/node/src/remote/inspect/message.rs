@@ -3,15 +3,10 @@
 //! Invariant: decoding never panics, and allocates in proportion to its input. The layout is in
 //! `docs/formats/inspection.md`.
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{DecodeError, Reader, Revision};
+use base::codec::put_slice;
+use base::{DecodeError, Reader, Revision, codec};
 use bytes::Bytes;
 use mvcc::Sampled;
-
-const HASH: u8 = 1;
-const REVISIONS: u8 = 2;
-const SAMPLE: u8 = 3;
-const FLOOR: u8 = 4;
 
 /// What a holder is to find out about each partition of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,113 +54,38 @@ pub enum Finding {
 
 impl Query {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::new();
-        match self {
-            Self::Hash { floor, revision } => {
-                out.push(HASH);
-                put_varint_signed(&mut out, floor.0);
-                put_varint_signed(&mut out, revision.0);
-            }
-            Self::Revisions { through, limit } => {
-                out.push(REVISIONS);
-                put_varint_signed(&mut out, through.0);
-                put_varint(&mut out, *limit as u64);
-            }
-            Self::Sample { parts, candidates } => {
-                out.push(SAMPLE);
-                put_varint(&mut out, *parts as u64);
-                write_list(&mut out, candidates, |out, key| put_bytes(out, key));
-            }
-        }
-        out.into()
+        codec::encode(self)
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let query = match reader.u8("inspection kind")? {
-            HASH => Self::Hash { floor: read_revision(&mut reader)?, revision: read_revision(&mut reader)? },
-            REVISIONS => Self::Revisions { through: read_revision(&mut reader)?, limit: read_size(&mut reader)? },
-            SAMPLE => Self::Sample {
-                parts: read_size(&mut reader)?,
-                candidates: reader.list(|reader| reader.bytes("candidate key"))?,
-            },
-            _ => return Err(reader.error("inspection kind")),
-        };
-        reader.finish("end of inspection")?;
-        Ok(query)
+        codec::decode(input, "end of inspection")
     }
 }
 
 pub(super) fn encode_findings(findings: &[Finding]) -> Bytes {
     let mut out = Vec::new();
-    write_list(&mut out, findings, write_finding);
+    put_slice(&mut out, findings);
     out.into()
 }
 
 pub(super) fn decode_findings(input: Bytes) -> Result<Vec<Finding>, DecodeError> {
-    let mut reader = Reader::new(input);
-    let findings = reader.list(read_finding)?;
-    reader.finish("end of findings")?;
-    Ok(findings)
+    codec::decode(input, "findings")
 }
 
-fn write_finding(out: &mut Vec<u8>, finding: &Finding) {
-    match finding {
-        Finding::Hash(hash) => {
-            out.push(HASH);
-            put_varint(out, u64::from(*hash));
-        }
-        Finding::Floor(floor) => {
-            out.push(FLOOR);
-            put_varint_signed(out, floor.0);
-        }
-        Finding::Revisions { revisions, more } => {
-            out.extend([REVISIONS, u8::from(*more)]);
-            write_list(out, revisions, |out, revision| put_varint_signed(out, revision.0));
-        }
-        Finding::Sample(sample) => {
-            out.push(SAMPLE);
-            write_list(out, sample, |out, sampled| {
-                put_bytes(out, &sampled.key);
-                put_varint(out, sampled.bytes);
-                put_varint(out, sampled.stands_for);
-            });
-        }
-    }
-}
+codec!(enum Query {
+    1 => Hash { floor, revision },
+    2 => Revisions { through, limit: read_size },
+    3 => Sample { parts: read_size, candidates },
+});
+codec!(enum Finding {
+    1 => Hash(hash),
+    2 => Revisions { more, revisions },
+    3 => Sample(sample),
+    4 => Floor(floor),
+});
 
-fn read_finding(reader: &mut Reader) -> Result<Finding, DecodeError> {
-    match reader.u8("finding kind")? {
-        HASH => u32::try_from(reader.varint("hash")?).map(Finding::Hash).map_err(|_| reader.error("hash")),
-        FLOOR => read_revision(reader).map(Finding::Floor),
-        REVISIONS => match reader.u8("page flags")? {
-            more @ (0 | 1) => Ok(Finding::Revisions { more: more == 1, revisions: reader.list(read_revision)? }),
-            _ => Err(reader.error("page flags")),
-        },
-        SAMPLE => reader.list(read_sampled).map(Finding::Sample),
-        _ => Err(reader.error("finding kind")),
-    }
-}
-
-fn read_sampled(reader: &mut Reader) -> Result<Sampled, DecodeError> {
-    Ok(Sampled {
-        key: reader.bytes("sampled key")?,
-        bytes: reader.varint("size of a pair")?,
-        stands_for: reader.varint("weight of a key")?,
-    })
-}
-
-fn read_revision(reader: &mut Reader) -> Result<Revision, DecodeError> {
-    reader.varint_signed("revision").map(Revision)
-}
-
-fn read_size(reader: &mut Reader) -> Result<usize, DecodeError> {
-    usize::try_from(reader.varint("size")?).ok().filter(|size| *size > 0).ok_or_else(|| reader.error("size"))
-}
-
-fn write_list<T>(out: &mut Vec<u8>, items: &[T], write: fn(&mut Vec<u8>, &T)) {
-    put_varint(out, items.len() as u64);
-    items.iter().for_each(|item| write(out, item));
+fn read_size(reader: &mut Reader, what: &'static str) -> Result<usize, DecodeError> {
+    reader.read_if(what, |size| *size > 0)
 }
 
 #[cfg(test)]

@@ -3,20 +3,16 @@
 //! Invariant: `decode(encode(m)) == m`; any other input gives an error or another message, never a panic. The layout is
 //! in `docs/formats/remote-reads.md`.
 
-use base::codec::{put_varint, put_varint_signed};
-use base::{DecodeError, GroupId, Reader, Revision};
+use base::codec::list_up_to;
+use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};
 use bytes::Bytes;
 use mvcc::Span;
 use mvcc::cross_partition::locked;
 use mvcc::partial::{Found, Query};
 use placement::PARTITIONS_MAX;
 
-const EXACTLY: u8 = 1;
-const AT_LEAST: u8 = 2;
-
 const SETTLE: u8 = 1;
 const QUERY: u8 = 2;
-const COMPACTED: u8 = 3;
 
 /// The revision at which a holder reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,32 +67,19 @@ impl Request {
 
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(128);
-        let (kind, revision) = match self.at {
-            At::Exactly(revision) => (EXACTLY, revision),
-            At::AtLeast(revision) => (AT_LEAST, revision),
-        };
-        out.push(kind);
-        put_varint_signed(&mut out, revision.0);
         match &self.query {
-            None => out.push(SETTLE),
-            Some(query) => {
-                out.push(QUERY);
-                query.write(&mut out);
-            }
+            None => put!(&mut out, self.at, SETTLE),
+            Some(query) => put!(&mut out, self.at, QUERY, query),
         }
         out.into()
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(input);
-        let at = match (reader.u8("revision kind")?, Revision(reader.varint_signed("read revision")?)) {
-            (EXACTLY, revision) => At::Exactly(revision),
-            (AT_LEAST, revision) => At::AtLeast(revision),
-            _ => return Err(reader.error("revision kind")),
-        };
+        let at = reader.read("read revision")?;
         let query = match reader.u8("read request kind")? {
             SETTLE => None,
-            QUERY => Some(Query::read(&mut reader)?),
+            QUERY => Some(reader.read("query")?),
             _ => return Err(reader.error("read request kind")),
         };
         reader.finish("end of read request")?;
@@ -107,41 +90,25 @@ impl Request {
 impl Response {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(64);
-        put_varint(&mut out, self.partitions.len() as u64);
-        self.partitions.iter().for_each(|partition| put_varint(&mut out, partition.0));
-        put_varint_signed(&mut out, self.revision.0);
-        put_varint(&mut out, u64::from(self.rules));
-        match &self.body {
-            Body::Settled => out.push(SETTLE),
-            Body::Found(floor, found) => {
-                out.push(QUERY);
-                put_varint_signed(&mut out, floor.0);
-                found.write(&mut out);
-            }
-            Body::Compacted => out.push(COMPACTED),
-        }
+        self.put(&mut out);
         out.into()
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let count = reader.varint("partition count")?;
-        if count > u64::from(PARTITIONS_MAX) {
-            return Err(reader.error("partition count"));
-        }
-        let partitions = (0..count).map(|_| reader.varint("partition").map(GroupId)).collect::<Result<_, _>>()?;
-        let revision = Revision(reader.varint_signed("read revision")?);
-        let rules = u32::try_from(reader.varint("rule number")?).map_err(|_| reader.error("rule number"))?;
-        let body = match reader.u8("read response kind")? {
-            SETTLE => Body::Settled,
-            QUERY => Body::Found(Revision(reader.varint_signed("compaction floor")?), Found::read(&mut reader)?),
-            COMPACTED => Body::Compacted,
-            _ => return Err(reader.error("read response kind")),
-        };
-        reader.finish("end of read response")?;
-        Ok(Self { partitions, revision, rules, body })
+        codec::decode(input, "end of read response")
     }
 }
+
+codec!(enum At {
+    1 => Exactly(revision),
+    2 => AtLeast(revision),
+});
+codec!(struct Response { partitions: list_up_to::<{ PARTITIONS_MAX as usize }, _>, revision, rules, body });
+codec!(enum Body {
+    SETTLE => Settled,
+    QUERY => Found(floor, found),
+    3 => Compacted,
+});
 
 #[cfg(test)]
 mod tests {

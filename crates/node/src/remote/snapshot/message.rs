@@ -4,9 +4,8 @@
 
 use std::ops::Bound;
 
-use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::limits::SNAPSHOT_CHUNK_BYTES;
-use base::{DecodeError, Fault, Reader, Revision};
+use base::{DecodeError, Fault, Reader, Revision, codec, put};
 use bytes::Bytes;
 use mvcc::View;
 
@@ -35,17 +34,14 @@ pub(super) struct Page {
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = self.download.to_le_bytes().to_vec();
-        put_varint_signed(&mut out, self.revision.0);
-        put_bytes(&mut out, &self.after);
-        put_varint(&mut out, self.page_bytes as u64);
+        put!(&mut out, self.revision, self.after, self.page_bytes);
         out.into()
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(input);
-        let (download, revision) = (reader.u64("download")?, Revision(reader.varint_signed("revision")?));
-        let after = reader.bytes("last row key")?;
-        let page_bytes = usize::try_from(reader.varint("page size")?).unwrap_or(usize::MAX);
+        let (download, revision) = (reader.u64("download")?, reader.read("revision")?);
+        let (after, page_bytes) = (reader.read("last row key")?, reader.read("page size")?);
         reader.finish("end of request")?;
         Ok(Self { download, revision, after, page_bytes })
     }
@@ -67,30 +63,15 @@ impl Page {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = vec![u8::from(self.is_last)];
-        put_varint(&mut out, self.rows.len() as u64);
-        for (key, value) in &self.rows {
-            put_bytes(&mut out, key);
-            put_bytes(&mut out, value);
-        }
-        out.into()
+        codec::encode(self)
     }
 
     pub(super) fn decode(input: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(input);
-        let is_last = match reader.u8("page flag")? {
-            0 => false,
-            1 => true,
-            _ => return Err(reader.error("page flag")),
-        };
-        let mut rows = Rows::new();
-        for _ in 0..reader.varint("number of rows")? {
-            rows.push((reader.bytes("row key")?, reader.bytes("row value")?));
-        }
-        reader.finish("end of page")?;
-        Ok(Self { rows, is_last })
+        codec::decode(input, "end of page")
     }
 }
+
+codec!(struct Page { is_last, rows });
 
 #[cfg(test)]
 mod tests {

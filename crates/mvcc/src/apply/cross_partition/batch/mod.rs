@@ -16,7 +16,7 @@ mod replay;
 mod vote;
 
 use base::codec::{put_bytes, put_list};
-use base::{DecodeError, Reader};
+use base::{DecodeError, Reader, codec, put};
 use bytes::Bytes;
 
 use super::evaluation::Chosen;
@@ -51,11 +51,7 @@ impl BatchPart {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.requests.iter().fold(5, |bytes, (_, part)| bytes + 4 + part.len()));
-        out.extend([BATCH, self.size, u8::from(self.is_padded)]);
-        put_list(&mut out, &self.requests, |out, (slot, part)| {
-            out.push(*slot);
-            put_bytes(out, part);
-        });
+        put!(&mut out, BATCH, self.size, self.is_padded, self.requests);
         out.into()
     }
 
@@ -106,10 +102,7 @@ impl Branches {
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
-        let branches = reader.list(|reader| reader.bytes("branch of a request"))?;
-        reader.finish("end of the branches of a batch")?;
-        Ok(Self(branches))
+        codec::decode(bytes, "branches of a batch").map(Self)
     }
 
     /// The lists that a request runs, or `None` if it is skipped.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::codec::{put_bytes, put_list};
-use base::{DecodeError, Fault, Reader};
+use base::{Code, DecodeError, Fault, Reader};
 use bytes::Bytes;
 
 use super::{BATCH, read_size, read_slots};
@@ -15,7 +15,6 @@ use crate::apply::cross_partition::part::Part;
 use crate::metadata::lease::accepts_keys;
 use crate::model::command::{CompareTarget, Op};
 use crate::model::outcome::KeyValue;
-use crate::model::outcome_codec::{read_kvs, write_kv};
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::rows;
@@ -36,7 +35,7 @@ impl Vote {
         let size = read_size(&mut reader)?;
         let part = |reader: &mut Reader| Part::decode(reader.bytes("request in a vote")?);
         let requests = read_slots(&mut reader, size, |reader| reader.option(part))?;
-        let pairs = read_kvs(&mut reader)?;
+        let pairs = reader.read("pairs in a vote")?;
         reader.finish("end of the vote on a batch")?;
         Ok(Self { size, requests, pairs })
     }
@@ -64,7 +63,7 @@ pub(crate) fn vote(view: &dyn View, size: u8, parts: Vec<(u8, Part)>) -> Result<
         put_bytes(out, &part.encode());
     });
     let existing: Vec<KeyValue> = pairs.into_values().flatten().collect();
-    put_list(&mut out, existing, |out, kv| write_kv(out, &KeyValue { value: needed(&kv.key, kv.value), ..kv }));
+    put_list(&mut out, existing, |out, kv| KeyValue { value: needed(&kv.key, kv.value), ..kv }.put(out));
     Ok(out.into())
 }
 
