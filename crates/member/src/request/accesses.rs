@@ -52,15 +52,11 @@ pub fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAccess<'a>))
         | Command::LeaseCheckpoint(_)
         | Command::LeaseStep(_)
         | Command::Transaction(_)
-        | Command::Alarm(_)
-        | Command::Member(_)
-        | Command::ClusterVersion(_)
-        | Command::ReserveRevisions(_)
-        | Command::Topology(_)
         | Command::Rule(_)
         | Command::Import(_)
         | Command::Split(_)
-        | Command::Auth(_) => {}
+        | Command::Auth(_)
+        | mvcc::cluster_setting!() => {}
     }
 }
 

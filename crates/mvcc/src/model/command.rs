@@ -60,6 +60,19 @@ pub enum Command {
     Split(Box<SplitStep>),
 }
 
+/// The pattern of the commands that only change the settings of the cluster. They have no keys, need no revision, disk
+/// space or validation, and are applied by a standby and by a sealed source too.
+#[macro_export]
+macro_rules! cluster_setting {
+    () => {
+        $crate::Command::Alarm(_)
+            | $crate::Command::Member(_)
+            | $crate::Command::ClusterVersion(_)
+            | $crate::Command::ReserveRevisions(_)
+            | $crate::Command::Topology(_)
+    };
+}
+
 /// A command with its revision. With several partitions, no group counts revisions itself: the revision oracle
 /// allocates them, so they ascend in each log, with gaps.
 ///
@@ -261,15 +274,11 @@ impl Command {
             | Self::LeaseGrant(_)
             | Self::LeaseCheckpoint(_)
             | Self::LeaseStep(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ClusterVersion(_)
-            | Self::ReserveRevisions(_)
-            | Self::Topology(_)
             | Self::Rule(_)
             | Self::Import(_)
             | Self::Split(_)
-            | Self::Auth(_) => false,
+            | Self::Auth(_)
+            | cluster_setting!() => false,
             Self::Transaction(entry) => matches!(**entry, txn::Entry::Prepare(_)),
             Self::ByUser(request) => request.command.needs_revision(),
             Self::Stamped(stamped) => stamped.command.needs_revision(),
@@ -321,14 +330,7 @@ impl Command {
             | Self::Stamped(_) => true,
             // Users must be able to authenticate.
             Self::Auth(change) => !matches!(change, AuthChange::Secret(_)),
-            Self::Compact(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ClusterVersion(_)
-            | Self::ReserveRevisions(_)
-            | Self::Topology(_)
-            | Self::Import(_)
-            | Self::Split(_) => false,
+            Self::Compact(_) | Self::Import(_) | Self::Split(_) | cluster_setting!() => false,
             Self::ByUser(request) => request.command.is_refused_by_standby(),
         }
     }

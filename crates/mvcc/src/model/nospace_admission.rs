@@ -34,14 +34,10 @@ impl Command {
             | Self::LeaseCheckpoint(_)
             | Self::LeaseStep(_)
             | Self::Transaction(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ReserveRevisions(_)
-            | Self::Topology(_)
-            | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Split(_)
-            | Self::Auth(_) => 0,
+            | Self::Auth(_)
+            | crate::cluster_setting!() => 0,
         }
     }
 }

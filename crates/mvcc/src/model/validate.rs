@@ -53,12 +53,8 @@ impl Command {
             | Self::LeaseCheckpoint(_)
             | Self::LeaseStep(_)
             | Self::Transaction(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ReserveRevisions(_)
-            | Self::Topology(_)
             | Self::Rule(_)
-            | Self::ClusterVersion(_) => Ok(()),
+            | crate::cluster_setting!() => Ok(()),
         }
     }
 }

@@ -42,15 +42,11 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         | Command::LeaseCheckpoint(_)
         | Command::LeaseStep(_)
         | Command::Transaction(_)
-        | Command::Alarm(_)
-        | Command::Member(_)
-        | Command::ClusterVersion(_)
-        | Command::ReserveRevisions(_)
-        | Command::Topology(_)
         | Command::Rule(_)
         | Command::Import(_)
         | Command::Split(_)
-        | Command::Auth(_) => return Route::Group(GroupId::META),
+        | Command::Auth(_)
+        | mvcc::cluster_setting!() => return Route::Group(GroupId::META),
     };
     match reach {
         Reach::One(partition) => Route::Group(partition.group()),

@@ -68,14 +68,10 @@ impl Apply<'_> {
             Command::Transaction(_)
             | Command::LeaseGrant(_)
             | Command::LeaseCheckpoint(_)
-            | Command::Alarm(_)
-            | Command::Member(_)
-            | Command::ClusterVersion(_)
-            | Command::ReserveRevisions(_)
-            | Command::Topology(_)
             | Command::Auth(_)
             | Command::Import(_)
-            | Command::Split(_) => false,
+            | Command::Split(_)
+            | crate::cluster_setting!() => false,
             Command::ByUser(request) => self.is_sealed_against(&request.command),
             Command::Stamped(stamped) => self.is_sealed_against(&stamped.command),
         }

@@ -49,15 +49,11 @@ impl Command {
             | Self::LeaseCheckpoint(_)
             | Self::LeaseStep(_)
             | Self::Transaction(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ReserveRevisions(_)
-            | Self::Topology(_)
-            | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Import(_)
             | Self::Split(_)
-            | Self::Auth(_) => needs.push(Need::Root),
+            | Self::Auth(_)
+            | crate::cluster_setting!() => needs.push(Need::Root),
             Self::ByUser(request) => return request.command.needs(),
             Self::Stamped(stamped) => return stamped.command.needs(),
         }
@@ -76,13 +72,9 @@ impl Command {
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
             | Self::Transaction(_)
-            | Self::Alarm(_)
-            | Self::Member(_)
-            | Self::ReserveRevisions(_)
-            | Self::Topology(_)
             | Self::Rule(_)
             | Self::Split(_)
-            | Self::ClusterVersion(_) => false,
+            | crate::cluster_setting!() => false,
             Self::ByUser(_) | Self::Import(_) => true,
             Self::Stamped(stamped) => stamped.command.is_of_clients(),
         }
