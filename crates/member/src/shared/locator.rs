@@ -49,8 +49,9 @@ impl SharedLocator {
 
     /// Whether one of these partitions is remote.
     pub(crate) fn is_any_remote(&self, reach: Reach) -> bool {
-        self.is_enabled()
-            && self.with(|locator| self.stores.routing.groups(reach).into_iter().any(|group| locator.is_remote(group)))
+        // All threads share the locator's lock, so the routing is read before it is taken.
+        let groups = self.is_enabled().then(|| self.stores.routing.groups(reach));
+        groups.is_some_and(|groups| self.with(|locator| groups.iter().any(|group| locator.is_remote(*group))))
     }
 
     /// See [`Locator::has_lost_any`].
