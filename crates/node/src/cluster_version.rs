@@ -4,15 +4,20 @@
 //! the last few seconds. A member that is down therefore blocks the upgrade, because it may restart with the old
 //! release. In a managed cluster, a partition may move to any node, so it follows the version of group 0, which has all
 //! nodes as members. See [`ClusterVersion`].
+//!
+//! Nothing newer than its receiver leaves a node: `group` checks each command against [`mvcc::Command::since`] as it
+//! enters the log, and each message is checked here against [`PeerMessage::since`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Instant, NodeId};
-use mvcc::Command;
+use bytes::Bytes;
+use mvcc::cross_partition::batch::is_batch;
 
-use crate::protocol::PeerMessage;
+use crate::protocol::{BatchMessage, Effect, ForwardAnswer, LeaseAsk, LeaseReply, OracleMessage, PeerMessage};
+use crate::revision_oracle::Authorization;
 use crate::turn::Turn;
 
 /// How long an announcement is valid. Members repeat theirs about once a second while the cluster version is lower.
@@ -71,9 +76,19 @@ impl PeerVersions {
             if supported <= group.version {
                 return false;
             }
-            group.version_proposed_at = group.propose(now, Command::ClusterVersion(supported).encode());
+            group.propose_version(now, supported);
             true
         });
+    }
+
+    /// Drops the messages that their receiver may be unable to decode, as if they were lost. Its announcement counts at
+    /// once, because a response must not wait until this node has applied the version that its request needed.
+    pub(crate) fn drop_unsupported(&self, turn: &Turn, effects: &mut Vec<Effect>) {
+        let supported = turn.groups.supported();
+        if supported < ClusterVersion::LATEST {
+            let of = |node: NodeId| self.0.get(&node).map_or(supported, |announced| announced.version.max(supported));
+            effects.retain(|effect| !matches!(effect, Effect::Send(to, message) if message.since() > of(*to)));
+        }
     }
 
     /// The version that a member supports, if its announcement is valid.
@@ -104,5 +119,82 @@ pub(crate) fn announce_to_leaders(turn: &mut Turn) {
 pub(crate) fn on_reached(turn: &mut Turn, id: GroupId, version: ClusterVersion) {
     if let Some(group) = turn.groups.get_mut(id) {
         group.version = version;
+    }
+    update_supported(turn);
+}
+
+/// Raises the version that all nodes are known to support: that of group 0, or that of the cluster's data directories,
+/// which an older release cannot open. A new cluster uses it before its groups have raised their versions.
+pub(crate) fn update_supported(turn: &mut Turn) {
+    let format = if turn.config.topology.is_managed || turn.placement.is_some() {
+        ClusterVersion::TOPOLOGY
+    } else if turn.config.leader_policy().is_some() {
+        ClusterVersion::PARTITIONS
+    } else {
+        ClusterVersion::FIRST
+    };
+    let reached = turn.groups.get(GroupId::META).map_or(format, |meta| meta.version);
+    turn.groups.raise_supported(format.max(reached));
+}
+
+impl PeerMessage {
+    /// The lowest cluster version whose members can decode it. The log entries in a group's messages do not count: they
+    /// were checked when they were proposed.
+    #[must_use]
+    pub fn since(&self) -> ClusterVersion {
+        match self {
+            Self::Group(_)
+            | Self::ForwardReply { answer: ForwardAnswer::Accepted { .. } | ForwardAnswer::Refused(_), .. }
+            | Self::SnapshotChunk { to: None, .. }
+            | Self::SnapshotAck { .. }
+            | Self::SnapshotRefused { .. }
+            | Self::LeaseAsk { ask: LeaseAsk::KeepAlive | LeaseAsk::TimeToLive, .. }
+            | Self::LeaseReply { answer: LeaseReply::Times(_) | LeaseReply::NotFound | LeaseReply::Refused(_), .. }
+            // Release 0.1 decodes these as the refusal of a snapshot, and ignores them.
+            | Self::Understands(_)
+            | Self::Host(_) => ClusterVersion::FIRST,
+            Self::Forward { payload, .. } => forwarded_since(payload),
+            Self::Transaction(txn::Message::Propose(_, txn::Entry::Prepare(part))) => part_since(&part.operations),
+            Self::ForwardReply { answer: ForwardAnswer::UsersChanged, .. }
+            | Self::LeaseAsk { ask: LeaseAsk::EnsureCopy { .. } | LeaseAsk::WaitUntilEnded, .. }
+            | Self::LeaseReply { answer: LeaseReply::Noted(_), .. }
+            | Self::Transaction(_)
+            | Self::Quiesce(_)
+            | Self::Quiesced { .. } => ClusterVersion::PARTITIONS,
+            Self::Oracle { message, .. } => match message {
+                OracleMessage::Ask { .. }
+                | OracleMessage::Time { .. }
+                | OracleMessage::Settle { .. }
+                | OracleMessage::Settled { .. } => ClusterVersion::PARTITIONS,
+                OracleMessage::AskFor { .. } | OracleMessage::Grants { .. } => ClusterVersion::GRANTS,
+            },
+            Self::Batch(BatchMessage::Request { parts, .. }) => {
+                parts.iter().map(|(_, part)| part_since(part)).fold(ClusterVersion::TRANSACTION_BATCHES, Ord::max)
+            }
+            Self::Batch(BatchMessage::Response { .. }) => ClusterVersion::TRANSACTION_BATCHES,
+            Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
+            Self::SnapshotChunk { to: Some(_), .. } | Self::Holder(_) | Self::Report(_) => ClusterVersion::TOPOLOGY,
+        }
+    }
+}
+
+/// The cluster version of a command that may be marked as authorized.
+pub(crate) fn forwarded_since(payload: &Bytes) -> ClusterVersion {
+    let (mark, command) = split_mark(payload);
+    mark.max(mvcc::since(&command))
+}
+
+/// The cluster version of a transaction's operations in one partition, which may be marked as authorized.
+fn part_since(operations: &Bytes) -> ClusterVersion {
+    let (mark, part) = split_mark(operations);
+    mark.max(if is_batch(&part) { ClusterVersion::TRANSACTION_BATCHES } else { ClusterVersion::PARTITIONS })
+}
+
+/// The cluster version of a payload's mark, and the payload without it.
+fn split_mark(payload: &Bytes) -> (ClusterVersion, Bytes) {
+    match Authorization::split(payload) {
+        (Some(mark), rest) if mark.has_names() => (ClusterVersion::UNRELATED_AUTH_CHANGES, rest),
+        (Some(_), rest) => (ClusterVersion::PARTITIONS, rest),
+        (None, rest) => (ClusterVersion::FIRST, rest),
     }
 }

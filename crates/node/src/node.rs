@@ -112,6 +112,7 @@ impl Node {
             batch: Batch::default(),
             turn,
         };
+        cluster_version::update_supported(&mut node.turn);
         node.maybe_become_partitioned();
         Ok(node)
     }
@@ -457,6 +458,7 @@ impl Node {
         turn.load = Load::measure(&turn.groups, |group| turn.is_absent(group));
         turn.groups.sleep_if_idle(turn.config.version_max);
         effects.append(&mut turn.effects);
+        self.versions.drop_unsupported(turn, &mut effects);
         effects
     }
 

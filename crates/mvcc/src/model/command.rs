@@ -13,6 +13,9 @@ use crate::model::member::MemberRecord;
 use crate::model::rule_step::RuleStep;
 use crate::model::split::SplitStep;
 
+/// The first byte of the part of a batch and of its vote. Those of a single transaction begin with 1.
+pub(crate) const BATCH: u8 = 2;
+
 /// A request that may change the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -42,7 +45,7 @@ pub enum Command {
     ClusterVersion(ClusterVersion),
     /// Allows the revision oracle to allocate revisions up to this one. Only with several partitions.
     ReserveRevisions(Revision),
-    /// Replaces the topology. Known from [`ClusterVersion::TOPOLOGY`] on.
+    /// Replaces the topology.
     Topology(Box<TopologyChange>),
     /// Changes users or roles, or enables or disables authentication.
     Auth(AuthChange),
@@ -54,9 +57,9 @@ pub enum Command {
     Rule(RuleStep),
     /// Advances a cross-partition transaction by one step. Only with several partitions.
     Transaction(Box<txn::Entry>),
-    /// A step of an import. Never stamped. Known from [`ClusterVersion::IMPORT`] on.
+    /// A step of an import. Never stamped.
     Import(Box<Import>),
-    /// A step of a split. Never stamped, and takes no locks. Known from [`ClusterVersion::SPLITS`] on.
+    /// A step of a split. Never stamped, and takes no locks.
     Split(Box<SplitStep>),
 }
 
@@ -188,11 +191,9 @@ pub enum LeaseStep {
     End(Vec<LeaseInstance>),
     /// In group 0: removes these leases, whose end all partitions have applied.
     Remove(Vec<LeaseInstance>),
-    /// In a partition: the copy with a number up to this one accepts no more keys. Known from
-    /// [`ClusterVersion::SEALED_LEASES`] on.
+    /// In a partition: the copy with a number up to this one accepts no more keys.
     Seal(LeaseInstance),
-    /// In group 0: a [`LeaseRevoke`] that is rejected if the lease, or a copy of it, has a number above this one. Known
-    /// from [`ClusterVersion::SEALED_LEASES`] on.
+    /// In group 0: a [`LeaseRevoke`] that is rejected if the lease, or a copy of it, has a number above this one.
     Revoke(LeaseInstance),
 }
 
@@ -243,6 +244,40 @@ pub struct Txn {
 }
 
 impl Command {
+    /// The lowest cluster version whose members can decode and apply it. A leader does not append it before that.
+    #[must_use]
+    pub fn since(&self) -> ClusterVersion {
+        match self {
+            Self::Put(_)
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::Compact(_)
+            | Self::LeaseGrant(_)
+            | Self::LeaseRevoke(_)
+            | Self::LeaseExpire(_)
+            | Self::LeaseCheckpoint(_)
+            | Self::Alarm(_)
+            | Self::Member(_) => ClusterVersion::FIRST,
+            Self::ClusterVersion(version) => ClusterVersion::SECOND.max(*version),
+            Self::Auth(_) => ClusterVersion::USERS,
+            Self::ByUser(request) => request.command.since().max(ClusterVersion::USERS),
+            Self::Stamped(stamped) => stamped.command.since().max(ClusterVersion::PARTITIONS),
+            Self::Rule(_)
+            | Self::LeaseStep(LeaseStep::Note(_) | LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Remove(_)) => {
+                ClusterVersion::PARTITIONS
+            }
+            Self::Transaction(entry) => {
+                let is_batch = matches!(&**entry, txn::Entry::Prepare(part) if part.operations.starts_with(&[BATCH]));
+                if is_batch { ClusterVersion::TRANSACTION_BATCHES } else { ClusterVersion::PARTITIONS }
+            }
+            Self::LeaseStep(LeaseStep::Seal(_) | LeaseStep::Revoke(_)) => ClusterVersion::SEALED_LEASES,
+            Self::ReserveRevisions(_) => ClusterVersion::RESERVED_REVISIONS,
+            Self::Topology(_) => ClusterVersion::TOPOLOGY,
+            Self::Import(_) => ClusterVersion::IMPORT,
+            Self::Split(_) => ClusterVersion::SPLITS,
+        }
+    }
+
     /// Whether it touches only a few keys that it names, so that its cost hardly depends on what is stored.
     #[must_use]
     pub fn is_point(&self) -> bool {

@@ -5,7 +5,7 @@
 
 use base::codec::{put_bytes, put_varint_signed};
 use base::limits::{self, TXN_DEPTH_MAX};
-use base::{Code, DecodeError, Reader, Revision, codec, put};
+use base::{ClusterVersion, Code, DecodeError, Reader, Revision, codec, put};
 use bytes::Bytes;
 
 use crate::model::alarm::{Alarm, AlarmKind};
@@ -78,6 +78,18 @@ pub fn weigh(entry: &Bytes) -> usize {
     let deletes = matches!(unwrapped(entry), [DELETE_RANGE, ..]);
     let is_large = deletes && Command::decode(entry.clone()).is_ok_and(|command| !command.is_point());
     if is_large { limits::APPLY_BYTES_MAX } else { entry.len() }
+}
+
+/// [`Command::since`] of a log entry. Puts, deletes and transactions are not decoded. A malformed entry counts as the
+/// first version, since no later one would accept it either.
+#[must_use]
+pub fn since(entry: &Bytes) -> ClusterVersion {
+    match (entry.get(1), unwrapped(entry)) {
+        (Some(&(STAMPED | ROUTED)), [PUT | DELETE_RANGE | TXN, ..]) => ClusterVersion::PARTITIONS,
+        (Some(&BY_USER), [PUT | DELETE_RANGE | TXN, ..]) => ClusterVersion::USERS,
+        (_, [PUT | DELETE_RANGE | TXN, ..]) => ClusterVersion::FIRST,
+        _ => Command::decode(entry.clone()).map_or(ClusterVersion::FIRST, |command| command.since()),
+    }
 }
 
 /// Whether a log entry may change users or roles. The command is not decoded.

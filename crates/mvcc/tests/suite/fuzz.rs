@@ -26,6 +26,7 @@ fn a_command_is_executed_or_refused() {
         let Ok(command) = Command::decode(Bytes::copy_from_slice(input)) else { return };
         let again = Command::decode(command.encode());
         assert_eq!(again.as_ref(), Ok(&command), "the bytes of a command lead back to it");
+        assert_eq!(mvcc::since(&command.encode()), command.since(), "{command:?}");
         let mut machine = Machine::open(&engine).expect("a machine");
         let mut apply = machine.begin(engine.view()).expect("a batch");
         let outcome = apply.execute(&command, true).expect("no fault").expect("an outcome");

@@ -88,6 +88,8 @@ pub(crate) struct Group {
     pub(crate) requests: u64,
     /// The cluster version in effect.
     pub(crate) version: ClusterVersion,
+    /// A copy of [`Groups::supported`]. It may be above `version`, because each group raises its own.
+    supported: ClusterVersion,
     /// The last entry proposed here to raise the version.
     pub(crate) version_proposed_at: Option<Index>,
     retention: Retention,
@@ -130,6 +132,7 @@ impl Group {
             transfers: Vec::new(),
             requests: 0,
             version: ClusterVersion::FIRST,
+            supported: ClusterVersion::FIRST,
             version_proposed_at: None,
             retention: Retention::new(log_retained_bytes, applied),
             auth_changes: AuthChanges::after(applied),
@@ -171,14 +174,31 @@ impl Group {
         self.write_pace.due().into_iter().chain(self.read_pace.due()).fold(self.replica.next_deadline(), Instant::min)
     }
 
-    /// Proposes a command of the node itself. Returns its index, or `None` if the kernel refused it.
+    /// Appends a command, unless a member may be unable to apply it. That refusal is temporary, as for a new leader,
+    /// because the proposer may have applied a higher cluster version before this node.
+    fn append(&mut self, now: Instant, payload: Bytes) -> Result<(Index, Ballot), Refusal> {
+        let supported = self.supported.max(self.version);
+        if supported < ClusterVersion::LATEST && mvcc::since(&payload) > supported {
+            return Err(Refusal::NotReady);
+        }
+        self.replica.propose(now, payload)
+    }
+
+    /// Proposes a cluster version that all members have announced. It is the only command above the current version.
+    pub(crate) fn propose_version(&mut self, now: Instant, version: ClusterVersion) {
+        let position = self.replica.propose(now, mvcc::Command::ClusterVersion(version).encode());
+        self.version_proposed_at = position.ok().map(|(index, _)| index);
+        self.proposed = self.version_proposed_at.unwrap_or(self.proposed);
+    }
+
+    /// Proposes a command of the node itself. Returns its index, or `None` if it was refused.
     pub(crate) fn propose(&mut self, now: Instant, payload: Bytes) -> Option<Index> {
-        (self.proposed, _) = self.replica.propose(now, payload).ok()?;
+        (self.proposed, _) = self.append(now, payload).ok()?;
         Some(self.proposed)
     }
 
-    /// Proposes `entry` for a client's write, or responds with the refusal. Returns the write if it must go to another
-    /// leader.
+    /// Proposes `entry` for a client's write, or responds with the refusal. Returns the write if it must be routed
+    /// again.
     pub(crate) fn propose_write(
         &mut self,
         now: Instant,
@@ -186,7 +206,7 @@ impl Group {
         write: Queued,
         effects: &mut Vec<Effect>,
     ) -> Option<Queued> {
-        let (index, origin) = match self.replica.propose(now, entry) {
+        let (index, origin) = match self.append(now, entry) {
             Ok(position) => position,
             Err(Refusal::NotLeader(_) | Refusal::NotReady) => return Some(write),
             Err(refusal) => {

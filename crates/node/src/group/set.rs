@@ -30,13 +30,14 @@ pub(crate) struct Groups {
     awake: Positions,
     /// No sleeping replica needs a tick before this time.
     asleep_until: Instant,
+    supported: ClusterVersion,
 }
 
 impl Groups {
     /// Starts the replicas. All groups begin dirty and awake.
     pub(crate) fn start(starts: Vec<GroupStart>, log_retained_bytes: u64, now: Instant) -> Result<Self, Fault> {
-        let (dirty, awake) = Default::default();
-        let mut groups = Self { all: Vec::new(), ids: Vec::new(), dirty, awake, asleep_until: now };
+        let (dirty, awake, supported) = Default::default();
+        let mut groups = Self { all: Vec::new(), ids: Vec::new(), dirty, awake, asleep_until: now, supported };
         groups.add(starts, log_retained_bytes, now)?;
         Ok(groups)
     }
@@ -46,7 +47,8 @@ impl Groups {
         let retained_bytes = log_retained_bytes / (self.all.len() + starts.len()).max(1) as u64;
         for GroupStart { config, recovered } in starts {
             let (id, applied) = (config.group, recovered.mark.position.index);
-            let group = Group::new(id, Replica::new(config, recovered, now)?, applied, retained_bytes);
+            let mut group = Group::new(id, Replica::new(config, recovered, now)?, applied, retained_bytes);
+            group.supported = self.supported;
             let Err(position) = self.ids.binary_search(&id) else { panic!("{id} is started twice") };
             self.all.insert(position, group);
             self.ids.insert(position, id);
@@ -54,6 +56,19 @@ impl Groups {
             self.awake.shift_insert(position);
         }
         Ok(())
+    }
+
+    /// A cluster version that all nodes are known to support.
+    pub(crate) const fn supported(&self) -> ClusterVersion {
+        self.supported
+    }
+
+    /// Records that all nodes support a cluster version.
+    pub(crate) fn raise_supported(&mut self, version: ClusterVersion) {
+        if version > self.supported {
+            self.supported = version;
+            self.all.iter_mut().for_each(|group| group.supported = version);
+        }
     }
 
     /// Takes a group out of the set. The caller must close it.

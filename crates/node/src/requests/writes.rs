@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use base::{GroupId, NodeId, limits};
+use base::{ClusterVersion, GroupId, NodeId, limits};
 use kernel::Refusal;
 
+use crate::cluster_version::forwarded_since;
 use crate::forward::{Forwarded, Forwards};
 use crate::group::{LocalWrite, Queued};
 use crate::partitioned::{Partitioned, Write};
@@ -56,12 +57,15 @@ impl Writes {
     /// Forwards a local client's write to the leader, or parks it. A write that another node forwarded is refused.
     pub(crate) fn forward(&mut self, turn: &mut Turn, id: GroupId, write: Queued) {
         let Queued { reply, payload, deadline } = write;
+        // An older leader would close the connection, and the outcome would be unknown.
+        let supported = turn.groups.supported();
+        let is_supported = supported >= ClusterVersion::LATEST || forwarded_since(&payload) <= supported;
         let group = turn.groups.get_mut(id);
         let leader = group.as_ref().and_then(|group| group.remote_leader(turn.config.id));
         let (ReplyTo::Local(ticket), Some(group)) = (reply, group) else {
             return turn.effects.push(reply.refused(Refusal::NotLeader(leader)));
         };
-        let Some(node) = leader.filter(|leader| turn.peers.is_connected(*leader)) else {
+        let Some(node) = leader.filter(|leader| is_supported && turn.peers.is_connected(*leader)) else {
             group.park(LocalWrite { ticket, payload, deadline });
             return turn.groups.mark_dirty(id);
         };

@@ -87,3 +87,32 @@ fn a_learner_of_an_older_release_keeps_the_level_too() {
     cluster.run_for(Duration::from_secs(10));
     assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(ClusterVersion::FIRST));
 }
+
+fn command_of_version_3() -> Command {
+    Command::ReserveRevisions(base::Revision(9))
+}
+
+#[test]
+fn a_command_above_the_cluster_version_is_not_applied() {
+    let mut cluster = Cluster::new(3);
+    cluster.replace_by(3, ClusterVersion::SECOND);
+    cluster.leads_at(GROUP, NodeId(1));
+    cluster.reaches(ClusterVersion::SECOND);
+    let payload = command_of_version_3().encode();
+    cluster.event(NodeId(1), Event::Peer(NodeId(2), PeerMessage::Forward { id: 7, group: GROUP, payload }));
+    for on in [NodeId(1), NodeId(2)] {
+        let ticket = cluster.request(on, Request::Propose { group: GROUP, payload: command_of_version_3().encode() });
+        assert_eq!(*cluster.finished(on, ticket), Answer::Node(Response::TimedOut));
+    }
+    assert!(cluster.hosts.values().all(|host| !host.applied.contains(&command_of_version_3())));
+}
+
+#[test]
+fn a_command_waits_for_its_cluster_version() {
+    let mut cluster = Cluster::new(3);
+    let ticket =
+        cluster.request(NodeId(2), Request::Propose { group: GROUP, payload: command_of_version_3().encode() });
+    assert!(matches!(cluster.finished(NodeId(2), ticket), Answer::Applied(_)));
+    let expected = [Command::ClusterVersion(ClusterVersion::LATEST), command_of_version_3()];
+    assert_eq!(cluster.hosts[&NodeId(2)].applied, expected);
+}

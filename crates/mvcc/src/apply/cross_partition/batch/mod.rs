@@ -22,12 +22,9 @@ use bytes::Bytes;
 use super::evaluation::Chosen;
 use super::part::Part;
 use crate::apply::txn::needs_existing;
-use crate::model::command::Op;
+use crate::model::command::{BATCH, Op};
 pub use replay::{Replayed, replay};
 pub(crate) use vote::vote;
-
-/// The first byte of the part of a batch and of its vote. Those of a single transaction begin with 1.
-const BATCH: u8 = 2;
 
 /// Whether these are the operations or the evaluation of a batch.
 #[must_use]
