@@ -1,8 +1,8 @@
 //! Connections between nodes, and the delivery of messages.
 
-use base::NodeId;
+use base::{ClusterVersion, NodeId};
 use bytes::Bytes;
-use kernel::{Body, Message};
+use kernel::{Body, Entry, EntryKind, Message};
 use node::{Event, PeerMessage};
 
 use super::describe::describe;
@@ -97,6 +97,11 @@ impl World<'_> {
         };
         self.trace.note(now, 31 + 16 * index as u64, || format!("{} < {} {}", link.1, link.0, describe(&message)));
         self.counters.count(Counter::Delivered);
+        // A removed member no longer holds the cluster version back, and real peers close its connections.
+        if !self.machines[self.index_of(link.0)].directory.removed.contains(&link.1) {
+            let supported = check_version(&message, self.machines[index].understands(&self.plan.shape));
+            self.check(FailureKind::Agreement, supported.map_err(|detail| format!("{} {detail}", link.1)));
+        }
         if let PeerMessage::Group(message) = &message {
             self.checkers[message.group].confirmations.arrives(message);
         }
@@ -452,6 +457,27 @@ impl World<'_> {
     }
 }
 
+/// Checks that a release can decode a message and apply the log entries in it.
+fn check_version(message: &PeerMessage, supported: ClusterVersion) -> Result<(), String> {
+    if supported == ClusterVersion::LATEST {
+        return Ok(());
+    }
+    let entries: &[Entry] = match message {
+        PeerMessage::Group(Message { body, .. }) => match body {
+            Body::Append { entries, .. } | Body::FetchLogReply { entries, .. } => entries,
+            Body::ElectReply { suffix, .. } => &suffix.entries,
+            _ => &[],
+        },
+        _ => &[],
+    };
+    let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
+    let needed = commands.map(|entry| mvcc::since(&entry.payload)).fold(message.since(), Ord::max);
+    if needed <= supported {
+        return Ok(());
+    }
+    Err(format!("supports cluster version {supported}, but receives version {needed}: {}", describe(message)))
+}
+
 /// Entries of earlier ballots in the message.
 fn sent_again(message: &PeerMessage) -> usize {
     match message {
@@ -459,5 +485,27 @@ fn sent_again(message: &PeerMessage) -> usize {
             entries.iter().filter(|entry| entry.origin != *ballot).count()
         }
         _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::{Ballot, GroupId, Index, ReplicaId, Revision};
+    use mvcc::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_message_or_log_entry_above_the_version_of_its_receiver_fails_the_check() {
+        let (group, ballot, payload) = (GroupId::META, Ballot::ZERO, Command::ReserveRevisions(Revision(9)).encode());
+        let forward = PeerMessage::Forward { id: 7, group, payload: payload.clone() };
+        let entry = Entry { index: Index(1), stamp: ballot, origin: ballot, kind: EntryKind::Command, payload };
+        let body = Body::FetchLogReply { from: Index(1), entries: vec![entry].into() };
+        let (protocol, from, to) = (kernel::Protocol::Raft, ReplicaId(1), ReplicaId(2));
+        let log = PeerMessage::Group(Message { protocol, group, from, to, ballot, body });
+        for message in [PeerMessage::Ping, forward, log] {
+            assert_eq!(check_version(&message, ClusterVersion::THIRD), Ok(()));
+            assert!(check_version(&message, ClusterVersion::SECOND).is_err(), "{message:?}");
+        }
     }
 }
