@@ -38,7 +38,19 @@ fn seconds(count: u64) -> Duration {
 
 /// A cluster in which the leases and the partitions are led by different nodes, with a granted lease.
 fn granted(partitions: u64) -> Cluster {
-    let mut cluster = Cluster::new(Protocol::Raft, 3, partitions);
+    with_lease(Cluster::new(Protocol::Raft, 3, partitions), partitions)
+}
+
+/// Like [`granted`], at the latest cluster version.
+fn granted_at_latest_version(partitions: u64) -> Cluster {
+    let setup =
+        harness::Setup { level: base::ClusterVersion::LATEST, ..harness::Setup::new(Protocol::Raft, partitions) };
+    let mut cluster = Cluster::start(setup, 3);
+    cluster.run_for(seconds(7));
+    with_lease(cluster, partitions)
+}
+
+fn with_lease(mut cluster: Cluster, partitions: u64) -> Cluster {
     cluster.leads_at(GroupId::META, NodeId(1));
     for number in 1..=partitions {
         cluster.leads_at(partition(number), NodeId(2 + number % 2));

@@ -9,7 +9,7 @@ use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
 
 use crate::world::{Answer, Cluster, put};
-use crate::{granted, partition, seconds};
+use crate::{granted, granted_at_latest_version, partition, seconds};
 
 /// Puts the key into partitions 1 and 2 at once.
 pub(crate) fn both(key: &str, authorized: Index) -> Request {
@@ -66,7 +66,7 @@ fn a_write_that_names_its_user_is_outdated_only_by_changes_of_that_user_and_its_
         apply.command(&Command::Auth(change).encode(), false).unwrap();
     }
     let alice = mvcc::Identity { user: text("alice"), revision: apply.auth().revision() };
-    let mut cluster = granted(2);
+    let mut cluster = granted_at_latest_version(2);
     let unrelated = || AuthChange::RoleDelete(text("other"));
     for (changes, is_outdated) in [
         (vec![unrelated(), AuthChange::UserDelete(text("bob"))], false),
