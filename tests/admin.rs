@@ -44,7 +44,7 @@ impl Client {
 }
 
 #[test]
-fn members_agree_on_the_fingerprint_of_a_revision() {
+fn members_agree_on_the_hash_of_a_revision() {
     run(async {
         let cluster = Cluster::start(3).await;
         let clients = cluster.clients();
@@ -76,7 +76,7 @@ fn members_agree_on_the_fingerprint_of_a_revision() {
 }
 
 #[test]
-fn a_used_up_quota_refuses_what_needs_space_until_there_is_some_again() {
+fn an_exhausted_quota_refuses_writes_until_space_is_freed() {
     run(async {
         let cluster = Cluster::start_with(3, &["--quota-backend-bytes", "16777216"]).await;
         let client = cluster.client(0);
@@ -198,7 +198,7 @@ async fn alarmed(cluster: &Cluster) -> (u64, AlarmType) {
 /// As after etcd's #13766: a member has applied what all have applied, and its revision is lower. It never reaches the
 /// one at which members are compared, and is not taken for one that lags.
 #[test]
-fn a_member_that_left_something_out_raises_an_alarm() {
+fn a_member_that_missed_a_write_raises_an_alarm() {
     if is_reference() {
         return; // It passes over whoever has not reached the revision.
     }
@@ -226,7 +226,7 @@ fn a_member_that_left_something_out_raises_an_alarm() {
 }
 
 #[test]
-fn a_member_that_holds_something_else_raises_an_alarm_and_nothing_is_served() {
+fn a_member_with_different_data_raises_an_alarm_and_nothing_is_served() {
     if is_reference() {
         return; // Its snapshots have another tool.
     }
@@ -284,7 +284,7 @@ fn a_member_that_holds_something_else_raises_an_alarm_and_nothing_is_served() {
 }
 
 #[test]
-fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_looked_at() {
+fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_inspected() {
     if is_reference() {
         return; // Its snapshots have another tool.
     }
@@ -327,7 +327,7 @@ fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_looked_at() {
 }
 
 #[test]
-fn a_downgrade_is_refused_in_the_references_words() {
+fn a_downgrade_is_refused_with_the_errors_of_etcd() {
     if is_reference() {
         return; // It has versions to go back to.
     }
@@ -355,7 +355,7 @@ fn a_downgrade_is_refused_in_the_references_words() {
 }
 
 #[test]
-fn history_is_compacted_without_being_asked() {
+fn history_is_compacted_automatically() {
     run(async {
         let cluster = Cluster::start_with(3, &["--auto-compaction-retention", "1s"]).await;
         let client = cluster.client(1);
@@ -374,7 +374,7 @@ fn history_is_compacted_without_being_asked() {
 }
 
 #[test]
-fn admin_verbs_say_what_etcdctl_says() {
+fn admin_subcommands_print_what_etcdctl_prints() {
     if is_reference() {
         return; // It is not a client.
     }

@@ -78,7 +78,7 @@ pub(crate) fn says(ended: Ended, succeeds: bool, part: &str) {
 }
 
 #[test]
-fn an_operator_makes_users_who_see_their_keys_and_no_others() {
+fn users_see_only_their_permitted_keys() {
     if is_reference() {
         return;
     }
@@ -252,7 +252,7 @@ fn no_partition_writes_for_a_user_once_the_permission_is_gone() {
 }
 
 #[test]
-fn a_job_ends_while_users_count() {
+fn a_job_ends_while_authentication_is_enabled() {
     if is_reference() {
         return;
     }
@@ -276,7 +276,7 @@ const GUESSES: usize = 40;
 const PAUSE: Duration = Duration::from_millis(500);
 
 #[test]
-fn who_guesses_passwords_is_slowed_down_and_nobody_else() {
+fn password_guessing_is_throttled_without_delaying_other_clients() {
     if is_reference() {
         return;
     }

@@ -326,7 +326,7 @@ async fn start(certificates: &Certificates, size: usize, flags: &[&str]) -> (Clu
 }
 
 #[test]
-fn every_call_lets_in_whom_its_row_names() {
+fn every_call_admits_the_users_that_its_row_lists() {
     check_rows(1, &[]);
 }
 

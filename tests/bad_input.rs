@@ -61,7 +61,7 @@ fn complains(ended: &Ended, words: &[&str]) {
 }
 
 #[test]
-fn flags_that_make_no_sense_are_refused_by_name() {
+fn invalid_flags_are_refused_by_name() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let good = good_flags(&folder);
     let cases: &[(&str, &str, &[&str])] = &[
@@ -81,7 +81,7 @@ fn flags_that_make_no_sense_are_refused_by_name() {
 }
 
 #[test]
-fn data_directory_that_cannot_be_one_is_refused_by_name() {
+fn unusable_data_directory_is_refused_by_name() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("file");
     std::fs::write(&file, "I am not a directory").expect("a file");
@@ -104,7 +104,7 @@ fn port_in_use_is_refused_by_name() {
 }
 
 #[test]
-fn second_process_on_one_data_directory_is_refused_and_the_first_goes_on() {
+fn second_process_on_one_data_directory_is_refused_and_the_first_continues() {
     run(async {
         let cluster = Cluster::start(1).await;
         let folder = tempfile::tempdir().expect("a temporary folder");
@@ -212,7 +212,7 @@ fn says<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, words: &str) 
 }
 
 #[test]
-fn requests_that_make_no_sense_are_refused_in_the_words_clients_know() {
+fn invalid_requests_are_refused_with_the_errors_that_clients_expect() {
     run(async {
         let cluster = Cluster::start(3).await;
         for node in cluster.clients() {
@@ -265,7 +265,7 @@ fn unknown_service_or_method_is_unimplemented() {
 }
 
 #[test]
-fn unknown_verb_is_refused_with_a_hint() {
+fn unknown_subcommand_is_refused_with_a_hint() {
     let mut command = Command::new(crate::cluster::binary());
     command.arg("no-such-verb");
     let ended = run_to_end(command);

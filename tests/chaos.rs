@@ -44,7 +44,7 @@ async fn a_moment(prng: &mut base::Prng) {
 }
 
 #[test]
-fn nodes_killed_and_frozen_at_random_tell_no_lie() {
+fn nodes_killed_and_frozen_at_random_stay_consistent() {
     kill_and_freeze(Duration::ZERO, 3, &[]);
 }
 
@@ -133,28 +133,28 @@ fn bad_weather(protocol: &str, scenario: u64) {
 }
 
 #[test]
-fn bad_weather_does_raft_no_harm() {
+fn raft_survives_network_faults() {
     bad_weather("raft", 38);
 }
 
 #[test]
-fn bad_weather_does_multi_paxos_no_harm() {
+fn multi_paxos_survives_network_faults() {
     bad_weather("multi-paxos", 39);
 }
 
 #[test]
-fn bad_weather_does_zab_no_harm() {
+fn zab_survives_network_faults() {
     bad_weather("zab", 40);
 }
 
 #[test]
-fn bad_weather_does_paxos_raft_no_harm() {
+fn paxos_raft_survives_network_faults() {
     bad_weather("paxos-raft", 41);
 }
 
 /// Whoever waits for a frame that seems to be megabytes long hears nothing of what follows; not for ever.
 #[test]
-fn a_frame_with_a_damaged_length_does_not_make_a_node_deaf() {
+fn a_frame_with_a_damaged_length_does_not_block_the_connection_forever() {
     if is_reference() {
         return;
     }
@@ -214,7 +214,7 @@ fn links_cut_one_by_one_leave_a_majority_that_works() {
 
 /// Silence as of a pulled cable: nothing is refused or reset, and what was under way may arrive much later.
 #[test]
-fn cables_pulled_and_put_back_lose_nothing() {
+fn silent_network_partitions_lose_nothing() {
     if is_reference() {
         return;
     }

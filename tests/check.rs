@@ -33,7 +33,7 @@ fn texts(output: &Output) -> (String, String) {
 }
 
 #[test]
-fn a_file_is_judged_and_the_exit_code_says_how() {
+fn the_exit_code_reports_the_verdict_on_a_file() {
     if is_reference() {
         return;
     }
@@ -71,7 +71,7 @@ const REFUSED: &str = r#"{"id":8,"client":4,"node":0,"invoked":1962000000,"retur
 const DONE: &str = r#""revision":6,"response":{"txn":{"succeeded":true,"responses":[{"put":{}}]}}"#;
 
 #[test]
-fn watches_leases_and_locks_that_lie_are_named() {
+fn violations_of_watches_leases_and_locks_are_reported() {
     if is_reference() {
         return;
     }
@@ -103,7 +103,7 @@ fn watches_leases_and_locks_that_lie_are_named() {
 }
 
 #[test]
-fn what_is_no_history_is_refused_with_line_and_reason() {
+fn a_malformed_history_is_refused_with_line_and_reason() {
     if is_reference() {
         return;
     }
@@ -329,7 +329,7 @@ fn is_read_later(text: &str, line: &str) -> bool {
 }
 
 #[test]
-fn a_load_that_etcdctl_knows_is_tried_and_what_it_wrote_is_deleted() {
+fn check_perf_runs_an_etcdctl_load_and_deletes_its_keys() {
     if is_reference() {
         return;
     }

@@ -46,7 +46,7 @@ fn fails(endpoints: &str, words: &[&str], code: i32, words_said: &str) {
 }
 
 #[test]
-fn verbs_print_what_etcdctl_prints_and_exit_with_a_code_that_scripts_can_use() {
+fn subcommands_print_what_etcdctl_prints_and_exit_with_a_code_that_scripts_can_use() {
     if is_reference() {
         return;
     }

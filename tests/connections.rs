@@ -102,7 +102,7 @@ fn message(message: &impl Message) -> Vec<u8> {
 
 /// Each in a frame of its own, as the Go client sends them.
 #[test]
-fn a_burst_of_renewals_is_answered() {
+fn every_renewal_of_a_burst_gets_a_response() {
     run(async {
         let cluster = Cluster::start(1).await;
         let id = cluster.client(0).grant(60).await.expect("a lease");
@@ -134,7 +134,7 @@ fn a_burst_of_renewals_is_answered() {
 }
 
 #[test]
-fn calls_taken_back_end_nothing_else() {
+fn cancelled_calls_do_not_affect_other_streams() {
     run(async {
         let cluster = Cluster::start(1).await;
         let mut frames = Frames::connect(cluster.nodes[0].client_port);
@@ -158,7 +158,7 @@ fn calls_taken_back_end_nothing_else() {
 
 /// What gRPC clients make of an endpoint with a scheme, and of several addresses for one server.
 #[test]
-fn a_client_may_call_the_server_what_it_likes() {
+fn a_client_may_send_any_authority() {
     run(async {
         let cluster = Cluster::start(1).await;
         let mut frames = Frames::connect(cluster.nodes[0].client_port);
@@ -173,7 +173,7 @@ fn a_client_may_call_the_server_what_it_likes() {
 }
 
 #[test]
-fn long_metadata_is_taken() {
+fn long_metadata_is_accepted() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -186,7 +186,7 @@ fn long_metadata_is_taken() {
 }
 
 #[test]
-fn those_who_wait_leave_room_for_whom_they_wait_for() {
+fn lock_waiters_leave_capacity_for_the_holder() {
     run(async {
         // The server's request timeout grows with this flag, and a busy machine needs long for 500 calls at once.
         let cluster = Cluster::start_with(1, &["--election-timeout", "20000"]).await;
@@ -218,7 +218,7 @@ fn those_who_wait_leave_room_for_whom_they_wait_for() {
 
 /// A probe that closes its half when it has asked, as `nc` does.
 #[test]
-fn who_has_said_everything_still_gets_an_answer() {
+fn a_half_closed_connection_still_gets_a_response() {
     run(async {
         let cluster = Cluster::start(1).await;
         let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0].client_port)).expect("a connection");

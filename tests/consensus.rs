@@ -76,7 +76,7 @@ fn a_cluster_keeps_the_protocol_it_was_created_with() {
 }
 
 #[test]
-fn members_that_disagree_on_the_protocol_do_not_meet() {
+fn members_that_disagree_on_the_protocol_refuse_each_other() {
     if is_reference() {
         return;
     }

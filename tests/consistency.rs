@@ -41,7 +41,7 @@ async fn write_to_all(client: &Client, value: &str) -> i64 {
     .await
 }
 
-async fn a_member_alone_answers_the_levels_that_it_meets(flags: &[&str]) {
+async fn a_member_alone_serves_the_levels_that_it_meets(flags: &[&str]) {
     let mut cluster = Cluster::start_with(3, flags).await;
     let (writer, reader) = (cluster.client(0), cluster.client(1));
     let first = write(&writer, "majority", "1").await.expect("a write");
@@ -85,20 +85,20 @@ async fn a_member_alone_answers_the_levels_that_it_meets(flags: &[&str]) {
 }
 
 #[test]
-fn without_a_majority_a_member_answers_the_levels_that_it_meets() {
+fn without_a_majority_a_member_serves_the_levels_that_it_meets() {
     if is_reference() {
         return; // It has no levels.
     }
     run(async {
         tokio::join!(
-            a_member_alone_answers_the_levels_that_it_meets(&[]),
-            a_member_alone_answers_the_levels_that_it_meets(&SPREAD)
+            a_member_alone_serves_the_levels_that_it_meets(&[]),
+            a_member_alone_serves_the_levels_that_it_meets(&SPREAD)
         );
     });
 }
 
 #[test]
-fn a_write_for_all_members_shows_everywhere_at_once_or_says_who_is_missing() {
+fn a_write_for_all_members_is_visible_everywhere_or_names_the_missing_member() {
     if is_reference() {
         return; // It waits for a majority.
     }
@@ -187,7 +187,7 @@ fn a_learner_serves_every_level_and_counts_among_all_members() {
 }
 
 #[test]
-fn the_verbs_take_levels_and_wrong_ones_are_refused_with_advice() {
+fn subcommands_accept_consistency_levels_and_refuse_invalid_ones_with_advice() {
     if is_reference() {
         return; // It ignores the metadata.
     }

@@ -78,7 +78,7 @@ fn all_nodes_killed_under_load_lose_and_repeat_nothing() {
 
 /// A leader that wakes up after the others have elected another must not answer from what it remembers.
 #[test]
-fn frozen_leader_answers_nothing_stale_when_it_wakes() {
+fn frozen_leader_serves_nothing_stale_when_it_resumes() {
     within(async {
         let mut prng = seed(4);
         let mut cluster = Cluster::start(3).await;
@@ -99,7 +99,7 @@ fn frozen_leader_answers_nothing_stale_when_it_wakes() {
 
 /// The kernel takes its connections all the same.
 #[test]
-fn a_node_that_stands_still_is_left_for_the_next_endpoint() {
+fn a_client_fails_over_from_a_frozen_node() {
     if is_reference() {
         return;
     }
@@ -121,7 +121,7 @@ fn a_node_that_stands_still_is_left_for_the_next_endpoint() {
 
 /// A node that missed a lot catches up, and the cluster can then do without another one.
 #[test]
-fn node_that_was_away_catches_up_and_counts_again() {
+fn restarted_node_catches_up_and_counts_towards_the_quorum() {
     within(async {
         let mut prng = seed(5);
         let mut cluster = Cluster::start(3).await;
@@ -141,7 +141,7 @@ fn node_that_was_away_catches_up_and_counts_again() {
 }
 
 #[test]
-fn a_node_that_lost_its_data_is_not_taken_back_as_its_old_self() {
+fn a_node_that_lost_its_data_cannot_rejoin_under_its_old_identity() {
     if is_reference() {
         return; // etcd says it in other words.
     }

@@ -60,7 +60,7 @@ impl Drop for SmallDisk {
 }
 
 #[test]
-fn full_disk_is_named_loses_nothing_and_ends_with_the_space_given_back() {
+fn full_disk_is_reported_loses_nothing_and_recovers_when_space_is_freed() {
     run(async {
         let mut cluster = Cluster::prepare(1, &[]);
         let data_dir = cluster.nodes[0].data_dir.clone();

@@ -93,7 +93,7 @@ fn each_large_version_has_one_file_until_it_is_compacted() {
 }
 
 #[test]
-fn nobody_else_can_read_what_is_stored() {
+fn stored_files_are_private_to_their_owner() {
     if is_reference() {
         return;
     }
@@ -157,7 +157,7 @@ fn a_new_node_is_small() {
 }
 
 #[test]
-fn clients_leave_the_node_the_files_it_needs() {
+fn clients_cannot_exhaust_the_file_descriptors_of_the_node() {
     if is_reference() {
         return;
     }

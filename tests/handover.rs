@@ -7,7 +7,7 @@ use crate::{eventually, run};
 const ELECTION_TIMEOUT_MS: &str = "8000";
 
 #[test]
-fn leader_that_is_asked_to_stop_hands_over_and_exits_cleanly() {
+fn leader_hands_over_and_exits_cleanly_on_shutdown() {
     run(async {
         let flags = ["--heartbeat-interval", "500", "--election-timeout", ELECTION_TIMEOUT_MS];
         let mut cluster = Cluster::start_with(3, &flags).await;
@@ -41,7 +41,7 @@ fn leader_that_is_asked_to_stop_hands_over_and_exits_cleanly() {
 }
 
 #[test]
-fn single_node_that_is_asked_to_stop_keeps_everything() {
+fn single_node_keeps_all_data_across_a_shutdown() {
     run(async {
         let mut cluster = Cluster::start(1).await;
         for step in 0..50 {

@@ -38,7 +38,7 @@ async fn ask(port: u16, path: &'static str) -> (u16, String) {
 }
 
 #[test]
-fn every_node_tells_health_version_and_metrics_over_plain_http() {
+fn every_node_serves_health_version_and_metrics_over_plain_http() {
     run(async {
         let cluster = Cluster::start(3).await;
         cluster.client(0).put("http/a", "1").await.expect("a put");
@@ -72,7 +72,7 @@ fn every_node_tells_health_version_and_metrics_over_plain_http() {
 
 /// Runs against etcd as well: the names, labels and values are those its dashboards read.
 #[test]
-fn calls_are_counted_by_method_and_by_what_the_client_was_told() {
+fn calls_are_counted_by_method_and_status_code() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);

@@ -81,7 +81,7 @@ fn as_user(user: &str, password: &str) -> Options {
 }
 
 #[test]
-fn a_lost_answer_never_makes_a_transaction_run_twice() {
+fn a_lost_response_never_makes_a_transaction_run_twice() {
     run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let (plain, next) = (cluster.client(0), Arc::default());
@@ -107,7 +107,7 @@ fn a_lost_answer_never_makes_a_transaction_run_twice() {
 }
 
 #[test]
-fn a_transaction_that_always_conflicts_is_tried_as_often_as_asked() {
+fn a_transaction_that_always_conflicts_stops_at_the_attempt_limit() {
     run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let plain = cluster.client(0);
@@ -190,7 +190,7 @@ fn a_range_needs_a_guard_and_so_does_each_of_its_keys() {
 }
 
 #[test]
-fn a_silent_server_holds_no_client_for_ever() {
+fn connecting_to_a_silent_server_times_out() {
     run(async {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = format!("http://{}", silent.local_addr().expect("an address"));

@@ -167,7 +167,7 @@ fn workers_outlive_the_death_of_the_server() {
 }
 
 #[test]
-fn tasks_come_by_the_service_while_workers_are_killed() {
+fn the_job_service_delivers_tasks_while_workers_are_killed() {
     run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--spread-partitions"]].concat()).await;
         let tasks: String = (0..120).map(|at| format!("{at}\n")).collect();

@@ -322,7 +322,7 @@ fn declaring_the_same_schedule_again_changes_nothing() {
 }
 
 #[test]
-fn a_schedule_accepts_question_marks_and_ranges_that_wrap_around() {
+fn a_schedule_accepts_cron_wildcards_and_ranges_that_wrap_around() {
     if is_reference() {
         return;
     }

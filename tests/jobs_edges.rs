@@ -109,7 +109,7 @@ fn long_lines_pass_and_deleted_targets_stay_deleted() {
 }
 
 #[test]
-fn a_run_that_a_signal_ends_counts_as_a_try() {
+fn a_run_that_a_signal_ends_counts_as_an_attempt() {
     run(async {
         let cluster = Cluster::start(1).await;
         for (name, mode) in ["a", "b"].into_iter().zip(MODES) {

@@ -16,7 +16,7 @@ use crate::{eventually, run};
 const IDLE_CONNECTIONS: usize = 1_000;
 
 #[test]
-fn large_value_goes_round() {
+fn large_value_round_trips() {
     run(async {
         let cluster = Cluster::start(3).await;
         let value: Vec<u8> = (0..1_400 * 1024).map(|at: u32| (at % 251) as u8).collect();
@@ -122,7 +122,7 @@ fn streamed_range_merges_to_the_plain_one() {
 }
 
 #[test]
-fn thousand_idle_connections_and_a_reader_that_does_not_read_hurt_nobody() {
+fn thousand_idle_connections_and_a_stalled_reader_do_not_affect_other_clients() {
     raise_file_limit();
     run(async {
         let cluster = Cluster::start(3).await;

@@ -122,7 +122,7 @@ fn lease_ends_with_all_its_keys_at_one_revision_and_not_early() {
 }
 
 #[test]
-fn lease_requests_are_refused_in_the_references_words() {
+fn lease_requests_are_refused_with_the_errors_of_etcd() {
     run(async {
         let cluster = Cluster::start(1).await;
         let mut leases = cluster.client(0).leases();
@@ -181,7 +181,7 @@ fn killing_the_leader_ends_no_lease_early() {
 }
 
 #[test]
-fn a_leader_that_was_stopped_ends_no_lease_when_it_goes_on() {
+fn a_paused_leader_expires_no_lease_when_it_resumes() {
     run(async {
         let cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
@@ -218,7 +218,7 @@ fn a_leader_that_was_stopped_ends_no_lease_when_it_goes_on() {
 }
 
 #[test]
-fn a_cluster_that_was_down_gives_leases_their_time_again() {
+fn a_restarted_cluster_restores_the_ttl_of_leases() {
     run(async {
         let mut cluster = Cluster::start(1).await;
         let lease = cluster.client(0).grant(5).await.expect("a lease");

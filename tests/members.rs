@@ -166,7 +166,7 @@ fn a_member_rejoins_after_all_members_that_it_knows_are_gone() {
 }
 
 #[test]
-fn a_member_that_was_away_listens_to_a_new_one_that_leads() {
+fn a_restarted_member_follows_a_leader_that_joined_meanwhile() {
     if is_reference() {
         return; // It takes the caller's own word for its place; what is lost here is found there by other tests.
     }
@@ -192,7 +192,7 @@ fn a_member_that_was_away_listens_to_a_new_one_that_leads() {
 }
 
 #[test]
-fn what_could_cost_the_majority_is_refused() {
+fn membership_changes_that_risk_the_majority_are_refused() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
@@ -255,7 +255,7 @@ fn a_removed_member_stops_and_says_why() {
 }
 
 #[test]
-fn a_machine_without_its_data_does_not_come_back_as_its_old_self() {
+fn a_member_without_its_data_cannot_restart_under_its_old_identity() {
     if is_reference() {
         return; // It trusts the operator.
     }

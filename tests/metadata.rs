@@ -59,7 +59,7 @@ async fn wait_for_queue(client: &Client, prefix: &str, length: i64) {
 }
 
 #[test]
-fn a_call_ends_with_the_time_its_client_gives_and_leaves_no_contender_behind() {
+fn a_call_ends_at_its_deadline_and_leaves_no_contender_behind() {
     run(async {
         let cluster = Cluster::start(1).await;
         let (client, port) = (cluster.client(0), cluster.nodes[0].client_port);
@@ -96,7 +96,7 @@ fn a_call_ends_with_the_time_its_client_gives_and_leaves_no_contender_behind() {
 }
 
 #[test]
-fn a_member_is_added_or_not_however_little_time_there_was() {
+fn member_add_is_atomic_under_any_deadline() {
     if is_reference() {
         return; // It adds members at its own pace.
     }
@@ -134,7 +134,7 @@ async fn open_watch(client: &Client) -> Result<(), Status> {
 }
 
 #[test]
-fn who_needs_a_leader_is_told_at_once_that_there_is_none_but_waits_for_the_first() {
+fn require_leader_fails_fast_without_a_leader_but_waits_for_the_first_election() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let client = cluster.client(0);
@@ -207,7 +207,7 @@ fn clients_that_compress_are_served() {
 }
 
 #[test]
-fn a_client_with_a_user_is_told_that_none_is_needed() {
+fn authenticate_reports_that_authentication_is_not_enabled() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -225,7 +225,7 @@ fn a_client_with_a_user_is_told_that_none_is_needed() {
 }
 
 #[test]
-fn refusals_have_the_references_codes() {
+fn refusals_have_the_status_codes_of_etcd() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);

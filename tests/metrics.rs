@@ -159,7 +159,7 @@ fn everything_that_dashboards_and_alert_rules_read_is_there_and_measured() {
 }
 
 #[test]
-fn a_member_that_is_gone_shows_at_the_others() {
+fn a_dead_member_shows_in_the_metrics_of_the_others() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let gone = format!("Remote=\"{:x}\"", cluster.client(2).id().await);
@@ -175,7 +175,7 @@ fn a_member_that_is_gone_shows_at_the_others() {
 }
 
 #[test]
-fn the_size_is_what_is_stored_from_the_first_write_on_and_no_quota_is_minus_one() {
+fn the_size_metric_follows_stored_data_and_no_quota_is_minus_one() {
     run(async {
         let mut cluster = Cluster::start_with(1, &["--quota-backend-bytes=-1"]).await;
         let client = cluster.client(0);

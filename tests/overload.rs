@@ -107,7 +107,7 @@ async fn progress(client: Client, count: usize) -> i64 {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_with_a_hint_and_the_rest_goes_on() {
+fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
     if is_reference() {
         return; // It takes everything, until it is out of memory.
     }

@@ -111,7 +111,7 @@ fn a_rule_for_a_running_cluster_spreads_new_keys_and_loses_nothing() {
 /// Rules come a little earlier each time: at first behind the writers, then between them, at last before them. Some
 /// write in transactions that have to wait for each other.
 #[test]
-fn whoever_writes_while_a_rule_is_added_finds_his_keys_again() {
+fn keys_written_while_a_rule_is_added_stay_readable() {
     run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
         let clients = cluster.clients();

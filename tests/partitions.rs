@@ -154,7 +154,7 @@ fn members_that_disagree_about_partitions_refuse_each_other_by_name() {
 }
 
 #[test]
-fn the_last_but_one_member_leaves_no_partition_behind() {
+fn removing_one_of_two_members_keeps_all_partitions_writable() {
     run(async {
         let cluster = Cluster::start_with(2, &FOUR).await;
         let (stays, leaves) = (cluster.client(0), cluster.client(1).id().await);

@@ -315,7 +315,7 @@ impl Sky {
 }
 
 #[test]
-fn who_says_hello_is_understood() {
+fn the_sender_of_a_handshake_is_identified() {
     // The golden bytes of the format, with a node's name as these tests give it and a cluster id of two bytes.
     let hello = b"SINEW\x01\x81\x01\x02\x03\x01\x09\0\0\0\0\0\0\0\x02n7\x01\x01u";
     assert_eq!(speaker(hello), Some(7));
@@ -323,7 +323,7 @@ fn who_says_hello_is_understood() {
 }
 
 #[test]
-fn frames_are_taken_whole() {
+fn only_complete_frames_are_taken() {
     let mut input = b"\x02\0\0\0\x59\x72\x5a\x88hi\x01\0\0\0".to_vec();
     assert_eq!(take(&mut input).as_deref(), Some(&b"\x02\0\0\0\x59\x72\x5a\x88hi"[..]));
     assert_eq!(take(&mut input), None);

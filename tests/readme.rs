@@ -22,7 +22,7 @@ struct Typed {
 }
 
 #[test]
-fn what_the_first_pages_say_can_be_typed_in_order() {
+fn the_commands_of_the_first_pages_work_in_order() {
     if is_reference() {
         return;
     }

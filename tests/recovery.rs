@@ -168,7 +168,7 @@ fn put_back(copy: &Path, data_dir: &Path) {
 }
 
 #[test]
-fn a_copy_from_an_earlier_life_is_refused_unless_all_are_of_one_moment() {
+fn a_stale_copy_is_refused_unless_all_copies_are_simultaneous() {
     if is_reference() {
         return; // It takes the copy, and loses what was written since.
     }

@@ -87,7 +87,7 @@ fn a_lone_member_that_is_killed_keeps_what_it_acknowledged() {
 /// #15220. The answer to a request for progress overtook events on their way, above all those of a watch that starts in
 /// the past: a client that went on elsewhere behind that revision missed them.
 #[test]
-fn progress_does_not_overtake_the_events_it_speaks_of() {
+fn progress_does_not_overtake_the_events_that_it_covers() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -218,7 +218,7 @@ async fn events_only(stream: &mut Stream, count: usize, floor: i64) -> Vec<i64> 
 /// #17529. Many watches with the pair before shared a stream whose client was slow. History was compacted past them,
 /// and they went on with the present: what lay in between was never sent, and nobody was told.
 #[test]
-fn slow_watches_of_one_stream_lose_history_aloud_or_not_at_all() {
+fn slow_watches_of_one_stream_never_lose_history_silently() {
     const WATCHES: usize = 60;
     run(async {
         let cluster = Cluster::start(1).await;
@@ -344,7 +344,7 @@ fn a_transaction_that_cannot_read_is_refused_by_all_members_alike() {
 /// etcd 3.6.5 (#20590). A renewal looked the lease up, then the lease was revoked, then the renewal succeeded: the
 /// client was told that a lease lives which was gone, and so were its keys.
 #[test]
-fn nobody_is_told_that_a_revoked_lease_was_renewed() {
+fn no_renewal_of_a_revoked_lease_is_acknowledged() {
     run(async {
         let cluster = Cluster::start(3).await;
         let client = cluster.client(0);

@@ -21,7 +21,7 @@ fn listen_only(node: &mut Node) {
 }
 
 #[test]
-fn a_member_with_data_is_judged_by_no_list() {
+fn a_member_with_data_ignores_the_initial_cluster_list() {
     if is_reference() {
         return; // One member of two has no majority there.
     }
@@ -92,7 +92,7 @@ fn three_members_start_with_a_list_that_names_a_fourth() {
 }
 
 #[test]
-fn a_restore_fills_an_empty_volume_and_a_start_needs_only_to_know_where_to_listen() {
+fn a_restore_fills_an_empty_volume_and_a_start_needs_only_listen_addresses() {
     if is_reference() {
         return; // Its snapshots have another format and another tool.
     }
@@ -133,7 +133,7 @@ fn a_restore_fills_an_empty_volume_and_a_start_needs_only_to_know_where_to_liste
 }
 
 #[test]
-fn a_new_member_is_known_by_any_name_of_its_place() {
+fn a_new_member_is_recognized_by_any_name_of_its_address() {
     if is_reference() {
         return; // It lets a member vote before it has started.
     }
@@ -164,7 +164,7 @@ fn a_new_member_is_known_by_any_name_of_its_place() {
 }
 
 #[test]
-fn a_member_that_moved_without_a_word_still_counts() {
+fn a_member_that_moved_without_an_update_still_counts_towards_the_quorum() {
     if is_reference() {
         return; // It is cut off there until the others are told.
     }
@@ -206,7 +206,7 @@ fn a_member_that_moved_without_a_word_still_counts() {
 }
 
 #[test]
-fn any_member_removes_the_leader_at_the_first_try_and_nobody_the_last_one() {
+fn any_member_removes_the_leader_at_the_first_attempt_but_the_last_member_stays() {
     if is_reference() {
         return; // It removes nobody within five seconds after the start.
     }

@@ -38,7 +38,7 @@ fn followers_serve_writes_and_linearizable_reads() {
 }
 
 #[test]
-fn a_revision_that_one_member_told_is_in_the_future_of_none() {
+fn a_revision_returned_by_one_member_is_readable_on_all() {
     if is_reference() {
         return; // Its members refuse what they have not heard of yet.
     }
@@ -64,7 +64,7 @@ fn a_revision_that_one_member_told_is_in_the_future_of_none() {
 }
 
 #[test]
-fn every_answer_names_the_cluster_and_the_member_that_gave_it() {
+fn every_response_names_the_cluster_and_the_responding_member() {
     run(async {
         let cluster = Cluster::start(3).await;
         let mut members: Vec<u64> = Vec::new();

@@ -31,7 +31,7 @@ const MEMORY_MAX: u64 = 512 << 20;
 const GRANTERS: usize = 64;
 
 #[test]
-fn watchers_that_do_not_read_hurt_nobody() {
+fn stalled_watchers_do_not_affect_other_clients() {
     run(watchers(1_000, 100));
 }
 
@@ -42,7 +42,7 @@ fn ten_thousand_watchers_of_which_a_thousand_do_not_read() {
 }
 
 #[test]
-fn thousands_of_leases_that_end_at_once_stop_nobody() {
+fn thousands_of_leases_that_expire_at_once_do_not_block_clients() {
     run(leases(20_000, 2_000));
 }
 

@@ -88,7 +88,7 @@ fn a_planted_defect_is_found_by_a_debug_build_and_refused_by_a_release() {
 }
 
 #[test]
-fn what_is_not_known_is_named_with_what_is() {
+fn unknown_names_are_refused_with_the_valid_ones() {
     if is_reference() {
         return;
     }

@@ -143,7 +143,7 @@ impl Grants {
 
 /// The tokens of holders that came after the snapshot are the ones that a restore could hand out again.
 #[test]
-fn no_token_comes_again_after_a_restore_unless_the_revision_is_told_to() {
+fn no_token_repeats_after_a_restore_unless_the_revision_bump_is_disabled() {
     if is_reference() {
         return; // It tells no tokens, and its snapshots have another format and another tool.
     }
@@ -202,7 +202,7 @@ fn no_token_comes_again_after_a_restore_unless_the_revision_is_told_to() {
 }
 
 #[test]
-fn a_file_that_is_not_whole_is_never_restored() {
+fn an_incomplete_file_is_never_restored() {
     if is_reference() {
         return; // It does not have these verbs.
     }
@@ -240,7 +240,7 @@ fn a_file_that_is_not_whole_is_never_restored() {
 }
 
 #[test]
-fn those_who_do_not_read_their_snapshot_hold_up_large_reads_for_a_while_only() {
+fn stalled_snapshot_readers_block_large_reads_for_a_bounded_time() {
     if is_reference() {
         return; // It has no such limit.
     }

@@ -116,7 +116,7 @@ fn says(output: &Output, code: i32, expected: &str) {
 }
 
 #[test]
-fn clients_need_a_valid_certificate_and_both_sides_are_told_what_is_wrong() {
+fn clients_need_a_valid_certificate_and_both_sides_report_the_reason() {
     if is_reference() {
         return;
     }
@@ -485,7 +485,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn the_demonstration_speaks_tls_and_prints_what_clients_need() {
+fn the_demo_serves_tls_and_prints_what_clients_need() {
     if is_reference() {
         return;
     }

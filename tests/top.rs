@@ -13,7 +13,7 @@ use crate::{eventually, http, run};
 
 /// The others are frozen while a client writes, so that the leader has to wait for them.
 #[test]
-fn a_slow_request_leaves_a_line_that_says_what_it_waited_for() {
+fn a_slow_request_logs_what_it_waited_for() {
     if has_partitions() {
         return crate::skip("the write may wait on another member, which leads its partition");
     }

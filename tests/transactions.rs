@@ -207,7 +207,7 @@ fn operators_see_transactions_that_are_open() {
 }
 
 #[test]
-fn every_member_lists_who_waits() {
+fn every_member_lists_waiting_transactions() {
     run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
         // The read of a past revision keeps them out of batches, in which they would not wait for each other.
@@ -236,7 +236,7 @@ fn every_member_lists_who_waits() {
 }
 
 #[test]
-fn applications_read_think_and_write_as_if_they_were_alone() {
+fn interactive_transactions_are_serializable() {
     run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--spread-partitions"]].concat()).await;
         let connect = async |endpoint: String| client::Client::connect(&format!("http://{endpoint}")).await;
@@ -314,7 +314,7 @@ async fn futures<T, E: std::fmt::Debug>(all: impl IntoIterator<Item = impl Futur
 }
 
 #[test]
-fn a_transaction_can_be_typed() {
+fn a_transaction_can_be_entered_interactively() {
     run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let typed = |words: &[&str], text: &str| typed(&cluster, "txn", words, text);

@@ -141,7 +141,7 @@ pub(crate) async fn compact(client: &Client, revision: i64) {
 }
 
 #[test]
-fn one_stream_carries_many_watches_and_says_things_in_order() {
+fn one_stream_carries_many_watches_and_responds_in_order() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -182,7 +182,7 @@ fn one_stream_carries_many_watches_and_says_things_in_order() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_and_the_stream_goes_on() {
+fn invalid_requests_are_refused_and_the_stream_continues() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -238,7 +238,7 @@ fn a_watch_starts_in_the_past_the_present_or_the_future() {
 }
 
 #[test]
-fn filters_leave_out_what_nobody_wants() {
+fn filters_omit_puts_or_deletes() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -256,7 +256,7 @@ fn filters_leave_out_what_nobody_wants() {
 }
 
 #[test]
-fn progress_is_told_when_asked_and_now_and_then() {
+fn progress_is_sent_on_request_and_periodically() {
     run(async {
         let flag = "--experimental-watch-progress-notify-interval=200ms";
         let cluster = Cluster::start_with(1, &[flag]).await;
@@ -284,7 +284,7 @@ fn progress_is_told_when_asked_and_now_and_then() {
 }
 
 #[test]
-fn large_responses_are_split_for_those_who_agree() {
+fn large_responses_are_fragmented_for_clients_that_allow_it() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -309,7 +309,7 @@ fn large_responses_are_split_for_those_who_agree() {
 }
 
 #[test]
-fn a_watch_of_compacted_history_ends_and_says_where_history_begins() {
+fn a_watch_of_compacted_history_ends_with_the_compact_revision() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -357,7 +357,7 @@ fn every_member_serves_watches_of_everything() {
 }
 
 #[test]
-fn a_watch_goes_on_elsewhere_without_a_gap_when_its_node_is_killed() {
+fn a_watch_resumes_elsewhere_without_a_gap_when_its_node_is_killed() {
     run(async {
         let mut prng = seed(71);
         let mut cluster = Cluster::start(3).await;
@@ -428,7 +428,7 @@ fn note(seen: &mut Vec<(String, i64)>, events: &[Event]) {
 }
 
 #[test]
-fn a_client_that_does_not_read_holds_up_nobody_and_misses_nothing() {
+fn a_stalled_client_blocks_no_other_and_misses_nothing() {
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -476,7 +476,7 @@ fn a_client_that_does_not_read_holds_up_nobody_and_misses_nothing() {
 }
 
 #[test]
-fn thousands_of_watches_hear_of_their_own_keys_only() {
+fn thousands_of_watches_receive_only_their_own_keys() {
     const WATCHES: usize = 10_000;
     run(async {
         let cluster = Cluster::start(1).await;

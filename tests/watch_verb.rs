@@ -65,7 +65,7 @@ fn lines(pipe: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
 }
 
 #[test]
-fn the_verb_prints_events_in_all_formats_runs_commands_and_reads_orders() {
+fn the_subcommand_prints_all_formats_runs_commands_and_reads_interactive_input() {
     if is_reference() {
         return;
     }
@@ -130,7 +130,7 @@ fn the_verb_prints_events_in_all_formats_runs_commands_and_reads_orders() {
 }
 
 #[test]
-fn the_verb_goes_on_at_another_endpoint_without_a_gap_or_a_repetition() {
+fn the_subcommand_resumes_at_another_endpoint_without_a_gap_or_a_repetition() {
     if is_reference() {
         return;
     }

@@ -121,7 +121,7 @@ fn the_memory_of_a_json_request_is_bounded() {
 }
 
 #[test]
-fn a_compressed_message_is_unpacked_or_refused() {
+fn a_compressed_message_is_decompressed_or_refused() {
     const BYTES_MAX: usize = 10_000;
     let seed = |bytes: usize| gzip::packed(&vec![7; bytes])[PREFIX_BYTES..].to_vec();
     let fuzz = fuzz::Fuzz::new("gzip", env!("CARGO_MANIFEST_DIR")).seed(seed(100)).seed(seed(100 * BYTES_MAX));

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_level_is_refused_with_advice() {
+    fn an_invalid_consistency_level_is_refused_with_advice() {
         for (advice, wrong) in [
             ("expected strong", &["", "weak", "Strong", "strong=1", "snapshot=5"][..]),
             ("bounded=500ms", &["bounded", "bounded=5", "bounded=s", "bounded=1.5s", "bounded=9999999999999999h"]),

@@ -421,7 +421,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_unique_and_lead_back() {
+    fn ids_are_unique_and_round_trip() {
         for defect in Defect::ALL {
             assert_eq!(Defect::from_id(defect.id()), Some(*defect));
         }

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_broken_is_healed_at_the_end() {
+    fn every_injected_fault_is_healed_at_the_end() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let log = folder.path().join("log");
         let command = format!("echo >> {} ", log.display());

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn each_weakness_alone_fails_it() {
+    fn each_missed_threshold_alone_fails_the_check() {
         let (text, passed) = verdict(MODEL, &measured(&[2, 2, 2], 2));
         assert!(!passed && text.starts_with("FAIL: Throughput too low: 2 writes/s\n") && text.ends_with("\nFAIL\n"));
         let one_slow = [&[501][..], &[2; 29]].concat();

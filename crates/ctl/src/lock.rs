@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_before_the_command_are_ours_and_those_behind_it_are_its_own() {
+    fn flags_before_the_command_belong_to_lock_and_later_ones_to_the_command() {
         for operands in [
             &["lock", "--ttl", "5", "nightly", "sh", "-c", "exit 7"][..],
             &["lock", "nightly", "--ttl=5", "sh", "-c", "exit 7"],

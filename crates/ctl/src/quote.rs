@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoting_escapes_what_cannot_be_seen() {
+    fn quoting_escapes_unprintable_characters() {
         assert_eq!(quoted(b"plain text"), r#""plain text""#);
         assert_eq!(quoted(b"v\"1\tx\\\n\x07\x08\x0b\x0c\r"), r#""v\"1\tx\\\n\a\b\v\f\r""#);
         assert_eq!(quoted(b"\x00\x7f\xff\xc3"), r#""\x00\x7f\xff\xc3""#);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn unquoting_refuses_what_is_not_quoted() {
+    fn unquoting_refuses_malformed_input() {
         for text in ["", "a", "\"a", "\"\\q\"", "\"\\x1\"", "\"\\ud800\"", "\"\\400\"", "\"\\u+123\"", "`a"] {
             assert_eq!(unquote(text), None, "{text}");
         }

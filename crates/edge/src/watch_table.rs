@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_watch_says_nothing_more_even_if_its_id_is_reused() {
+    fn a_cancelled_watch_sends_nothing_more_even_if_its_id_is_reused() {
         let mut table = WatchTable::default();
         let old = open(&mut table, 5, Upstream);
         assert_eq!(table.cancel(5, Default::default()), Some((Upstream, old)));

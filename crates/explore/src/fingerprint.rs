@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_lane_alone_tells_many_small_values_apart() {
+    fn each_lane_alone_distinguishes_many_small_values() {
         let mut lanes = [BTreeSet::new(), BTreeSet::new()];
         for a in 0..300u32 {
             for b in 0..300u32 {

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_affects_only_its_own_copy_and_fingerprint() {
+    fn a_change_affects_only_its_own_copy_and_hash() {
         let first = Shared::new(vec![1]);
         let mut second = first.clone();
         assert_eq!(fingerprint(&first), fingerprint(&second));

@@ -460,7 +460,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_way_to_lose_packets_comes_once() {
+    fn each_combination_of_lost_packets_is_enumerated_once() {
         let mut seen = Vec::new();
         each_fitting(&[1, 1, 2, 3], 2, &mut |net| seen.push(net.to_vec()));
         seen.sort();

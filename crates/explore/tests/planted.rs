@@ -110,7 +110,7 @@ fn c19_late_confirmation_is_found() {
 }
 
 #[test]
-fn c24_question_that_confirms_for_all_is_found() {
+fn c24_request_that_confirms_all_reads_is_found() {
     must_find(Defect::QuestionForAll, &["I9:"]);
 }
 
@@ -132,7 +132,7 @@ fn p2_ballot_used_again_is_found() {
 }
 
 #[test]
-fn p3_chosen_slot_filled_with_nothing_is_found() {
+fn p3_chosen_slot_filled_with_a_no_op_is_found() {
     must_find_in(Protocol::MultiPaxos, Defect::NoOpFill, &AGREEMENT);
 }
 
@@ -159,7 +159,7 @@ fn p7_election_by_a_replaced_membership_is_found() {
 }
 
 #[test]
-fn z1_epoch_apart_from_history_is_found() {
+fn z1_epoch_stored_separately_from_history_is_found() {
     must_find_in(Protocol::Zab, Defect::EpochApart, &AGREEMENT);
 }
 

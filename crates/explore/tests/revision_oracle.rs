@@ -80,7 +80,7 @@ fn t6_one_revision_for_a_round_is_found() {
 }
 
 #[test]
-fn t7_asking_before_the_epoch_start_is_found() {
+fn t7_request_before_the_epoch_start_is_found() {
     must_find(Defect::AskBeforeEpochStart, &["R2:"]);
 }
 
@@ -95,7 +95,7 @@ fn t9_old_proof_for_the_end_of_a_log_is_found() {
 }
 
 #[test]
-fn t10_end_of_a_log_while_revisions_are_under_way_is_found() {
+fn t10_end_of_a_log_with_revisions_in_flight_is_found() {
     must_find(Defect::SettleIgnoresAsks, &["R4:"]);
 }
 
@@ -105,7 +105,7 @@ fn t11_commit_index_for_the_end_of_a_log_is_found() {
 }
 
 #[test]
-fn t12_oracle_and_partitions_asked_at_once_is_found() {
+fn t12_oracle_and_partitions_queried_in_parallel_is_found() {
     must_find(Defect::ReadInParallel, &["R4:"]);
 }
 

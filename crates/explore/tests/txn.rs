@@ -108,7 +108,7 @@ fn x2_range_without_its_absent_keys_is_found() {
 }
 
 #[test]
-fn x3_read_locks_that_go_early_are_found() {
+fn x3_read_locks_released_early_are_found() {
     must_find(Defect::ReadLocksUntilVote, CommitProtocol::Parallel, &["O4:"]);
 }
 
@@ -127,7 +127,7 @@ fn must_show(defect: Defect, stage: &Config, scenario: &[&str], invariant: &str)
 }
 
 #[test]
-fn x4_locks_that_go_with_an_appended_end_are_found() {
+fn x4_locks_released_at_an_appended_end_are_found() {
     // The third leader finds an entry of the first in place of the end, and whatever the second appended after it.
     let scenario = [
         "request 0 begins",
@@ -153,12 +153,12 @@ fn x4_locks_that_go_with_an_appended_end_are_found() {
 }
 
 #[test]
-fn x5_waiting_without_end_is_found() {
+fn x5_deadlock_is_found() {
     must_find(Defect::NoWound, CommitProtocol::Parallel, &["L1:"]);
 }
 
 #[test]
-fn x6_writes_that_wait_without_end_are_found() {
+fn x6_deadlock_through_a_waiting_write_is_found() {
     // The second transaction waits for the first one in g2, the first one stands behind the write in g1, and the write
     // waits there for the second one.
     let scenario = [
@@ -209,7 +209,7 @@ fn x9_blind_recovery_is_found() {
 }
 
 #[test]
-fn x10_abort_by_one_alone_is_found() {
+fn x10_unilateral_abort_is_found() {
     must_find(Defect::LoneAbort, CommitProtocol::TwoPhase, &["A1:"]);
 }
 
@@ -219,7 +219,7 @@ fn x11_veto_without_a_mark_is_found() {
 }
 
 #[test]
-fn x12_silence_about_what_is_known_is_found() {
+fn x12_missing_response_about_a_known_transaction_is_found() {
     must_find(Defect::SilentAboutKnown, CommitProtocol::Parallel, &["L1:"]);
 }
 

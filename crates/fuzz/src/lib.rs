@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_allocates_what_it_is_told_is_caught() {
+    fn a_reader_that_allocates_the_claimed_length_is_caught() {
         assert!(caught(|input| {
             let claimed =
                 input.get(..4).map_or(0, |bytes| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_careful_reader_is_left_alone() {
+    fn a_correct_reader_passes() {
         assert!(!caught(|input| assert!(input.iter().map(|byte| u64::from(*byte)).sum::<u64>() < u64::MAX)));
     }
 }

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_touch_the_same_key_go_apart() {
+    fn parts_that_touch_the_same_key_are_in_separate_batches() {
         let mut batch = Batch::default();
         assert_eq!(batch.add(part("a", "b")), Ok(()));
         assert_eq!(batch.add(part("a", "c")), Ok(()), "two may compare the same key");

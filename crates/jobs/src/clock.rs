@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn one_clock_that_is_far_off_moves_nothing() {
+    fn one_skewed_clock_does_not_affect_the_agreed_time() {
         assert_eq!(agreed(&[], 1), Some(0));
         assert_eq!(agreed(&[20, YEAR], 3), Some(20), "another one");
         assert_eq!(agreed(&[-YEAR, 10 - YEAR], 3), Some(10 - YEAR), "this one");
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_off_is_named() {
+    fn a_skewed_clock_is_reported() {
         let skew_warning =
             |others: &[i64]| Clock::agree(NOON, Instant(0), others, 3).and_then(|clock| clock.skew_warning());
         assert!(skew_warning(&[-60_000, -60_000]).unwrap().contains("60 s ahead"));

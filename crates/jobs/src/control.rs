@@ -69,7 +69,7 @@ mod tests {
     use crate::record::{Job, Rules};
 
     #[test]
-    fn what_a_state_does_not_allow_is_refused_by_name() {
+    fn an_invalid_state_transition_is_refused_and_names_the_state() {
         let record = |state| {
             let job = Job { state, ..Job::new(spread("a", 1, 1), Rules::default(), 0) };
             JobRecord { name: "a".to_owned(), job, changed: Revision(1), created: Revision(1) }

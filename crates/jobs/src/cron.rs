@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_comes_twice_runs_once_but_every_hour_means_every_hour() {
+    fn a_repeated_local_time_runs_once_but_hourly_plans_run_every_hour() {
         // On 2026-10-25 they go from 3:00 to 2:00, at 01:00 UTC.
         let night = "2026-10-24T12:00:00Z";
         check("30 2 * * *", "Europe/Berlin", night, &["2026-10-25T00:30:00Z", "2026-10-26T01:30:00Z"]);

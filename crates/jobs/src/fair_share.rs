@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_is_for_whoever_has_tasks() {
+    fn free_workers_go_to_jobs_with_waiting_tasks() {
         let mut fair_share = FairShare::default();
         let mut jobs = [JobLoad { share: 100, ..JobLoad::default() }, JobLoad { share: 1, busy: 0, waiting: 2 }];
         fair_share.pass(5, &jobs);

@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_that_are_announced_count_before_they_come() {
+    fn announced_tasks_count_towards_the_space_check() {
         assert!(List::default().check_space(20_000, 0, 20_000_000).is_ok());
         assert!(List::default().check_space(20_001, 0, 20_000_000).is_err());
     }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_a_lane_is_loaded_is_read_back() {
+    fn the_load_progress_of_a_lane_round_trips() {
         let lane = LaneKeys::new("a", "0000");
         for fingerprint in [None, Some("7-0011")] {
             let txn = load(&lane, &Loaded::read(None, 5).unwrap(), &tasks(2, 1), fingerprint);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn another_list_has_another_fingerprint() {
+    fn different_lists_have_different_hashes() {
         let of = |texts: &[&'static str]| {
             let tasks = texts.iter().map(|text| Task { payload: (*text).into(), ..Task::default() });
             List::of(&tasks.collect::<Vec<_>>()).fingerprint()

@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_keys_are_no_entries() {
+    fn malformed_keys_are_not_entries() {
         let lane = LaneKeys::new("a", "0000");
         for rest in
             ["", "t/1", "t/0000000G", "q/00000001", "q/x/00000001", "r/0/00000001", "z/00000001", "w/5/00000001"]
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_plain() {
+    fn invalid_names_are_refused() {
         for fine in ["a", "rollout-2.1_b", "nightly-20261222T0300Z"] {
             assert_eq!(check_name(fine), Ok(()));
         }

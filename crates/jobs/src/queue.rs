@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn repetitions_take_every_second_turn_at_most() {
+    fn retries_take_at_most_every_second_turn() {
         let ready = (0..10).map(|index| idle(index, 0)).collect();
         let due = (100..120).map(|index| idle(index, 0)).collect();
         let tasks = ordered(ready, due, Vec::new(), &mut Prng::new(1));
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn no_slot_is_given_twice() {
+    fn no_slot_is_assigned_twice() {
         let mut taken = BTreeSet::new();
         let mut prng = Prng::new(3);
         while let Some(number) = free(Some(&taken), 20, &mut prng) {

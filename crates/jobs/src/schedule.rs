@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_times_are_made_up_for_as_asked() {
+    fn missed_times_follow_the_configured_policy() {
         let cases = [
             (Missed::Last, 10, None),
             (Missed::Last, 11, Some((11, 2, true))),
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_still_runs_is_dealt_with_as_asked() {
+    fn an_overlap_with_a_running_job_follows_the_configured_policy() {
         let record = |state| {
             let mut job = planned(Missed::Last, Overlap::Skip, None).job("s-1", Rules::default(), 0);
             job.state = state;

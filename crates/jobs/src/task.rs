@@ -366,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_and_end() {
+    fn the_retry_backoff_doubles_and_attempts_are_bounded() {
         let past = |errors| TaskHistory { errors, ..TaskHistory::default() };
         let until = |errors, random| match after_failure(&past(errors), 100, 1000, 0, random) {
             State::Delayed { until_ms } => until_ms,
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_stay_out_of_our_keys() {
+    fn changes_to_job_keys_duplicates_and_oversized_lists_are_refused() {
         let changes = |ops| Changes { conditions: Vec::new(), ops };
         let delete = |key: &'static str, range_end: &'static [u8]| {
             Op::DeleteRange(mvcc::DeleteRange { key: key.into(), range_end: range_end.into(), prev_kv: false })

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_asks_for_each_entry_once_and_stops_at_the_first_refused() {
+    fn a_slice_tests_each_entry_once_and_stops_at_the_first_refused() {
         for cache in all_cuts() {
             let mut asked = Vec::new();
             let slice = cache.slice(Index(2), |entry| {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_is_sliced_too() {
+    fn a_slice_includes_unsealed_entries() {
         let mut cache = cut(&[3]);
         cache.push(entry(3));
         cache.push(entry(4));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn equality_and_hash_do_not_see_where_the_entries_are_cut() {
+    fn equality_and_hash_ignore_piece_boundaries() {
         let whole = cut(&[6]);
         for mut cache in all_cuts() {
             assert_eq!((&cache, hash(&cache)), (&whole, hash(&whole)));
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_is_not_equal_to_what_is_sealed() {
+    fn unsealed_entries_differ_from_sealed_ones() {
         let mut open = cut(&[3]);
         open.push(entry(3));
         assert_ne!(open, cut(&[4]), "it is still to be recorded");
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_entry_and_the_bytes_around_it() {
+    fn replacing_an_entry_updates_the_byte_count_and_no_other_holder() {
         for mut cache in all_cuts() {
             assert_eq!(cache.payload_bytes(Index(1), Index(4)), 2 + 3 + 4);
             let before = cache.clone();

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_names_lead_back() {
+    fn ids_and_names_round_trip() {
         for protocol in Protocol::ALL {
             assert_eq!(Protocol::from_id(protocol.id()), Some(*protocol));
             assert_eq!(protocol.to_string().parse(), Ok(*protocol));

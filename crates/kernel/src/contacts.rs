@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_word_counts_and_the_lowest_goes_when_there_are_too_many() {
+    fn the_latest_contact_wins_and_the_lowest_id_is_evicted_at_the_limit() {
         let mut contacts = Contacts::default();
         for replica in (1..=CONTACTS_MAX as u64).rev() {
             contacts.remember(ReplicaId(replica), NodeId(replica));

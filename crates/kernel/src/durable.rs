@@ -165,7 +165,7 @@ mod tests {
     /// back
     /// under a third leader. The completion of the first write must not count for the third.
     #[test]
-    fn a_completion_does_not_count_for_what_was_rewritten_since() {
+    fn a_completion_does_not_cover_entries_rewritten_since() {
         let mut log = Log::new(Position::default());
         let mut durable = Durability::new(Ballot::ZERO);
         let mut messages = Vec::new();

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_equals_a_copy_of_what_it_shows() {
+    fn a_view_equals_a_copy_of_its_entries() {
         let mut view = entries(1..6).part(1..4);
         assert_eq!(view, entries(2..5));
         assert_eq!(hash(&view), hash(&entries(2..5)));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_stays_with_the_view_that_made_it() {
+    fn a_change_affects_only_its_own_view() {
         let all = entries(1..6);
         let mut changed = all.part(1..3);
         changed.to_mut()[0].kind = EntryKind::Config;
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "3..6 of 5 entries")]
-    fn a_view_is_never_wider_than_what_it_comes_from() {
+    fn a_view_cannot_exceed_its_parent() {
         drop(entries(1..6).part(3..6));
     }
 }

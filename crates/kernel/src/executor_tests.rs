@@ -81,7 +81,7 @@ fn log(replica: &Replica) -> Vec<(u64, Ballot, Ballot, String)> {
 }
 
 #[test]
-fn a_winner_adopts_entries_of_voters_and_stamps_them_anew() {
+fn a_winner_adopts_and_restamps_entries_of_voters() {
     let mut replica = candidate();
     let (old, other, own) = (ballot(1, 2), ballot(1, 3), ballot(2, 1));
     let adopt = vec![entry(4, other, other, "x"), entry(5, other, other, "y")];
@@ -146,7 +146,7 @@ fn an_entry_of_a_superseded_leader_is_decided_and_void() {
 }
 
 #[test]
-fn what_weighs_as_much_as_a_batch_is_handed_out_alone() {
+fn an_entry_as_heavy_as_a_batch_is_applied_alone() {
     let mut replica = replica();
     replica.config.weigh = Weigh(|payload| if payload == "c" { APPLY_BYTES_MAX } else { payload.len() });
     replica.commit = Index(4);
@@ -227,7 +227,7 @@ fn impossible_messages_are_dropped_and_counted() {
 }
 
 #[test]
-fn two_leaders_of_one_ballot_are_not_believed() {
+fn a_second_leader_of_one_ballot_is_counted_as_suspicious() {
     let mut replica = replica();
     let fine = ballot(2, 2);
     replica.step(NOW, message(fine, append(Position { index: Index(4), stamp: ballot(1, 2) }, Vec::new())));

@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stretch_of_one_stamp_is_found_whatever_its_origins() {
+    fn a_run_of_one_stamp_is_found_regardless_of_origins() {
         let mut log = log(&[1, 1, 4, 4, 2]);
         log.overwrite(Entry { origin: ballot(3), ..entry(4, 4) });
         log.check();

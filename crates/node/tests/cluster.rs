@@ -145,7 +145,7 @@ fn a_write_waits_for_the_first_leader() {
 }
 
 #[test]
-fn without_a_quorum_writes_and_reads_end_with_the_truth() {
+fn without_a_quorum_proposed_writes_are_unknown_and_other_requests_time_out() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.isolate(leader);
@@ -187,7 +187,7 @@ fn a_forwarded_write_whose_connection_breaks_is_unknown() {
 }
 
 #[test]
-fn word_of_what_is_applied_may_wait_until_somebody_waits_for_it() {
+fn applied_notifications_may_be_deferred_until_a_request_waits_for_them() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let heeds = |cluster: &Cluster| cluster.hosts[&leader].node.waits_for_apply();
@@ -215,7 +215,7 @@ fn word_of_what_is_applied_may_wait_until_somebody_waits_for_it() {
 }
 
 #[test]
-fn a_stalled_disk_acknowledges_nothing_and_costs_the_leader_its_place() {
+fn a_leader_with_a_stalled_disk_acknowledges_nothing_and_steps_down() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.hosts.get_mut(&leader).unwrap().stalled = true;

@@ -53,7 +53,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_directory_has_a_lane_that_leads_back(directory in "[/%25Ffa]{0,12}") {
+        fn the_lane_of_every_directory_round_trips(directory in "[/%25Ffa]{0,12}") {
             let lane = lane_beside(directory.as_bytes());
             prop_assert!(!lane.contains(&b'/'));
             let jobs = [JOBS_PREFIX, &lane[..], b"/"].concat();

@@ -174,7 +174,7 @@ fn the_longest_prefix_wins() {
 }
 
 #[test]
-fn a_lane_beside_a_directory_lies_where_its_keys_lie() {
+fn a_lane_beside_a_directory_is_in_the_partition_of_its_keys() {
     for rules in [&[][..], &["/machines/=2"], &["/machines/=keys"]] {
         let map = map(256, rules);
         for directory in ["/machines/", "/machines/rack 7%/", "tools/", "plain", "sinew-jobs/@tools%2F/"] {
@@ -220,7 +220,7 @@ fn ranges_inside_a_directory_reach_one_partition() {
 }
 
 #[test]
-fn rules_that_cannot_stand_together_are_refused() {
+fn conflicting_rules_are_refused() {
     for (error, says) in [
         (refused(4, &["users/=keys", "a/=1", "users/=2"]), "users/=keys and users/=2"),
         (refused(4, &["sinew-jobs/=keys"]), "where jobs are kept"),

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_moves_when_the_count_doubles_goes_to_a_new_partition() {
+    fn doubling_the_count_moves_keys_only_to_new_partitions() {
         for hash in (0..1000u64).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15)) {
             for count in [2, 4, 128] {
                 let before = PartitionCount::new(count).unwrap().partition_of(hash);

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_members_agree_on_is_read_as_it_is_written() {
+    fn the_agreed_partitioning_round_trips_as_text() {
         for text in ["1 1", "16 1", "4 1000000001 /registry/=2 a%20b%25/=keys %C3%A9/=1", "2 1 =keys"] {
             assert_eq!(text.parse::<Partitioning>().expect("sound").to_string(), text);
         }

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rule_is_refused_with_a_way_out() {
+    fn a_malformed_rule_is_refused_with_advice() {
         let long = format!("{}/=keys", "x".repeat(PREFIX_BYTES_MAX));
         for (text, says) in [
             ("users/", "PREFIX=PARTS or PREFIX=keys"),

@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     #[ignore = "a long search: `cargo xtask soak --only searches`"]
-    fn only_a_three_phase_commit_does_without_the_partition_that_keeps_the_decision() {
+    fn only_three_phase_commit_tolerates_a_fault_of_the_coordinator_partition() {
         // Takes the maximum, because in some runs the first transaction arrives halfway through the fault.
         let longest = |protocol| {
             let rows = (7..11).map(|seed| CommitRow::play(CommitFault::DecisionSilent, protocol, &[seed], || {}));

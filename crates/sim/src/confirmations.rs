@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_leads_at_the_moment_at_which_the_oldest_answered_append_was_sent() {
+    fn leadership_is_confirmed_as_of_the_oldest_acknowledged_append() {
         let (mut seen, five) = (Confirmations::default(), crate::machine::membership(5));
         let led_at = |seen: &Confirmations, moment| seen.led_at((LEADER, BALLOT), Instant(moment), &five);
         assert!(!led_at(&seen, 0), "no follower has responded");

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_leader_has_written_since_takes_nothing_back() {
+    fn writes_of_a_later_leader_do_not_invalidate_an_acknowledgement() {
         let mut ledger = ledger();
         let overwrite = |stamp| vec![(GROUP, vec![Record::Append(vec![Entry { stamp, ..entry(2) }].into())])];
         ledger.issue(Lsn(3), &overwrite(Ballot::new(2, NodeId(2))));

@@ -455,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lasting_damage_meets_a_minority() {
+    fn permanent_damage_affects_only_a_minority() {
         for seed in 0..200 {
             let config = Config { nodes: 5, ..Config::new(seed) };
             let damaged: BTreeSet<NodeId> =
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_are_whole_one_way_rings_and_chains() {
+    fn plans_include_every_shape_of_network_cut() {
         let mut seen = BTreeSet::new();
         for seed in 0..40 {
             let config = Config { nodes: 5, ..Config::new(seed).with_profile(Profile::Network) };

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_times_keep_their_order_and_the_past_is_now() {
+    fn equal_times_keep_their_order_and_past_times_run_now() {
         let mut schedule = Schedule::new(100);
         schedule.after(5, 'b');
         schedule.after(5, 'c');

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_appears_below_a_revision_that_was_read_is_found_at_once() {
+    fn a_write_below_a_revision_that_was_read_is_found_at_once() {
         let mut settled = Settled::default();
         let add = |settled: &mut Settled, revision| {
             let (payload, outcome) = put(revision);

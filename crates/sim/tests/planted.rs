@@ -247,7 +247,7 @@ fn revisions_that_are_given_twice_or_too_low_are_found_when_they_are_given() {
 
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn what_appears_below_a_revision_that_was_read_is_found_at_once() {
+fn a_write_below_a_revision_that_was_read_is_found_at_once() {
     for defect in [Defect::SettleAtCommit, Defect::ReadInParallel] {
         hunted(defect, &[FailureKind::Agreement]);
     }
@@ -255,7 +255,7 @@ fn what_appears_below_a_revision_that_was_read_is_found_at_once() {
 
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn watches_over_partitions_that_get_too_much_or_too_little_are_found() {
+fn watches_over_partitions_with_extra_or_missing_events_are_found() {
     for defect in [Defect::WatchUnsettled, Defect::WatchRevisionSplit, Defect::WatchProgressUnsettled] {
         hunted(defect, &[FailureKind::History]);
     }
@@ -263,7 +263,7 @@ fn watches_over_partitions_that_get_too_much_or_too_little_are_found() {
 
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn transactions_that_see_half_of_others_are_found() {
+fn transactions_that_see_partial_writes_of_others_are_found() {
     hunted(Defect::ReadPastPrepared, &[FailureKind::Agreement]);
     hunted(Defect::KeysCompleteAll, &[FailureKind::Agreement]);
     hunted(Defect::ReadLocksUntilVote, &[FailureKind::History]);

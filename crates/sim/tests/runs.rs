@@ -47,7 +47,7 @@ const LOCKING: [Counter; 5] = [
 ];
 
 #[test]
-fn without_faults_everything_is_done() {
+fn without_faults_every_request_succeeds() {
     let (counters, effects) = batch(Profile::Calm, 0..4, 10);
     assert!(effects.is_empty());
     met(&counters, &[Counter::Writes, Counter::Reads, Counter::LocalReads, Counter::Compactions, Counter::Audits]);
@@ -90,7 +90,7 @@ fn locks_have_one_holder_whatever_happens() {
 }
 
 #[test]
-fn nothing_goes_wrong_when_the_network_does() {
+fn invariants_hold_under_network_faults() {
     let (counters, _) = batch(Profile::Network, 0..6, 20);
     let expected = [
         Counter::Duplicated,
@@ -113,13 +113,13 @@ fn nothing_promised_is_lost_in_crashes() {
 }
 
 #[test]
-fn a_failing_disk_stops_a_node_and_nothing_else() {
+fn a_failing_disk_stops_only_its_node() {
     let (counters, _) = batch(Profile::Disk, 0..6, 20);
     met(&counters, &[Counter::Stopped, Counter::Recoveries, Counter::Refusals, Counter::WatchedSeconds]);
 }
 
 #[test]
-fn clocks_and_pauses_change_nothing_but_the_pace() {
+fn clock_faults_and_pauses_affect_only_speed() {
     for profile in [Profile::Clock, Profile::WildClock] {
         let (_, effects) = batch(profile, 0..6, 20);
         for kind in [sim::FaultKind::ClockRate, sim::FaultKind::ClockJump] {
@@ -129,7 +129,7 @@ fn clocks_and_pauses_change_nothing_but_the_pace() {
 }
 
 #[test]
-fn members_come_and_go_and_nothing_is_lost() {
+fn membership_changes_lose_no_data() {
     let (counters, effects) = batch(Profile::Members, 0..16, 20);
     let expected = [
         Counter::JointMemberships,
@@ -147,7 +147,7 @@ fn members_come_and_go_and_nothing_is_lost() {
 }
 
 #[test]
-fn over_the_limit_service_ends_and_no_answer_is_wrong() {
+fn over_the_limit_service_ends_and_no_response_is_wrong() {
     let (counters, _) = batch(Profile::OverTheLimit, 0..6, 20);
     met(&counters, &[Counter::Refusals, Counter::NotApplied]);
 }

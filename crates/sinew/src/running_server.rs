@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     #[expect(unsafe_code, reason = "the allocator's options can only be read through FFI")]
-    fn the_option_that_is_set_is_the_one_that_is_meant() {
+    fn the_option_number_refers_to_the_purge_delay() {
         // SAFETY: it reads a number from the allocator's table of options.
         let delay = || unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
         assert!([1000, PURGE_DELAY_MS].contains(&delay()), "the number refers to a different option: {}", delay());

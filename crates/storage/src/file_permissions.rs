@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_could_read_is_closed_and_links_are_left_alone() {
+    fn permissions_of_others_are_removed_and_links_are_skipped() {
         let (root, elsewhere) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
         let (log, other) = (elsewhere.path().join("log"), elsewhere.path().join("other"));
         fs::create_dir_all(root.path().join("engine/1/tables")).expect("create");

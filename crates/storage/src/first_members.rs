@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_a_directory_without_the_file_has_none() {
+    fn first_members_round_trip_and_a_missing_file_means_none() {
         let disk = MemDisk::new(1);
         assert_eq!(FirstMembers::read(&disk), Ok(None));
         for first in [first(Some("a token")), first(Some("")), first(None)] {

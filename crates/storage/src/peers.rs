@@ -101,7 +101,7 @@ mod tests {
     use crate::disk::MemDisk;
 
     #[test]
-    fn the_first_note_counts_also_after_a_crash() {
+    fn the_first_record_of_a_peer_is_kept_even_after_a_crash() {
         let disk = MemDisk::new(1);
         let mut peers = KnownPeers::open(Arc::new(disk.clone())).unwrap();
         assert_eq!(peers.note(NodeId(2), 7), Ok(7));

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_data_takes_the_place_of_the_old_which_is_kept() {
+    fn the_new_data_replaces_the_old_which_is_kept() {
         let folder = tempfile::tempdir().expect("temporary directory");
         let data = folder.path();
         fill(data, &ALL, "old");

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_file_is_read_and_no_other() {
+    fn truncated_altered_and_extended_files_are_refused() {
         let whole = file(20);
         assert_eq!(&whole[..8], b"SINEWSN2");
         assert_eq!(read(&whole), Ok(20));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_ends_the_way_etcdctl_wants_it() {
+    fn a_file_ends_with_the_padding_and_digest_that_etcdctl_requires() {
         for values in [0, 1, 20] {
             let whole = file(values);
             assert_eq!(whole.len() % 512, 32, "{values} values");

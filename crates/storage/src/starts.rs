@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_from_an_earlier_life_is_refused_and_never_starts_again() {
+    fn a_stale_copy_is_refused_and_never_starts_again() {
         let (host, guest) = (MemDisk::new(1), MemDisk::new(2));
         let id = NodeId(2);
         let mut met = begin(&host, 1);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_one_moment_accept_each_other() {
+    fn simultaneous_copies_accept_each_other() {
         let disks = [MemDisk::new(1), MemDisk::new(2)];
         let meet = |disks: &[MemDisk; 2], ids: [u64; 2]| {
             let mut starts = [begin(&disks[0], ids[0]), begin(&disks[1], ids[1])];

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_stays_where_it_was_made() {
+    fn the_log_stays_in_its_original_directory() {
         let folder = tempfile::tempdir().expect("temporary directory");
         let path = |name: &str| folder.path().join(name);
         let mut data = open(&path("data")).expect("new");
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_exists_is_not_left_behind() {
+    fn an_existing_log_is_not_abandoned() {
         let folder = tempfile::tempdir().expect("temporary directory");
         let mut data = open(&folder.path().join("data")).expect("new");
         data.disk().create("wal/1.log").expect("a file");

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_strangers_stay_on_their_line() {
+    fn control_characters_in_names_are_escaped() {
         assert_eq!(printable("a\nWARN b\u{1b}[2J"), "a\\nWARN b\\u{1b}[2J");
         assert_eq!(printable("Jürgen's Ca"), "Jürgen's Ca");
         assert_eq!(printable(&"x".repeat(70_000)).len(), SHOWN_CHARS_MAX + 3);

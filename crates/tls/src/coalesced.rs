@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_leave_in_order_and_with_the_flush() {
+    async fn bytes_are_written_in_order_and_by_the_flush() {
         // A pipe that takes little at a time, so that writes are cut everywhere.
         for room in [1, 100, 3000, 1 << 20] {
             let (near, mut far) = tokio::io::duplex(room);

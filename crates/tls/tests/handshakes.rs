@@ -76,7 +76,7 @@ async fn meet_as(host: &str, accepting: &Tls, dialling: &Tls) -> Result<String, 
 }
 
 #[tokio::test]
-async fn who_is_not_trusted_is_refused_and_both_sides_are_told() {
+async fn an_untrusted_peer_is_refused_and_both_sides_report_the_reason() {
     let folder = Folder::new();
     let (ca, other) = (folder.authority("ca"), folder.authority("other"));
     let trusted = folder.file("ca.crt");
@@ -115,7 +115,7 @@ async fn who_is_not_trusted_is_refused_and_both_sides_are_told() {
 }
 
 #[tokio::test]
-async fn new_files_are_taken_over_once_they_fit_together() {
+async fn new_files_are_loaded_once_certificate_and_key_match() {
     let folder = Folder::new();
     let ca = folder.authority("ca");
     let server = folder.issue(&ca, "server", "127.0.0.1", 1);

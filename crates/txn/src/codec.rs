@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_read_as_it_was_written() {
+    fn entries_messages_and_records_round_trip() {
         for entry in entries() {
             assert_eq!(Entry::decode(entry.encode().into()), Ok(entry));
         }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_stay_as_they_are() {
+    fn entries_have_golden_bytes() {
         #[rustfmt::skip]
         let prepare = [
             1, 1, // version, Prepare
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_no_transaction_has_are_refused() {
+    fn invalid_group_lists_are_refused() {
         let veto = |groups: &[u8]| Entry::decode([&[1, 3, 1, 7, 10, 10, 1, 7], groups].concat().into());
         assert!(veto(&[2, 1, 2, 1, 1]).is_ok());
         for groups in [&[2, 2, 1, 0][..], &[2, 1, 1, 0], &[0, 0], &[1, 1, 2, 1, 2], &[1, 1, 3, 1, 2, 2]] {
@@ -236,7 +236,7 @@ mod tests {
 
     /// Whatever decodes can be encoded again.
     #[test]
-    fn damaged_bytes_are_refused_or_mean_something() {
+    fn damaged_bytes_are_refused_or_round_trip() {
         let seeded = |name, inputs: Vec<Vec<u8>>| {
             inputs.into_iter().fold(Fuzz::new(name, env!("CARGO_MANIFEST_DIR")), Fuzz::seed)
         };

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_get_along_and_writers_do_not() {
+    fn readers_are_compatible_and_writers_conflict() {
         let reader = Footprint { shared: vec![range("a", "c")], exclusive: vec![] };
         let writer = Footprint { shared: vec![], exclusive: vec![key("b")] };
         let other = Footprint { shared: vec![key("c")], exclusive: vec![key("d")] };

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_meets_those_whose_keys_it_needs() {
+    fn a_request_conflicts_with_the_holders_of_its_keys() {
         let key = |key: &'static str| Span::Key(key.into());
         let range = |from: &'static str, to: &'static str| Span::Range(from.into(), Some(to.into()));
         let mut locks = Locks::new();

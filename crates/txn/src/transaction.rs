@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_kept_by_none_one_or_three_groups() {
+    fn decisions_have_zero_one_or_three_acceptors() {
         assert_eq!(acceptors(CommitProtocol::Parallel, &[3, 2], 4), [0; 0]);
         assert_eq!(acceptors(CommitProtocol::TwoPhase, &[3, 2], 4), [2]);
         assert_eq!(acceptors(CommitProtocol::ThreePhase, &[3, 2], 4), [2, 3, 1]);

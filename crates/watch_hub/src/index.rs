@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_asking_everybody_would_find() {
+    fn lookups_equal_a_linear_scan() {
         for seed in 0..50 {
             let mut prng = Prng::new(seed);
             let mut index = SpanIndex::new();

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_changes_leave_when_there_is_no_room() {
+    fn the_oldest_changes_are_evicted_at_capacity() {
         let mut recent = Recent::new(Revision(4));
         for revision in 5..=8 {
             recent.push(change(revision, 700), 3000);

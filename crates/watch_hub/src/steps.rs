@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_step_that_no_later_one_of_its_group_follows_is_told_of() {
+    fn a_dropped_step_without_a_successor_in_its_group_is_reported() {
         let mut queue = StepQueue::default();
         let of = |group, revision| {
             Arc::new(Step { group: GroupId(group), ..Arc::into_inner(step(revision, 1000)).unwrap() })

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_two_clusters_share_is_masked_and_nothing_else() {
+    fn only_cluster_specific_values_are_masked() {
         for (line, expected) in [
             (
                 r#"{"cluster_id":14841639068965178418,"revision":7,"raft_term":2}"#,
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_lag_in_its_answers_about_leases_and_in_no_others() {
+    fn only_lease_responses_of_a_member_may_lag() {
         let transcript =
             |step: &str, revision: u8, ttl: i8| format!("== {step}\nheader:<revision:{revision}> TTL:{ttl}\n");
         let same = |step, revision, ttl| {

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_of_an_archive_have_headers_of_sixty_bytes_and_begin_at_even_places() {
+    fn members_of_an_archive_have_headers_of_sixty_bytes_and_begin_at_even_offsets() {
         let mut archive = Vec::new();
         member(&mut archive, "debian-binary", 1_700_000_000, b"2.0").expect("memory");
         member(&mut archive, "control.tar.gz", 1_700_000_000, b"ab").expect("memory");

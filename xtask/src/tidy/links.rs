@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_somewhere_are_let_through() {
+    fn valid_links_are_accepted() {
         let lead = "# A heading, here\n[a](src/main.rs) [b](#a-heading-here) [c](https://example.com/x)";
         let text = &format!("{lead} `[d](gone)`\n```\n[e](gone)\n```\n");
         assert!(messages(text).is_empty(), "{:?}", messages(text));

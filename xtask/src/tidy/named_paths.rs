@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_exist_placeholders_and_other_words_are_let_through() {
+    fn existing_paths_placeholders_and_other_words_are_accepted() {
         let text = "`xtask/src/tidy/`, `xtask/src/main.rs:7`, `xtask/src/tidy/words`, `crates/<name>/src`,\n\
             `tests/*.rs`, `tests/…`, `target/gone`, docs/gone in words\n```\n`docs/gone`\n```\n";
         assert!(messages(text).is_empty(), "{:?}", messages(text));

@@ -80,14 +80,14 @@ mod tests {
     }
 
     #[test]
-    fn what_the_core_may_use_is_let_through() {
+    fn apis_allowed_in_the_core_are_accepted() {
         let fine = "use std::time::Duration;\nuse std::{fmt, collections::BTreeMap};\n// std::fs in words\n\
             let rand = 1; self::rand::x();\n";
         assert!(lines("crates/kernel/src/a.rs", fine).is_empty());
     }
 
     #[test]
-    fn tests_and_crates_above_the_line_are_free() {
+    fn tests_and_crates_above_the_purity_line_are_exempt() {
         let text = "use std::fs;\n";
         assert!(lines("crates/storage/src/a.rs", text).is_empty());
         assert!(lines("crates/kernel/tests/a.rs", text).is_empty());

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_shape_has_nothing_to_report() {
+    fn a_well_formed_file_has_no_violations() {
         assert!(messages("//! What it is.\n\nfn todo() { /* dbg! in words */ }\n").is_empty());
     }
 
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_giant_file_is_found() {
+    fn an_overlong_file_is_found() {
         let text = format!("//! Long.\n{}", "fn a() {}\n".repeat(LINES_MAX));
         assert_eq!(messages(&text).len(), 1);
     }

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_forbidden_word_is_found_where_it_stands() {
+    fn every_forbidden_word_is_found_with_its_line() {
         for (head, tail) in FORBIDDEN {
             let found = check(Path::new("README.md"), &format!("fine\nsee {head}{tail} for more\n"));
             assert_eq!(found.len(), 1, "{head}{tail}");

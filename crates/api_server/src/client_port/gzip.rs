@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn gzip_is_known_and_nothing_else() {
+    fn only_gzip_and_identity_encodings_are_accepted() {
         assert!(is_used(&HeaderMap::new()).is_ok_and(|used| !used));
         assert!(is_used(&headers("grpc-encoding", "identity")).is_ok_and(|used| !used));
         assert!(is_used(&headers("grpc-encoding", "gzip")).is_ok_and(|used| used));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_packed_is_unpacked_up_to_the_limit() {
+    async fn compressed_messages_are_decompressed_up_to_the_limit() {
         for bytes in [0, 1, 100, INLINE_BYTES, 10 * INLINE_BYTES] {
             let framed = Bytes::from(vec![7; PREFIX_BYTES + bytes]);
             let packed = pack(framed.clone()).await;

@@ -241,7 +241,7 @@ mod tests {
     use member::config::{Address, Listen, TlsMode};
 
     #[test]
-    fn clients_are_told_the_port_that_the_system_picked() {
+    fn advertised_urls_get_the_port_that_the_system_picked() {
         let address = |text: &str| Address::Tcp(text.parse().expect("an address"));
         let configured = ["127.0.0.1:2379", "127.0.0.1:0"];
         let configured = configured.map(|text| Listen { address: address(text), tls_mode: TlsMode::Plain });

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_message_loses_its_middle() {
+    async fn a_long_status_message_is_truncated_in_the_middle() {
         let longest = "é".repeat(MESSAGE_BYTES_MAX / 2);
         assert_eq!(check(&longest).await, longest);
         let short = check(&format!("the rule '{}' is invalid", "€".repeat(100_000))).await;

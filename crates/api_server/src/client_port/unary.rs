@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_too_large_once_it_is_unpacked_is_refused() {
+    async fn a_message_that_decompresses_beyond_the_limit_is_refused() {
         let large = gzip::pack(framed(0, &put(BYTES_MAX).encode_to_vec()).into()).await;
         assert!(large.len() < BYTES_MAX, "repeated bytes compress well");
         let response = echoed_with(&[("grpc-encoding", "gzip")], vec![&large]).await;

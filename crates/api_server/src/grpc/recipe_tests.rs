@@ -115,7 +115,7 @@ async fn is_granted_without_a_lease() -> bool {
 }
 
 #[tokio::test]
-async fn a_contender_whose_lease_ended_while_it_waited_is_not_told_that_it_holds_the_lock() {
+async fn a_contender_whose_lease_ended_while_it_waited_is_not_granted_the_lock() {
     assert!(!is_granted_without_a_lease().await);
     plant(Some(Defect::LockWithoutRecheck));
     let granted = is_granted_without_a_lease().await;

@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_member_adds_what_it_knows() {
+    fn transaction_reports_of_members_are_merged() {
         let part = |partition, leader, state: State| pb::TransactionPart {
             partition,
             leader,

@@ -39,7 +39,7 @@ fn a_message_arrives() {
 }
 
 #[test]
-fn a_message_in_many_frames_is_put_together() {
+fn a_message_in_many_frames_is_reassembled() {
     let framed = frame(&[7; 5000]);
     // Cuts inside the frame header, an empty frame, and single bytes.
     let pieces = vec![
@@ -54,7 +54,7 @@ fn a_message_in_many_frames_is_put_together() {
 }
 
 #[test]
-fn a_stream_hands_out_one_message_after_the_other() {
+fn a_stream_yields_its_messages_in_order() {
     run(async {
         let framed = [frame(b"one"), frame(b""), frame(&[7; 5000])].concat();
         let pieces = [&framed[..2], &framed[2..9], &framed[9..20], &framed[20..]].map(Bytes::copy_from_slice).to_vec();
@@ -69,7 +69,7 @@ fn a_stream_hands_out_one_message_after_the_other() {
 }
 
 #[test]
-fn what_is_no_message_ends_a_stream() {
+fn a_malformed_message_ends_a_stream() {
     run(async {
         let server = start(|number, _| match number {
             0 => Reply::Pieces(vec![Bytes::from_static(&[1, 0, 0, 0, 0])], "0", ""),
@@ -130,7 +130,7 @@ fn each_method_has_its_path() {
 }
 
 #[test]
-fn a_request_larger_than_the_window_goes_through_whole() {
+fn a_request_larger_than_the_window_is_sent_completely() {
     run(async {
         let server = start(|_, _| Reply::Echo).await;
         let question: Vec<u8> = (0..700_000_u32).map(|number| number.to_le_bytes()[1]).collect();
@@ -205,7 +205,7 @@ fn endpoints_are_host_and_port() {
 }
 
 #[test]
-fn percent_escapes_are_undone_and_other_percents_kept() {
+fn percent_escapes_are_decoded_and_other_percent_signs_kept() {
     assert_eq!(percent_decoded(b"a%20b%C3%A9%"), "a b\u{e9}%");
     assert_eq!(percent_decoded(b"100%zz %+1 %2"), "100%zz %+1 %2");
 }

@@ -137,7 +137,7 @@ mod tests {
     use super::{Pacer, Schedule};
 
     #[test]
-    fn operations_are_due_at_even_times_whatever_was_sent() {
+    fn operations_are_due_at_even_intervals_regardless_of_progress() {
         let start = Instant::now();
         let schedule = Schedule::new(start, 1000.0, Duration::from_secs(2), None);
         assert_eq!(schedule.due_at(0), start);

@@ -104,7 +104,7 @@ fn silence_times_out_and_does_not_hold_the_phase() {
 }
 
 #[test]
-fn a_lost_connection_costs_errors_and_then_load_goes_on() {
+fn a_lost_connection_causes_errors_and_the_load_continues() {
     let outcome = drive(&Drive { total: Some(50), ..closed(1, 20_000) }, None, |number, _| match number {
         20 => Reply::HangUp,
         _ => Reply::Message(put_response()),
@@ -135,7 +135,7 @@ fn the_open_loop_counts_latency_from_the_due_time() {
 }
 
 #[test]
-fn what_nobody_could_send_is_counted() {
+fn unsent_operations_are_counted() {
     let paced = Drive { rate: Some(1000.0), ..closed(1, 500) };
     let outcome = drive(&paced, None, |_, _| Reply::Late(Duration::from_millis(20), put_response()));
     assert_eq!(outcome.succeeded + outcome.unsent, 500);

@@ -90,7 +90,7 @@ fn figures_without_operations_are_absent() {
 }
 
 #[test]
-fn the_page_tells_figures_errors_and_what_was_not_done() {
+fn the_report_shows_figures_errors_and_unsent_operations() {
     let row = Row { workload: Workload::Get, measurements: vec![measurement()] };
     let report = Report { sides: vec![side("A")], rows: vec![row], is_interrupted: true };
     let page = report.text(&plan("--workload get --rate 100"));

@@ -97,7 +97,7 @@ fn inner_put(operation: api::etcdserverpb::RequestOp) -> PutRequest {
 }
 
 #[test]
-fn reads_differ_in_what_they_ask_for() {
+fn read_workloads_send_different_requests() {
     let get: RangeRequest = message(&generator(Workload::Get).next_operation());
     assert_eq!(get, RangeRequest { key: key(0).into(), ..RangeRequest::default() });
     let stale: RangeRequest = message(&generator(Workload::StaleGet).next_operation());
@@ -181,7 +181,7 @@ fn a_swap_expects_what_it_saw_last() {
 }
 
 #[test]
-fn writes_teach_the_swap() {
+fn a_swap_expects_the_revision_of_the_last_write() {
     let mut generator = generator(Workload::Put);
     let put = generator.next_operation();
     let answer = PutResponse { header: header(77), ..PutResponse::default() };
@@ -191,7 +191,7 @@ fn writes_teach_the_swap() {
 }
 
 #[test]
-fn reads_that_find_too_little_are_missed() {
+fn reads_with_too_few_results_count_as_misses() {
     let mut generator = generator(Workload::Range);
     let range = generator.next_operation();
     for (found, effect) in [(3, Effect::Done), (2, Effect::Missed), (0, Effect::Missed)] {
@@ -234,7 +234,7 @@ fn the_leases_of_one_run_are_not_those_of_the_next() {
 }
 
 #[test]
-fn a_value_tells_which_operation_wrote_it() {
+fn a_value_identifies_the_operation_that_wrote_it() {
     let mut generator = generator(Workload::Watch);
     for _ in 0..3 {
         let operation = generator.next_operation();

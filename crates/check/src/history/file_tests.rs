@@ -212,7 +212,7 @@ fn refused(lines: &[&str], line: usize, words: &str) {
 }
 
 #[test]
-fn what_is_not_a_history_is_refused_with_line_and_advice() {
+fn a_malformed_history_is_refused_with_line_and_advice() {
     let fine = golden()[0].1;
     refused(&[], 1, "the file is empty");
     refused(&["hello"], 1, "not the header of a history");

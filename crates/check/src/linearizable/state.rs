@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn going_back_brings_back_pairs_and_hash() {
+    fn undo_restores_the_pairs_and_the_hash() {
         let mut state = State::default();
         let key = Bytes::from("k");
         state.set(&key, Some(("1".into(), 1)));

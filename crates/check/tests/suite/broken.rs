@@ -56,7 +56,7 @@ broken! {
         h.get(0..1, 7, "a", &[]);
         h.put(2..3, 7, "a", "1");
     }
-    a_revision_nobody_made: RevisionOrder, "revision 3 has no writer", Build::dense(), |h| {
+    a_revision_without_a_writer: RevisionOrder, "revision 3 has no writer", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 4, "a", "2");
     }
@@ -75,7 +75,7 @@ broken! {
         h.put(0..1, 2, "a", "1");
         h.get(2..3, 5, "a", &[kv("a", "1", 5, 5, 1)]);
     }
-    an_unknown_write_is_visible_before_it_was_asked: RevisionOrder, "known before the write", Build::rising(), |h| {
+    an_unknown_write_is_visible_before_it_was_invoked: RevisionOrder, "known before the write", Build::rising(), |h| {
         h.get(0..1, 5, "b", &[]);
         h.lost_put(2, "a", "1");
         h.stale_get(3..4, 5, "a", &[kv("a", "1", 4, 4, 1)]);
@@ -148,11 +148,11 @@ broken! {
         let response = Response::Put { prev_kv: None };
         h.done(2..3, 3, put_previous("a", "2"), response);
     }
-    a_put_that_keeps_the_value_of_nothing: RevisionOrder, "refuses", Build::dense(), |h| {
+    ignore_value_succeeds_on_a_missing_key: RevisionOrder, "refuses", Build::dense(), |h| {
         let keep = check::history::Put { ignore_value: true, ..put("a", "") };
         h.done(0..1, 2, Request::Put(keep), PUT);
     }
-    a_limit_is_not_kept: RevisionOrder, "a correct store returns", Build::dense(), |h| {
+    a_limit_is_exceeded: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a/1", "1");
         h.put(2..3, 3, "a/2", "1");
         let request = Request::Range(Range { limit: 1, ..prefix("a/") });
@@ -201,7 +201,7 @@ broken! {
         h.done(2..9, 3, by_value("x"), done());
         h.done(2..9, 4, by_value("y"), done());
     }
-    an_unknown_put_is_read_before_it_was_asked: Linearizable, "no order respects time", Build::rising(), |h| {
+    an_unknown_put_is_read_before_it_was_invoked: Linearizable, "no order respects time", Build::rising(), |h| {
         h.get(0..1, 2, "a", &[kv("a", "1", 2, 2, 1)]);
         h.lost_put(2, "a", "1");
     }
@@ -260,14 +260,14 @@ broken! {
         h.lists(0..100, &[], &[("list/x", "1,2")]);
         h.lists(0..100, &[], &[("list/x", "2,1,3")]);
     }
-    money_is_made: Bank, "add up to 11", bank(), |h| {
+    the_total_balance_grows: Bank, "add up to 11", bank(), |h| {
         h.txn(0..1, 2, vec![Op::Put(put("bank/0", "5")), Op::Put(put("bank/1", "5"))], vec![PUT, PUT]);
         h.all(2..3, 3, "bank/", &[kv("bank/0", "6", 2, 3, 2), kv("bank/1", "5", 2, 2, 1)]);
     }
     an_account_is_missing: Bank, "1 of 2 accounts", bank(), |h| {
         h.all(2..3, 3, "bank/", &[kv("bank/0", "5", 2, 2, 1)]);
     }
-    a_balance_is_no_number: Bank, "not a balance", bank(), |h| {
+    a_balance_is_not_a_number: Bank, "not a balance", bank(), |h| {
         h.all(2..3, 3, "bank/", &[kv("bank/0", "five", 2, 2, 1), kv("bank/1", "5", 2, 2, 1)]);
     }
     both_keys_of_a_pair: WriteSkew, "both keys of the pair \"pair/1\"", Build::rising().with(Workload::WriteSkew { prefix: "pair/".into() }), |h| {
@@ -307,11 +307,11 @@ broken! {
         h.stale_get(0..1, 5, "a", &[]).client = 1;
         h.stale_get(2..3, 4, "b", &[]).client = 1;
     }
-    a_fresh_answer_goes_back: Session, "went back from revision 5 to 4", Build::rising(), |h| {
+    a_fresh_response_goes_back: Session, "went back from revision 5 to 4", Build::rising(), |h| {
         h.get(0..1, 5, "a", &[]).client = 1;
         h.get(2..3, 4, "b", &[]).client = 1;
     }
-    a_session_is_not_kept: Session, "at least 7", Build::rising(), |h| {
+    a_session_read_is_below_its_revision: Session, "at least 7", Build::rising(), |h| {
         let request = Range { level: Level::Session { min_revision: 7 }, ..get("a") };
         h.done(0..1, 6, Request::Range(request), range(&[]));
     }
@@ -320,11 +320,11 @@ broken! {
         let request = Range { level: Level::Bounded { max_age_ms: 100 }, ..get("a") };
         h.done(103_000_000..104_000_000, 1, Request::Range(request), range(&[]));
     }
-    two_answers_about_one_past: Snapshot, "differ", Build::rising(), |h| {
+    two_reads_of_one_revision_differ: Snapshot, "differ", Build::rising(), |h| {
         h.past(0..1, 5, 3, "a", &[]);
         h.past(2..3, 5, 3, "a", &[kv("a", "1", 2, 2, 1)]);
     }
-    a_past_that_is_not_past: Snapshot, "comes from a node at revision 5", Build::rising(), |h| {
+    a_read_of_a_future_revision_succeeds: Snapshot, "comes from a node at revision 5", Build::rising(), |h| {
         h.past(0..1, 5, 6, "a", &[]);
     }
     a_read_below_the_compaction: Snapshot, "read after compaction to 5", Build::rising(), |h| {
@@ -340,11 +340,11 @@ broken! {
         let reason = "etcdserver: mvcc: required revision is a future revision".to_owned();
         h.add(2..3, Request::Range(Range { revision: 7, ..get("a") }), Outcome::Failed { reason });
     }
-    a_compaction_nobody_asked_for: Snapshot, "no compaction was requested", Build::dense(), |h| {
+    an_unrequested_compaction: Snapshot, "no compaction was requested", Build::dense(), |h| {
         let reason = "etcdserver: mvcc: required revision has been compacted".to_owned();
         h.add(2..3, Request::Range(Range { revision: 7, ..get("a") }), Outcome::Failed { reason });
     }
-    a_delete_answers_with_the_wrong_pair: RevisionOrder, "a correct store returns", Build::dense(), |h| {
+    a_delete_returns_the_wrong_pair: RevisionOrder, "a correct store returns", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 3, "a", "2");
         let request = DeleteRange { key: "a".into(), prev_kv: true, ..DeleteRange::default() };

@@ -318,7 +318,7 @@ impl Run {
 }
 
 #[test]
-fn generated_histories_hold_everything_that_is_judged() {
+fn generated_histories_cover_every_checked_case() {
     let history = history(1, Shape { operations: 2000, ..Shape::default() });
     history.validate().unwrap();
     let has = |what: &dyn Fn(&Operation) -> bool| history.operations.iter().filter(|one| what(one)).count();

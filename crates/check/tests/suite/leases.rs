@@ -162,7 +162,7 @@ legal! {
         h.grant(7 * S..8 * S, 7, 5);
         renew(h, 9, 5);
     }
-    a_renewal_is_answered_after_the_end: Build::dense(), |h| {
+    a_renewal_returns_after_the_end: Build::dense(), |h| {
         h.grant(0..1, 7, 5);
         h.done(S..9 * S, 1, Request::Lease(Lease::KeepAlive { id: 7 }), Response::Lease { id: 7, ttl: 5 });
         expire(h, 7, 1);
@@ -177,7 +177,7 @@ legal! {
 }
 
 #[test]
-fn a_write_to_keys_on_leases_and_to_others_cannot_be_followed_unseen() {
+fn a_write_to_leased_and_unleased_keys_is_undecided_if_lease_ends_are_unobserved() {
     let mut built = Build::rising();
     let h = &mut built;
     h.grant(0..1, 7, 5);
@@ -190,7 +190,7 @@ fn a_write_to_keys_on_leases_and_to_others_cannot_be_followed_unseen() {
 }
 
 #[test]
-fn a_revocation_nobody_heard_of_ends_a_lease() {
+fn a_revocation_with_an_unknown_outcome_ends_a_lease() {
     let mut built = Build::dense();
     let h = &mut built;
     h.grant(0..1, 7, 5);

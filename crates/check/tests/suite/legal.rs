@@ -52,7 +52,7 @@ legal! {
         h.put(0..10, 2, "a", "1");
         h.get(5..6, 2, "a", &[kv("a", "1", 2, 2, 1)]);
     }
-    an_answer_at_the_very_moment_another_is_asked: Build::dense(), |h| {
+    a_response_coincides_with_another_invocation: Build::dense(), |h| {
         h.put(0..5, 3, "a", "1");
         h.put(5..9, 2, "b", "1");
     }
@@ -69,7 +69,7 @@ legal! {
         h.lost_put(0, "a", "1");
         h.get(2..3, 2, "a", &[kv("a", "1", 2, 2, 1)]);
     }
-    an_unknown_write_happens_long_after_its_client_gave_up: Build::dense(), |h| {
+    an_unknown_write_happens_long_after_its_timeout: Build::dense(), |h| {
         h.add(0..1, Request::Put(put("a", "1")), Outcome::Unknown);
         h.get(2..3, 1, "a", &[]);
         h.get(8..9, 2, "a", &[kv("a", "1", 2, 2, 1)]);
@@ -153,7 +153,7 @@ legal! {
         let behind = h.stale_get(4..5, 1, "a", &[]);
         (behind.client, behind.node) = (9, 1);
     }
-    answers_that_overlap_may_cross_on_one_connection: Build::dense(), |h| {
+    overlapping_responses_may_cross_on_one_connection: Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.stale_get(2..5, 2, "a", &[kv("a", "1", 2, 2, 1)]).client = 9;
         h.stale_get(3..6, 1, "a", &[]).client = 9;
@@ -190,7 +190,7 @@ legal! {
         let request = Range { level: Level::Serializable, revision: 2, ..get("a") };
         h.done(6..7, 2, Request::Range(request), range(&[kv("a", "1", 2, 2, 1)]));
     }
-    a_compaction_of_unknown_outcome_is_felt: Build::dense(), |h| {
+    a_compaction_of_unknown_outcome_takes_effect: Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.put(2..3, 3, "a", "2");
         h.add(4..4, Request::Compact(check::history::Compact { revision: 3 }), Outcome::Unknown).returned = None;

@@ -102,7 +102,7 @@ broken! {
         acquire(h, 6..9, 3, 2, 3);
         write(h, 10..11, 4, 1, 2);
     }
-    the_lock_is_granted_while_the_first_stands_there: Locks, "is first at revision 3", Build::rising(), |h| {
+    the_lock_is_granted_while_the_first_key_exists: Locks, "is first at revision 3", Build::rising(), |h| {
         acquire(h, 6..9, 3, 2, 3);
         h.get(10..11, 5, "lock/1", &[contender(1, 2)]);
     }
@@ -110,7 +110,7 @@ broken! {
         acquire(h, 0..1, 5, 2, 5);
         acquire(h, 2..3, 6, 1, 4);
     }
-    a_grant_is_answered_from_the_past: Locks, "and 5 was known before", Build::rising(), |h| {
+    a_grant_has_a_stale_revision: Locks, "and 5 was known before", Build::rising(), |h| {
         acquire(h, 0..1, 5, 2, 5);
         acquire(h, 2..3, 4, 1, 4);
     }
@@ -126,7 +126,7 @@ broken! {
         leave(h, 4..5, 4, 2);
         acquire(h, 2..9, 5, 2, 3);
     }
-    a_lock_that_was_given_back_is_granted_again_under_its_token: Locks, "was gone at 4", Build::rising(), |h| {
+    a_released_lock_is_granted_again_under_its_token: Locks, "was gone at 4", Build::rising(), |h| {
         acquire(h, 0..1, 2, 1, 2);
         release(h, 2..3, 4, 1, 2);
         acquire(h, 4..5, 4, 1, 2);
@@ -158,11 +158,11 @@ broken! {
         acquire(h, 4..5, 5, 2, 3);
         write(h, 2..9, 7, 1, 2);
     }
-    a_fenced_value_falls: Locks, "falls from token 7 to 5", leases(), |h| {
+    a_fenced_value_decreases: Locks, "falls from token 7 to 5", leases(), |h| {
         h.put(2..3, 2, "fence/a", "7");
         h.put(4..5, 3, "fence/a", "5");
     }
-    a_fenced_value_is_no_token: Locks, "which is not a token", leases(), |h| {
+    a_fenced_value_is_not_a_token: Locks, "which is not a token", leases(), |h| {
         h.put(2..3, 2, "fence/a", "mine");
     }
     a_restore_hands_out_a_token_again: Locks, "token 5 is granted to \"lock/1\" and to \"lock/2\"", unseen(), |h| {
@@ -221,7 +221,7 @@ broken! {
         write_refused(h, 4..5, 3, 1, 2);
         h.get(6..7, 3, "fence/a", &[kv("fence/a", "2", 3, 3, 1)]);
     }
-    a_lease_stands_in_a_queue_that_never_asked_for_it: Property::Watch, "no operation writes that", unseen(), |h| {
+    a_lease_is_queued_without_a_request: Property::Watch, "no operation writes that", unseen(), |h| {
         acquire(h, 2..3, 2, 1, 2);
         watch(h, 4, vec![joined(1, 2), joined(2, 3)]);
     }
@@ -233,7 +233,7 @@ broken! {
 }
 
 legal! {
-    a_lock_goes_from_hand_to_hand: leases(), |h| {
+    a_lock_passes_from_holder_to_holder: leases(), |h| {
         join(h, 2..3, 2, 1);
         acquire(h, 2..4, 2, 1, 2);
         join(h, 5..6, 3, 2);
@@ -243,7 +243,7 @@ legal! {
         acquire(h, 5..14, 5, 2, 3);
         write(h, 15..16, 6, 2, 3);
     }
-    an_answer_comes_long_after_the_lock_went_on: leases(), |h| {
+    a_grant_returns_long_after_the_lock_was_passed_on: leases(), |h| {
         join(h, 2..3, 2, 1);
         join(h, 2..3, 3, 2);
         revoke(h, 4..5, 4, 1);
@@ -266,7 +266,7 @@ legal! {
         release(h, 2..9, 6, 1, 2);
         acquire(h, 2..9, 6, 2, 5);
     }
-    a_lease_asks_again_for_the_lock_it_has: leases(), |h| {
+    a_lease_requests_the_lock_that_it_holds: leases(), |h| {
         join(h, 2..3, 2, 1);
         acquire(h, 2..4, 2, 1, 2);
         acquire(h, 5..6, 2, 1, 2);
@@ -280,7 +280,7 @@ legal! {
         write_refused(h, 10..11, 4, 1, 2);
         write(h, 12..13, 5, 1, 4);
     }
-    nobody_knows_whether_the_lock_was_given_back: leases(), |h| {
+    a_release_has_an_unknown_outcome: leases(), |h| {
         join(h, 2..3, 2, 1);
         acquire(h, 2..4, 2, 1, 2);
         let delete = DeleteRange { key: "lock/1".into(), ..DeleteRange::default() };
@@ -290,7 +290,7 @@ legal! {
         join(h, 8..9, 5, 2);
         acquire(h, 8..9, 5, 2, 5);
     }
-    nobody_knows_whether_the_first_was_told: leases(), |h| {
+    the_first_grant_has_an_unknown_outcome: leases(), |h| {
         join(h, 2..3, 2, 1);
         let request = Request::Lock(Lock::Acquire { name: "lock".into(), lease: 1 });
         h.add(2..2, request, Outcome::Unknown).returned = None;
@@ -318,7 +318,7 @@ legal! {
         h.get(18..19, 6, "fence/a", &[kv("fence/a", "3", 4, 6, 2)]);
         watch(h, 10, vec![joined(1, 2), joined(2, 3), left(1, 5)]);
     }
-    nobody_knows_of_a_write_under_a_token_and_somebody_reads_it: unseen(), |h| {
+    an_unknown_fenced_write_is_read: unseen(), |h| {
         acquire(h, 2..3, 2, 1, 2);
         h.add(4..4, guarded(1, 2), Outcome::Unknown).returned = None;
         h.get(6..7, 3, "fence/a", &[kv("fence/a", "2", 3, 3, 1)]);

@@ -10,7 +10,7 @@ use crate::legal::legal;
 use crate::watches::{batch, on, was_deleted, was_put, watch};
 
 legal! {
-    writes_of_two_partitions_are_answered_in_the_other_order: Build::sparse(), |h| {
+    writes_of_two_partitions_return_in_reverse_order: Build::sparse(), |h| {
         h.put(0..100, 2, "kx", "1");
         h.put(0..10, 65_540, "ky", "1");
         h.all(101..102, 70_000, "k", &[kv("kx", "1", 2, 2, 1), kv("ky", "1", 65_540, 65_540, 1)]);
@@ -56,7 +56,7 @@ broken! {
         h.put(0..100, 5, "kx", "1");
         h.put(0..100, 5, "ky", "1");
     }
-    a_compaction_nobody_asked_for_in_any_partition: Snapshot, "no compaction was requested", Build::sparse(), |h| {
+    a_compaction_requested_in_no_partition: Snapshot, "no compaction was requested", Build::sparse(), |h| {
         h.put(0..1, 9, "kx", "1");
         let reason = "etcdserver: mvcc: required revision has been compacted".to_owned();
         h.add(2..3, Request::Range(Range { revision: 4, ..get("kx") }), Outcome::Failed { reason });

@@ -60,7 +60,7 @@ fn both(h: &mut Build) -> (Event, Event) {
 }
 
 broken! {
-    a_watch_delivers_a_key_nobody_asked_for: Watch, "not filter", Build::dense(), |h| {
+    a_watch_delivers_an_unwatched_key: Watch, "not filter", Build::dense(), |h| {
         let (one, _) = two_puts(h);
         watch(h, on("b"), vec![batch(5, 2, vec![one])]);
     }
@@ -73,7 +73,7 @@ broken! {
         let (one, two) = two_puts(h);
         watch(h, on("a"), vec![batch(5, 3, vec![two]), batch(6, 3, vec![one])]);
     }
-    events_come_before_the_watch_stands: Watch, "not ordered", Build::dense(), |h| {
+    events_precede_the_creation_of_the_watch: Watch, "not ordered", Build::dense(), |h| {
         let (one, _) = two_puts(h);
         watch(h, on("a"), vec![batch(5, 3, vec![one]), created(6, 3)]);
     }
@@ -101,7 +101,7 @@ broken! {
         let (one, two) = two_puts(h);
         watch(h, on("a"), vec![batch(5, 3, vec![one, two]), batch(6, 3, vec![]), batch(7, 2, vec![])]);
     }
-    progress_speaks_of_what_was_not_delivered: Watch, "not reliable", Build::dense(), |h| {
+    progress_covers_undelivered_events: Watch, "not reliable", Build::dense(), |h| {
         let (one, _) = two_puts(h);
         watch(h, on("a"), vec![batch(5, 3, vec![one]), batch(6, 3, vec![])]);
     }
@@ -134,38 +134,38 @@ broken! {
         two_puts(h);
         watch(h, Asked { start_revision: 3, ..on("a") }, vec![batch(5, 3, vec![was_put(kv("a", "2", 3, 3, 2))])]);
     }
-    a_put_goes_on_with_what_was_deleted: Watch, "not is-create", Build::rising(), |h| {
+    a_put_continues_the_versions_of_a_deleted_key: Watch, "not is-create", Build::rising(), |h| {
         h.put(0..1, 2, "a", "1");
         h.delete(2..3, 3, "a", 1);
         h.put(4..5, 4, "a", "2");
         watch(h, Asked { start_revision: 4, ..on("a") }, vec![batch(6, 4, vec![was_put(kv("a", "2", 2, 4, 2))])]);
     }
-    the_pair_before_is_missing: Watch, "not prev-kv", Build::dense(), |h| {
+    prev_kv_is_missing: Watch, "not prev-kv", Build::dense(), |h| {
         let (one, two) = two_puts(h);
         watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(5, 3, vec![one, two])]);
     }
-    the_pair_before_is_another: Watch, "not prev-kv", Build::dense(), |h| {
+    prev_kv_is_wrong: Watch, "not prev-kv", Build::dense(), |h| {
         let (one, _) = two_puts(h);
         let two = was_replaced(kv("a", "2", 2, 3, 2), kv("a", "x", 2, 2, 1));
         watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(5, 3, vec![one, two])]);
     }
-    the_pair_before_is_an_older_one: Watch, "not prev-kv", Build::rising(), |h| {
+    prev_kv_is_an_older_version: Watch, "not prev-kv", Build::rising(), |h| {
         two_puts(h);
         h.delete(4..5, 4, "a", 1);
         let gone = Event::Delete { key: "a".into(), mod_revision: 4, prev_kv: Some(kv("a", "1", 2, 2, 1)) };
         watch(h, Asked { prev_kv: true, start_revision: 4, ..on("a") }, vec![batch(6, 4, vec![gone])]);
     }
-    a_pair_before_that_nobody_asked_for: Watch, "not prev-kv", Build::dense(), |h| {
+    an_unrequested_prev_kv: Watch, "not prev-kv", Build::dense(), |h| {
         let (one, _) = two_puts(h);
         let two = was_replaced(kv("a", "2", 2, 3, 2), kv("a", "1", 2, 2, 1));
         watch(h, on("a"), vec![batch(5, 3, vec![one, two])]);
     }
-    a_new_key_has_a_pair_before: Watch, "not prev-kv", Build::dense(), |h| {
+    a_new_key_has_a_prev_kv: Watch, "not prev-kv", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         let one = was_replaced(kv("a", "1", 2, 2, 1), kv("a", "0", 1, 1, 1));
         watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(5, 2, vec![one])]);
     }
-    an_event_lies_below_the_start: Watch, "not start", Build::dense(), |h| {
+    an_event_precedes_the_start: Watch, "not start", Build::dense(), |h| {
         let (_, two) = two_puts(h);
         watch(h, Asked { start_revision: 4, ..on("a") }, vec![batch(5, 3, vec![two])]);
     }
@@ -184,7 +184,7 @@ broken! {
         two_puts(h);
         watch(h, on("b"), vec![batch(5, 2, vec![was_put(kv("b", "1", 2, 2, 1))])]);
     }
-    a_watch_delivers_a_write_before_it_was_asked_for: Watch, "before its write was invoked", Build::dense(), |h| {
+    a_watch_delivers_a_write_before_it_was_invoked: Watch, "before its write was invoked", Build::dense(), |h| {
         h.put(10..20, 2, "a", "1");
         watch(h, on("a"), vec![batch(9, 2, vec![was_put(kv("a", "1", 2, 2, 1))])]);
     }
@@ -212,14 +212,14 @@ broken! {
         h.compact(4..5, 3, 3);
         watch(h, Asked { start_revision: 3, ..on("a") }, vec![created(6, 3), compacted(7, 3)]);
     }
-    a_watch_ends_for_a_compaction_nobody_asked_for: Watch, "was never requested", Build::dense(), |h| {
+    a_watch_ends_for_an_unrequested_compaction: Watch, "was never requested", Build::dense(), |h| {
         two_puts(h);
         watch(h, on("a"), vec![created(6, 3), compacted(7, 3)]);
     }
     a_watch_ends_without_a_reason: Watch, "without a reason", Build::dense(), |h| {
         watch(h, on("a"), vec![WatchBatch { cancelled: Some(String::new()), ..created(6, 3) }]);
     }
-    a_watch_goes_on_after_its_end: Watch, "follows the end", Build::dense(), |h| {
+    a_watch_continues_after_its_end: Watch, "follows the end", Build::dense(), |h| {
         let (one, _) = two_puts(h);
         let end = WatchBatch { cancelled: Some("no leader".to_owned()), ..batch(5, 2, vec![]) };
         watch(h, on("a"), vec![end, batch(6, 2, vec![one])]);
@@ -283,14 +283,14 @@ legal! {
         let gone = vec![was_deleted("a/1", 3), was_deleted("a/2", 3)];
         watch(h, on_all(), vec![batch(5, 2, vec![one, two]), batch(6, 3, gone)]);
     }
-    pairs_before_are_shown: Build::dense(), |h| {
+    prev_kvs_are_delivered: Build::dense(), |h| {
         let (one, _) = two_puts(h);
         h.delete(4..5, 4, "a", 1);
         let two = was_replaced(kv("a", "2", 2, 3, 2), kv("a", "1", 2, 2, 1));
         let gone = Event::Delete { key: "a".into(), mod_revision: 4, prev_kv: Some(kv("a", "2", 2, 3, 2)) };
         watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(6, 4, vec![one, two, gone])]);
     }
-    a_pair_before_is_compacted: Build::dense(), |h| {
+    a_prev_kv_is_compacted: Build::dense(), |h| {
         let (_, two) = two_puts(h);
         h.compact(4..5, 3, 3);
         watch(h, Asked { prev_kv: true, start_revision: 3, ..on("a") }, vec![batch(6, 3, vec![two])]);
@@ -318,7 +318,7 @@ legal! {
         h.add(4..4, request, Outcome::Unknown).returned = None;
         watch(h, on("a"), vec![created(6, 3), compacted(7, 3)]);
     }
-    a_watch_ends_with_words: Build::dense(), |h| {
+    a_watch_ends_with_a_reason: Build::dense(), |h| {
         let end = WatchBatch { cancelled: Some("etcdserver: no leader".to_owned()), ..batch(5, 0, vec![]) };
         watch(h, on("a"), vec![created(1, 1), end]);
     }
@@ -346,7 +346,7 @@ legal! {
 }
 
 #[test]
-fn a_watch_beside_writes_nobody_recorded_is_judged_by_itself() {
+fn a_watch_is_checked_alone_if_other_writes_are_unrecorded() {
     let mut built = Build::rising();
     let h = &mut built;
     h.put(0..1, 20, "a", "1");

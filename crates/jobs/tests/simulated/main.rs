@@ -39,7 +39,7 @@ fn every_task_counts_once_in_any_number_of_lanes() {
 }
 
 #[test]
-fn an_operator_who_changes_his_mind_loses_no_task() {
+fn an_operator_who_cancels_and_retries_loses_no_task() {
     let mut cancelled = 0;
     for seed in seeds(20) {
         let lanes = 1 + (seed % 2) as usize * 3;
@@ -70,7 +70,7 @@ fn planted_faults_are_found() {
 }
 
 #[test]
-fn each_planned_time_makes_one_job_whatever_clocks_say() {
+fn each_planned_time_creates_one_job_despite_clock_skew() {
     for seed in seeds(40) {
         Planner::new(seed, Fault::Nothing).run().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }

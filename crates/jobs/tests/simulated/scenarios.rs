@@ -115,7 +115,7 @@ fn after(names: &[&str]) -> Rules {
 }
 
 #[test]
-fn only_the_pool_that_a_worker_came_to_last_can_call_it_lost() {
+fn only_the_latest_pool_of_a_worker_can_report_it_lost() {
     for comes_back in [false, true] {
         let mut stage = Stage::new();
         stage.submit("a", Rules::default(), &[0]);
@@ -203,7 +203,7 @@ fn tasks_that_wait_for_their_key_keep_their_priorities() {
 }
 
 #[test]
-fn a_pool_without_room_learns_of_the_end_and_takes_no_new_job_for_its_own() {
+fn a_full_pool_notices_the_end_and_ignores_a_new_job_of_the_same_name() {
     let mut stage = Stage::new();
     stage.submit("a", Rules::default(), &[0]);
     let (mut pool, mut frozen) = (stage.pool("a"), stage.pool("a"));

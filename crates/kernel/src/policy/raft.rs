@@ -116,7 +116,7 @@ mod tests {
     /// Figure 7 of the Raft paper: followers (a) to (f) of a leader with 1 1 1 4 4 5 5 6 6 6, and their responses to an
     /// append after its last entry.
     #[test]
-    fn the_followers_of_figure_7_say_where_to_try_next() {
+    fn the_followers_of_figure_7_return_the_expected_hints() {
         for (name, follower, expected) in [
             ("a", &[1, 1, 1, 4, 4, 5, 5, 6, 6][..], Err(position(9, 6))),
             ("b", &[1, 1, 1, 4], Err(position(4, 4))),
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_conflict_cuts_and_never_below_the_commit_index() {
+    fn only_a_conflict_truncates_and_never_below_the_commit_index() {
         let log = log(&[1, 1, 2, 2]);
         let plan = |commit, prev: (u64, u64), entries: &[(u64, u64)]| {
             let entries: Vec<Entry> = entries.iter().map(|(index, round)| entry(*index, *round)).collect();

@@ -600,7 +600,7 @@ fn must_notice(protocol: Protocol, defect: planted::Defect, seeds: u64) {
 }
 
 #[test]
-fn what_raft_must_not_do_is_noticed() {
+fn planted_defects_of_raft_are_caught() {
     use planted::Defect;
     for defect in [Defect::CommitOldStamp, Defect::EarlyAppendAck] {
         must_notice(Protocol::Raft, defect, 1000);
@@ -608,7 +608,7 @@ fn what_raft_must_not_do_is_noticed() {
 }
 
 #[test]
-fn what_multi_paxos_must_not_do_is_noticed() {
+fn planted_defects_of_multi_paxos_are_caught() {
     use planted::Defect;
     let defects = [
         Defect::IgnoreHighestStamp,
@@ -624,7 +624,7 @@ fn what_multi_paxos_must_not_do_is_noticed() {
 }
 
 #[test]
-fn what_zab_must_not_do_is_noticed() {
+fn planted_defects_of_zab_are_caught() {
     use planted::Defect;
     for defect in [Defect::EpochApart, Defect::EarlySyncAck, Defect::NoSyncBarrier] {
         must_notice(Protocol::Zab, defect, 1000);
@@ -632,7 +632,7 @@ fn what_zab_must_not_do_is_noticed() {
 }
 
 #[test]
-fn what_paxos_raft_must_not_do_is_noticed() {
+fn planted_defects_of_paxos_raft_are_caught() {
     use planted::Defect;
     for defect in [Defect::AcceptedIgnored, Defect::RaftVoteRule, Defect::NoCoverage] {
         must_notice(Protocol::PaxosRaft, defect, 1000);

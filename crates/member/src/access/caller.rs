@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_found_where_clients_put_it() {
+    fn a_token_is_read_from_each_supported_header() {
         assert_eq!(caller(&[], None).token, None);
         for headers in [
             &[("token", &b"abc"[..])][..],
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_names_its_owner_but_not_those_behind_a_proxy() {
+    fn a_certificate_identifies_its_owner_but_not_clients_behind_a_proxy() {
         assert_eq!(caller(&[], Some("alice")).certificate.as_deref(), Some("alice"));
         assert_eq!(caller(&[], Some("")).certificate, None);
         assert_eq!(caller(&[(PROXY_HEADER, b"application/json")], Some("proxy")).certificate, None);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_signed_is_refused() {
+    fn an_unsigned_token_is_refused() {
         let auth = auth(vec![]);
         let tokens = SimpleTokens::new(Duration::from_secs(60));
         let token = tokens.sign(&auth, &alice(&auth)).expect("a token");

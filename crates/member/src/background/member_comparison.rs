@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_differs_from_the_majority_is_blamed() {
+    fn a_member_that_differs_from_the_majority_is_blamed() {
         assert_eq!(step(3, &[(1, 7, 1), (2, 7, 1), (3, 7, 1)]), ComparisonStep::Nothing);
         assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 7, 1)]), blame(&[2]));
         assert_eq!(step(3, &[(1, 8, 1), (2, 7, 1), (3, 7, 1)]), blame(&[1]), "the leader can be blamed too");
@@ -361,14 +361,14 @@ mod tests {
     }
 
     #[test]
-    fn whoever_applied_the_log_and_missed_the_revision_is_blamed() {
+    fn a_member_that_applied_the_log_but_missed_the_revision_is_blamed() {
         assert_eq!(step(3, &[(1, 7, 1), (2, 0, 0), (3, 7, 1)]), blame(&[2]));
         assert_eq!(step(5, &[(1, 7, 1), (2, 0, 0), (3, 8, 1), (4, 7, 1), (5, 7, 1)]), blame(&[2, 3]));
         assert_eq!(step(3, &[(1, 7, 1), (2, 0, 0), (3, 0, 0)]), blame(&[1]), "it did more than the others");
     }
 
     #[test]
-    fn what_cannot_be_compared_is_not_blamed() {
+    fn members_that_cannot_be_compared_are_not_blamed() {
         assert_eq!(step(3, &[(1, 7, 1)]), ComparisonStep::Nothing);
         assert_eq!(
             step(3, &[(1, 7, 1), (2, 8, 5), (3, 7, 1)]),
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_blamed_while_nobody_knows_who_is_right() {
+    fn no_member_is_blamed_without_a_majority() {
         assert_eq!(step(2, &[(1, 7, 1), (2, 8, 1)]), ComparisonStep::BlameCluster);
         assert_eq!(step(2, &[(1, 7, 1), (2, 0, 0)]), ComparisonStep::BlameCluster);
         assert_eq!(step(3, &[(1, 7, 1), (2, 8, 1), (3, 9, 1)]), ComparisonStep::BlameCluster);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_could_tell_is_waited_for_but_not_for_ever() {
+    fn the_wait_for_a_member_that_could_break_the_tie_is_bounded() {
         let (start, mut mismatch) = (Instant::now(), Mismatch::default());
         let mut step = |after_s, members, reported: &[Reply]| {
             let step = mismatch.step(start + Duration::from_secs(after_s), &replies(reported), members);

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_that_will_be_used_up_is_named_with_what_would_fit() {
+    fn a_predicted_quota_overrun_is_reported_with_a_retention_that_fits() {
         let revisions = |count| Some(AutoCompaction::Revisions(count));
         let table: [Row; 16] = [
             (200, HOUR, 0, None, &[]),
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_advised_fits() {
+    fn the_advised_retention_fits_the_quota() {
         for daily in [3000, 10_000, 50_000, 200_000] {
             let load = load(DAY, daily);
             for kept in [None, hours(1000), Some(AutoCompaction::Revisions(i64::MAX))] {

@@ -631,7 +631,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_single_command_that_costs_little_is_for_the_node_thread() {
+    fn only_a_single_cheap_command_runs_on_the_node_thread() {
         let range = DeleteRange { key: b"a".as_slice().into(), range_end: b"z".as_slice().into(), prev_kv: false };
         let grant = mvcc::LeaseGrant { id: LeaseId(1), ttl_s: 60 };
         for (commands, small) in [

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_line_says_how_many_were_left_out() {
+    fn the_next_line_reports_the_number_of_suppressed_lines() {
         let (limit, start) = (LineLimit::default(), Instant::now());
         let taken: Vec<_> = (0..12).map(|at| limit.take(start + Duration::from_millis(at))).collect();
         assert_eq!(taken, [vec![Some(0); 5], vec![None; 7]].concat());

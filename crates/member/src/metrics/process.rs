@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_started_in_the_last_days() {
+    fn the_process_start_time_is_recent() {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970").as_secs_f64();
         let age = now - value_of("process_start_time_seconds");
         assert!((-2.0..1e6).contains(&age), "{age} s ago");

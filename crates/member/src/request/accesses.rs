@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_names_the_keys_of_its_first_branch_that_does_something() {
+    fn a_transaction_names_the_keys_of_its_first_non_empty_branch() {
         let put = || Put { key: "a".into(), value: "123".into(), ..Put::default() };
         let range = || Op::Range(RangeRequest { key: "b".into(), range_end: "c".into(), ..RangeRequest::default() });
         let delete = || DeleteRange { key: "d".into(), ..DeleteRange::default() };

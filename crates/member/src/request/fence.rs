@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_fence_is_refused() {
+    fn a_malformed_fence_is_refused() {
         for wrong in ["", "key", "key=", "key=x", "key=0", "key=-1", "=5", "key=5 "] {
             assert!(parse(wrong.as_bytes()).is_err(), "{wrong:?}");
         }

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_measured_is_what_is_read() {
+    fn the_measured_space_level_is_read_back() {
         let space = DiskSpace::default();
         assert!(space.room() == SpaceLevel::Ample && space.log_has_space());
         for room in [SpaceLevel::Low, SpaceLevel::Short, SpaceLevel::Ample] {

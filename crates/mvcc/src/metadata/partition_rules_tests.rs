@@ -11,7 +11,7 @@ fn add(number: u32, prefix: &'static str) -> RuleStep {
 }
 
 #[test]
-fn who_does_not_know_a_rule_cannot_write_below_its_prefix() {
+fn a_write_routed_without_a_rule_cannot_write_below_its_prefix() {
     let mut rules = AddedRules::default();
     assert!(!rules.step(&add(2, "b/"), false) && rules.step(&add(1, "a/"), false));
     assert!(!rules.step(&add(1, "a/"), false), "it is there");
@@ -25,7 +25,7 @@ fn who_does_not_know_a_rule_cannot_write_below_its_prefix() {
 }
 
 #[test]
-fn one_rule_after_the_other_is_decided_once() {
+fn rules_are_decided_once_and_in_order() {
     let mut rules = AddedRules::default();
     assert!(rules.step(&add(1, "a/"), true) && !rules.step(&add(2, "b/"), true), "the first one is undecided");
     let decide = |number, since| RuleStep::Decide { number, since };
@@ -163,7 +163,7 @@ fn explored(wrong: Wrong) -> Option<usize> {
 }
 
 #[test]
-fn no_key_is_left_where_nobody_looks_for_it() {
+fn adding_a_rule_leaves_no_key_unreachable() {
     let states = explored(Wrong::Nothing).expect("every state is sound");
     assert!(states > 1000, "{states} states are too few to say anything");
     assert_eq!(explored(Wrong::CountedEarly), None);

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_the_first_excess_does_not_fit_either() {
+    fn nothing_fits_after_the_budget_is_first_exceeded() {
         let mut budget = Budget::new(10);
         assert!(budget.take(6));
         assert!(!budget.take(5));

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn range_end_selects_key_range_or_everything_behind() {
+    fn range_end_selects_a_key_a_range_or_all_following_keys() {
         assert!(span(b"b", b"").contains(b"b") && !span(b"b", b"").contains(b"b\0"));
         assert!(span(b"b", b"d").contains(b"c\xff") && !span(b"b", b"d").contains(b"d"));
         assert!(span(b"b", b"\0").contains(b"\xff\xff") && !span(b"b", b"\0").contains(b"a"));

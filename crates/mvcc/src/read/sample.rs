@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_store_is_looked_at_as_a_whole() {
+    fn a_small_store_is_sampled_completely() {
         assert_eq!(sample(&*MemEngine::new().view(), 10, 1 << 20), Ok(vec![]));
         let found = sample(&*store(30, 10).view(), 100, 1 << 20).expect("in memory");
         assert_eq!((found.len(), sums(&found, "a/").0, sums(&found, "b/").0), (40, 30, 10));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_one_is_estimated_and_every_key_is_stood_for() {
+    fn a_large_store_is_estimated_and_every_key_is_represented() {
         let engine = store(9000, 9000);
         for keys_max in [1, 7, 100, 2000] {
             let found = sample(&*engine.view(), keys_max, 1 << 20).expect("in memory");
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_has_a_bound_in_bytes() {
+    fn a_sample_reads_a_bounded_number_of_bytes() {
         let found = sample(&*store(0, 100).view(), 1000, 20_000).expect("in memory");
         assert!((15..25).contains(&found.len()), "{}", found.len());
         assert_eq!(sums(&found, "").0, 100);

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_revision_grows_everything_before_is_compacted_and_members_stay_behind() {
+    fn a_restore_bumps_the_revision_compacts_history_and_drops_the_members() {
         let old = State { revision: Revision(7), keys: 3, split: SplitState::Opened, ..State::FRESH };
         let new = restored(&Bytes::from_static(keys::STATE), old.encode(), 1000).unwrap().unwrap();
         let expected = State { revision: Revision(1007), compacted: Revision(1007), keys: 3, ..State::FRESH };

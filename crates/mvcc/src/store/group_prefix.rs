@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_groups_lie_under_these_keys() {
+    fn rows_of_groups_are_stored_under_these_keys() {
         for (group, own, placed) in [
             (0, &b"ca\0"[..], &b"ca\0"[..]),
             (0, b"mstate", b"mstate"),
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_tells_whose_it_is() {
+    fn a_mark_identifies_its_group() {
         for group in [0, 1, 258, 65_535] {
             assert_eq!(Space::with_mark(&space(group).placed(keys::MARK)), Some(space(group)));
             assert_eq!(Space::with_mark(&space(group).placed(keys::STATE)), None);

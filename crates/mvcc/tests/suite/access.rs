@@ -201,13 +201,13 @@ fn hunt(hole: Hole, runs: usize) -> Result<usize, (usize, String)> {
 }
 
 #[test]
-fn what_is_allowed_touches_and_reveals_only_what_the_user_may_see() {
+fn an_allowed_command_touches_and_reveals_only_permitted_keys() {
     let allowed = hunt(Hole::None, 4000).expect("no leak");
     assert!(allowed > 400, "only {allowed} commands were allowed");
 }
 
 #[test]
-fn every_hole_in_the_judgement_is_noticed() {
+fn every_planted_hole_in_the_permission_check_is_noticed() {
     for hole in
         [Hole::Nested, Hole::Failure, Hole::Compares, Hole::PreviousPairs, Hole::OpenEnds, Hole::Leases, Hole::Past]
     {

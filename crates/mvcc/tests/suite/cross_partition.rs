@@ -145,7 +145,7 @@ fn a_store_is_complete_up_to_where_a_transaction_may_still_write() {
 }
 
 #[test]
-fn what_a_transaction_wrote_is_told_before_what_was_written_behind_it() {
+fn the_changes_of_a_transaction_are_reported_before_later_writes() {
     let group = GroupId(1);
     let whole = Txn { success: vec![Op::Put(put_of("a", "1"))], ..Txn::default() };
     let part = split(&Command::Txn(whole), &|_, _| vec![group]).remove(&group).unwrap();
@@ -194,7 +194,7 @@ fn parts_and_evaluations_have_these_bytes() {
 }
 
 #[test]
-fn only_values_that_the_answer_shows_count_against_the_bound() {
+fn only_values_in_the_response_count_against_the_bound() {
     let mut world = World::new(2);
     let large = "v".repeat(FOUND_BYTES_MAX / 4);
     let puts = (0..10).map(|number| Op::Put(put_of(&format!("b{number}"), &large)));

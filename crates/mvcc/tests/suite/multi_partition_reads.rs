@@ -288,7 +288,7 @@ proptest! {
     #![proptest_config(Config { cases: 600, failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn joined_stores_answer_like_one(
+    fn joined_stores_respond_like_one(
         parts in 1u64..5,
         steps in prop::collection::vec(step(), 1..40),
         reads in reads(),
@@ -372,7 +372,7 @@ fn many_keys_are_counted_store_by_store() {
 }
 
 #[test]
-fn a_reader_below_the_floor_has_to_begin_again() {
+fn a_reader_below_the_floor_must_restart() {
     let mut world = World::new(2);
     world.write(&put("k", "1"), 0..1);
     world.write(&put("k", "2"), 0..1);

@@ -15,7 +15,7 @@ proptest! {
     #![proptest_config(Config { cases: 3000, failure_persistence: None, ..Config::default() })]
 
     #[test]
-    fn answers_and_history_equal_the_model(
+    fn responses_and_history_equal_the_model(
         actions in prop::collection::vec(generate::action(), 1..60),
         thresholds in generate::thresholds(),
     ) {

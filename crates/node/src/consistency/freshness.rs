@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn age_counts_from_the_oldest_question_and_half_of_the_bound_starts_one_refresh() {
+    fn age_counts_from_the_oldest_barrier_request_and_half_of_the_bound_starts_one_refresh() {
         let freshness = &mut started();
         check(freshness, 0, ONE, SECOND, Plan::Barrier);
         freshness.confirmed(ONE, at(100));
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_start_an_idle_partition_does_not_make_the_store_old() {
+    fn after_a_start_an_idle_partition_does_not_make_reads_stale() {
         let freshness = &mut Freshness::new(BOTH.iter().copied());
         apply(freshness, 1, 900);
         apply(freshness, 2, 3);

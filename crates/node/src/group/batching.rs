@@ -137,7 +137,7 @@ mod tests {
     const NOW: Instant = Instant(1_000_000);
 
     #[test]
-    fn a_lone_request_goes_at_once() {
+    fn a_single_request_is_not_delayed() {
         let mut pace = Pace::of_writes();
         assert_eq!(pace.due(), None);
         pace.wait(NOW);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_round_with_many_reads_comes_a_pause_as_long() {
+    fn a_round_with_many_reads_is_followed_by_an_equally_long_pause() {
         for (took, pause) in [(200, 200), (5000, 1000)] {
             for carried in [MANY + 1, 10 * MANY] {
                 assert_eq!(pause_after(Pace::of_reads(), took, carried), Duration::from_micros(pause));
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_more_writes_a_round_carried_the_longer_the_next_one_gathers() {
+    fn the_pause_grows_with_the_number_of_writes_in_the_last_round() {
         for (took, carried, pause) in [
             (200, MANY + 1, 200),
             (200, 2 * MANY, 400),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_ends_when_nearly_all_have_asked_again() {
+    fn a_pause_ends_when_nearly_all_clients_have_sent_their_next_request() {
         let mut pace = Pace::of_writes();
         pace.start(NOW, 40);
         let wait = |pace: &mut Pace, times: usize| (0..times).for_each(|_| pace.wait(NOW + Duration::from_micros(300)));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_under_way_holds_the_next_one_only_so_long() {
+    fn a_round_in_flight_delays_the_next_one_for_a_bounded_time() {
         for (mut pace, wait_max) in [(Pace::of_writes(), WRITES.wait_max), (Pace::of_reads(), READS.wait_max)] {
             pace.start(NOW, 1);
             pace.wait(NOW);

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_groups_share_what_idle_ones_leave() {
+    fn busy_groups_share_the_budget_that_idle_ones_do_not_use() {
         assert_eq!(fair_share(vec![500], 100), 100);
         assert_eq!(fair_share(vec![0, 500, 10], 100), 90);
         assert_eq!(fair_share(vec![70, 500, 10], 100), 45);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_bytes_asked_for_and_never_passes_the_checkpoint() {
+    fn keeps_the_configured_bytes_and_never_passes_the_checkpoint() {
         const ENTRY_BYTES: u64 = 1024 * 1024;
         let mut retention = Retention::new(10 * ENTRY_BYTES, Index(0));
         for index in 1..=100 {

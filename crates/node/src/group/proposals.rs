@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_given_once() {
+    fn a_slot_takes_one_proposal_per_ballot() {
         let mut proposals = Proposals::default();
         assert!(proposals.add(Index(5), A, Ticket(1), Instant(10)));
         assert!(!proposals.add(Index(5), A, Ticket(2), Instant(10)));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn expiry_takes_only_what_still_waits() {
+    fn only_pending_proposals_expire() {
         let mut proposals = Proposals::default();
         for index in 1..=3 {
             proposals.add(Index(index), A, Ticket(index), Instant(index * 10));

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_confirmation_is_asked_again_and_a_late_one_confirms_nothing() {
+    fn a_failed_confirmation_is_retried_and_a_late_one_confirms_nothing() {
         let mut reads = Reads::default();
         reads.confirming(ReadId(1), vec![reader(1)]);
         reads.failed(ReadId(1));

@@ -45,7 +45,7 @@ fn paused_timers_neither_expire_nor_checkpoint_and_resume_with_the_full_ttl() {
 }
 
 #[test]
-fn a_lease_is_over_after_its_time_and_a_renewal_gives_it_all_its_time_again() {
+fn a_lease_expires_after_its_ttl_and_a_renewal_restores_the_full_ttl() {
     let mut clock = leader();
     clock.change(at(0), granted(1, 5));
     assert!(over(&mut clock, 4_999).is_empty());
@@ -71,7 +71,7 @@ fn a_renewal_saves_a_lease_that_is_due_and_not_yet_proposed() {
 }
 
 #[test]
-fn what_was_not_over_when_leadership_was_asked_for_waits_for_the_next_confirmation() {
+fn a_lease_that_expires_after_a_confirmation_was_requested_waits_for_the_next_one() {
     let mut clock = leader();
     clock.change(at(0), granted(1, 5));
     clock.tick(at(5_200));
@@ -80,7 +80,7 @@ fn what_was_not_over_when_leadership_was_asked_for_waits_for_the_next_confirmati
 }
 
 #[test]
-fn a_new_leader_gives_the_time_that_was_written_down_and_never_less() {
+fn a_new_leader_grants_at_least_the_checkpointed_ttl() {
     let mut clock = LeaseTimers::default();
     clock.change(at(0), granted(1, 1000));
     clock.change(at(0), granted(2, 1000));
@@ -93,7 +93,7 @@ fn a_new_leader_gives_the_time_that_was_written_down_and_never_less() {
 }
 
 #[test]
-fn a_leaders_own_note_does_not_shorten_its_clock() {
+fn a_leaders_own_checkpoint_does_not_shorten_its_timer() {
     let mut clock = LeaseTimers::default();
     clock.change(at(0), granted(1, 1000));
     clock.promote(at(0));
@@ -110,7 +110,7 @@ fn a_leaders_own_note_does_not_shorten_its_clock() {
 }
 
 #[test]
-fn a_renewal_is_not_told_before_what_was_written_down_is_cleared() {
+fn a_renewal_is_acknowledged_after_its_checkpoint_is_cleared() {
     let mut clock = leader();
     clock.change(at(0), granted(1, 1000));
     assert_eq!(clock.take_checkpoints(at(301_000), 9).len(), 1);
@@ -123,7 +123,7 @@ fn a_renewal_is_not_told_before_what_was_written_down_is_cleared() {
 }
 
 #[test]
-fn a_lease_that_is_renewed_or_short_is_never_written_down() {
+fn a_renewed_or_short_lease_is_never_checkpointed() {
     let mut clock = leader();
     clock.change(at(0), granted(1, 600));
     clock.change(at(0), granted(2, 300));
@@ -134,7 +134,7 @@ fn a_lease_that_is_renewed_or_short_is_never_written_down() {
 }
 
 #[test]
-fn what_an_entry_left_over_is_due_again() {
+fn leases_that_an_entry_did_not_expire_are_due_again() {
     let mut clock = leader();
     clock.change(at(0), granted(1, 5));
     clock.change(at(0), granted(2, 5));
@@ -147,7 +147,7 @@ fn what_an_entry_left_over_is_due_again() {
 }
 
 #[test]
-fn a_tick_looks_at_a_bounded_number_of_leases_and_comes_back_for_the_rest() {
+fn a_tick_checks_a_bounded_number_of_leases_and_schedules_the_rest() {
     let mut clock = LeaseTimers::default();
     let lease = |id| Lease { id: LeaseId(id), instance: 1, ttl_s: 5, ..Lease::default() };
     clock.load(at(0), (1..=20_000).map(lease).collect());
@@ -349,7 +349,7 @@ fn a_clock_beyond_its_bound_is_caught_ending_leases_early() {
 }
 
 #[test]
-fn the_least_time_to_live_is_etcds() {
+fn the_minimum_ttl_equals_that_of_etcd() {
     assert_eq!(lease_ttl_min_s(Duration::from_millis(1000)), 2);
     assert_eq!(lease_ttl_min_s(Duration::from_millis(100)), 1);
     assert_eq!(lease_ttl_min_s(Duration::from_secs(2)), 3);

@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_has_an_end_and_the_next_entry_goes_on() {
+    fn a_window_is_bounded_and_the_next_entry_extends_it() {
         let mut clock = leading(1, 4, A, 1);
         assert_eq!(clock.wants_extension(false), None);
         assert_eq!(ask(&mut clock, 3), Some(1));
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_leader_counts_above_everything_the_last_one_could_give() {
+    fn the_next_leader_allocates_above_all_revisions_of_its_predecessor() {
         let mut old = leading(1, 4, A, 1);
         old.decided(Index(2), A, None);
         assert_eq!(ask(&mut old, 4), Some(1));
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_answered_before_the_epoch_start_is_applied_or_without_leading() {
+    fn only_a_leader_that_has_applied_its_epoch_start_responds() {
         let mut clock = Allocator::new(Revision(1), 4);
         assert_eq!(ask(&mut clock, 1), None);
         clock.lead(Some(Leadership { ballot: A, is_active: false }));

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_into_memory_is_a_gap() {
+    fn revisions_beyond_the_memory_limit_become_a_gap() {
         let frontier = &mut Frontier::default();
         let every_other = |first| (first..10_000).step_by(2).collect::<Vec<_>>();
         check(frontier, 1, &every_other(2), 0, (0, Some(1)));

@@ -98,7 +98,7 @@ fn renewals_through_any_node_keep_a_lease() {
 }
 
 #[test]
-fn a_new_leader_gives_every_lease_its_time_again_and_ends_it_then() {
+fn a_new_leader_restarts_the_ttl_of_every_lease_and_then_expires_it() {
     let mut cluster = Cluster::new(3);
     let old = cluster.elect();
     cluster.grant(old, LEASE, 5);
@@ -115,7 +115,7 @@ fn a_new_leader_gives_every_lease_its_time_again_and_ends_it_then() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_ends_nothing() {
+fn an_isolated_leader_expires_no_lease() {
     let mut cluster = Cluster::new(3);
     let old = cluster.elect();
     cluster.grant(old, LEASE, 5);
@@ -157,7 +157,7 @@ fn survives_a_stopped_leader() -> bool {
 }
 
 #[test]
-fn a_leader_that_was_stopped_ends_nothing_when_it_goes_on() {
+fn a_paused_leader_expires_no_lease_when_it_resumes() {
     assert!(survives_a_stopped_leader());
     plant(Some(Defect::StaleExpiry));
     let there = survives_a_stopped_leader();
@@ -182,7 +182,7 @@ fn drifting_clocks_end_no_lease_early() {
 }
 
 #[test]
-fn a_lease_granted_anew_under_its_old_id_is_not_hit_by_an_old_decision() {
+fn a_regranted_lease_is_not_affected_by_an_old_expiry() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.grant(leader, LEASE, 5);
@@ -196,7 +196,7 @@ fn a_lease_granted_anew_under_its_old_id_is_not_hit_by_an_old_decision() {
 }
 
 #[test]
-fn thousands_that_end_at_once_go_in_bounded_entries_and_soon() {
+fn thousands_of_leases_expire_promptly_in_bounded_entries() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let count = 10_000;
@@ -220,7 +220,7 @@ fn thousands_that_end_at_once_go_in_bounded_entries_and_soon() {
 }
 
 #[test]
-fn a_long_lease_does_not_start_all_over_with_each_leader() {
+fn a_long_lease_keeps_its_remaining_ttl_across_leaders() {
     let mut cluster = Cluster::new(3);
     let old = cluster.elect();
     cluster.grant(old, LEASE, 1000);
@@ -239,7 +239,7 @@ fn a_long_lease_does_not_start_all_over_with_each_leader() {
 }
 
 #[test]
-fn without_a_quorum_nobody_is_told_that_a_lease_was_renewed() {
+fn without_a_quorum_no_renewal_is_acknowledged() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.grant(leader, LEASE, 60);
@@ -251,7 +251,7 @@ fn without_a_quorum_nobody_is_told_that_a_lease_was_renewed() {
 }
 
 #[test]
-fn a_renewal_whose_way_to_the_leader_breaks_finds_another() {
+fn a_renewal_is_retried_when_its_connection_to_the_leader_breaks() {
     let mut cluster = Cluster::new(3);
     let follower = cluster.follower();
     let leader = cluster.leader().unwrap();

@@ -26,7 +26,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_cluster_of_one_release_reaches_its_level_with_one_entry() {
+fn a_cluster_of_one_release_reaches_its_version_with_one_entry() {
     for size in [1, 3] {
         let mut cluster = Cluster::new(size);
         cluster.reaches(ClusterVersion::LATEST);
@@ -38,7 +38,7 @@ fn a_cluster_of_one_release_reaches_its_level_with_one_entry() {
 }
 
 #[test]
-fn a_member_of_an_older_release_keeps_the_level_also_when_it_is_away() {
+fn a_member_of_an_older_release_holds_back_the_version_even_while_it_is_down() {
     let mut cluster = Cluster::new(3);
     cluster.replace_by(3, ClusterVersion::FIRST);
     cluster.leads_at(GROUP, NodeId(1));
@@ -54,7 +54,7 @@ fn a_member_of_an_older_release_keeps_the_level_also_when_it_is_away() {
 }
 
 #[test]
-fn a_member_that_goes_back_to_an_older_release_is_not_taken_for_what_it_was() {
+fn a_downgraded_member_holds_back_the_version() {
     let mut cluster = Cluster::new(3);
     cluster.replace_by(2, ClusterVersion::FIRST);
     cluster.elect();
@@ -70,7 +70,7 @@ fn a_member_that_goes_back_to_an_older_release_is_not_taken_for_what_it_was() {
 }
 
 #[test]
-fn a_learner_of_an_older_release_keeps_the_level_too() {
+fn a_learner_of_an_older_release_holds_back_the_version() {
     let mut cluster = Cluster::new(3);
     cluster.replace_by(3, ClusterVersion::FIRST);
     cluster.elect();

@@ -128,7 +128,7 @@ fn only_the_leader_changes_members_and_the_last_one_stays() {
 }
 
 #[test]
-fn a_handover_that_nobody_can_take_is_given_up() {
+fn a_handover_without_a_successor_is_aborted() {
     // Members, followers that have stopped, followers that are paused, and the longest wait.
     for (size, stopped, paused, wait_max_ms) in [(3, 2, 0, 0), (5, 3, 0, 200), (3, 0, 2, 1200)] {
         let mut cluster = Cluster::new(size);

@@ -53,7 +53,7 @@ fn a_read_over_partitions_sees_everything_written_before_at_one_revision() {
 }
 
 #[test]
-fn the_present_revision_can_be_asked_for_alone() {
+fn the_current_revision_can_be_requested_alone() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 2);
     let written = cluster.written(NodeId(1), partition(1));
     let asked = cluster.request(NodeId(2), Request::ReadPartitions { groups: Vec::new() });
@@ -82,7 +82,7 @@ fn a_write_that_arrives_during_a_request_for_revisions_does_not_cancel_the_pause
 }
 
 #[test]
-fn a_lone_node_has_partitions_too() {
+fn a_single_node_supports_partitions() {
     let mut cluster = Cluster::new(Protocol::Raft, 1, 2);
     assert_eq!(cluster.written(NodeId(1), partition(1)), Revision(2));
     assert_eq!(cluster.written(NodeId(1), partition(2)), Revision(3));
@@ -91,7 +91,7 @@ fn a_lone_node_has_partitions_too() {
 }
 
 #[test]
-fn requests_that_wait_share_a_question_to_the_clock() {
+fn waiting_requests_share_one_request_to_the_oracle() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 4);
     let node = cluster.elected(CLOCK);
     let asker = cluster.ids().into_iter().find(|id| *id != node).unwrap();
@@ -107,7 +107,7 @@ fn requests_that_wait_share_a_question_to_the_clock() {
 }
 
 #[test]
-fn without_the_clock_nothing_is_written_and_clients_are_told_so() {
+fn without_the_oracle_writes_time_out_and_are_not_applied() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 2);
     let node = cluster.elected(CLOCK);
     let others: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != node).collect();
@@ -167,7 +167,7 @@ fn chaos(protocol: Protocol, seed: u64) {
 }
 
 #[test]
-fn leaders_change_and_the_order_stays() {
+fn revisions_stay_ordered_across_leader_changes() {
     for protocol in Protocol::ALL {
         for seed in 0..6 {
             chaos(*protocol, seed);
@@ -187,7 +187,7 @@ fn complaint(defect: Defect) -> Option<String> {
 }
 
 #[test]
-fn a_clock_that_breaks_its_rules_is_noticed() {
+fn planted_defects_of_the_oracle_are_noticed() {
     for defect in [Defect::SettleAtCommit, Defect::ReadInParallel] {
         let complaint = complaint(defect).unwrap_or_else(|| panic!("{} is not noticed", defect.id()));
         println!("{}: {complaint}", defect.id());
@@ -195,7 +195,7 @@ fn a_clock_that_breaks_its_rules_is_noticed() {
 }
 
 #[test]
-fn a_cluster_with_one_partition_says_nothing_of_a_clock() {
+fn a_cluster_with_one_partition_sends_no_oracle_messages() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 0);
     cluster.run_for(Duration::from_secs(3));
     let ticket = cluster.write(NodeId(1), CLOCK);

@@ -101,7 +101,7 @@ fn under_every_set_of_cut_links_a_leader_stays_exactly_if_it_has_a_quorum() {
 }
 
 #[test]
-fn a_replica_that_does_not_wake_or_does_not_say_so_is_noticed() {
+fn a_replica_that_fails_to_wake_or_to_report_it_is_noticed() {
     for (defect, expected) in [
         (Defect::QuiescedForEver, "a leader without a quorum stays"),
         (Defect::AwakeUnreported, "a leader with a quorum was replaced"),

@@ -60,7 +60,7 @@ fn with_lease(mut cluster: Cluster, partitions: u64) -> Cluster {
 }
 
 #[test]
-fn a_revocation_is_answered_when_the_keys_are_gone_in_all_partitions() {
+fn a_revocation_completes_when_the_keys_are_deleted_in_all_partitions() {
     for protocol in Protocol::ALL {
         let mut cluster = Cluster::new(*protocol, 3, 4);
         for round in 0..3 {
@@ -110,7 +110,7 @@ fn a_lease_that_nobody_renews_ends_in_all_partitions_and_its_id_is_free() {
 }
 
 #[test]
-fn the_keys_of_a_lease_go_at_one_revision_however_slow_the_partitions_are() {
+fn the_keys_of_a_lease_are_deleted_at_one_revision_however_slow_the_partitions_are() {
     let mut cluster = granted(3);
     for number in 1..=3 {
         cluster.put(NodeId(1), partition(number), "k", LEASE).unwrap();
@@ -125,7 +125,7 @@ fn the_keys_of_a_lease_go_at_one_revision_however_slow_the_partitions_are() {
 }
 
 #[test]
-fn a_lease_that_does_not_exist_can_be_used_nowhere() {
+fn an_unknown_lease_is_rejected_in_every_partition() {
     let mut cluster = granted(2);
     assert_eq!(cluster.put(NodeId(3), partition(1), "k", LeaseId(99)), Err(Reject::LeaseNotFound));
     assert_eq!(cluster.revoke(NodeId(3), LeaseId(99)), NOT_FOUND);
@@ -162,7 +162,7 @@ fn is_told_while_a_partition_stands_still() -> bool {
 }
 
 #[test]
-fn a_lease_is_over_when_the_last_partition_has_seen_it() {
+fn a_lease_ends_only_when_the_last_partition_has_applied_its_end() {
     assert!(!is_told_while_a_partition_stands_still());
     plant(Some(Defect::RemovedTooSoon));
     let told = is_told_while_a_partition_stands_still();
@@ -184,7 +184,7 @@ fn late_copies() -> usize {
 }
 
 #[test]
-fn a_copy_that_comes_after_the_end_is_not_made() {
+fn a_copy_that_arrives_after_the_end_is_not_created() {
     assert_eq!(late_copies(), 0);
     plant(Some(Defect::EndForgotten));
     let noticed = std::panic::catch_unwind(late_copies);
@@ -210,7 +210,7 @@ fn keys_after_old_messages() -> usize {
 }
 
 #[test]
-fn the_end_of_a_lease_leaves_a_later_one_with_its_id_alone() {
+fn the_end_of_a_lease_does_not_affect_a_later_one_with_the_same_id() {
     assert_eq!(keys_after_old_messages(), 1);
     plant(Some(Defect::EndById));
     let keys = keys_after_old_messages();
@@ -237,7 +237,7 @@ fn a_partition_is_noted_before_it_knows_a_lease() {
 }
 
 #[test]
-fn a_new_leader_goes_on_with_what_the_last_one_has_begun() {
+fn a_new_leader_completes_the_lease_ends_of_its_predecessor() {
     let mut cluster = granted(3);
     for number in 1..=3 {
         cluster.put(NodeId(2), partition(number), "k", LEASE).unwrap();
@@ -260,7 +260,7 @@ fn a_new_leader_goes_on_with_what_the_last_one_has_begun() {
 }
 
 #[test]
-fn a_node_that_starts_knows_what_is_noted_and_what_is_closing() {
+fn a_restarted_node_recovers_noted_partitions_and_closing_leases() {
     let mut cluster = granted(2);
     cluster.put(NodeId(1), partition(1), "k", LEASE).unwrap();
     cluster.reload(NodeId(1));
@@ -297,7 +297,7 @@ fn thousands_of_leases_end_together_and_soon() {
 }
 
 #[test]
-fn a_number_from_nowhere_costs_one_note() {
+fn a_bogus_copy_number_costs_one_note() {
     let mut cluster = granted(1);
     let above = u64::MAX;
     let ticket = cluster.ask(NodeId(3), LEASE, LeaseAsk::EnsureCopy { partition: partition(1), newer_than: above });
@@ -306,7 +306,7 @@ fn a_number_from_nowhere_costs_one_note() {
 }
 
 #[test]
-fn what_is_too_much_for_one_entry_goes_with_the_next_at_once() {
+fn ends_that_exceed_one_entry_continue_in_the_next_without_delay() {
     let mut cluster = granted(1);
     let (large, small) = (LeaseId(8), LeaseId(9));
     for id in [large, small] {

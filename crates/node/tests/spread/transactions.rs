@@ -100,7 +100,7 @@ fn a_write_that_names_its_user_is_outdated_only_by_changes_of_that_user_and_its_
 pub(crate) const ALWAYS: Index = Index(u64::MAX);
 
 #[test]
-fn transactions_go_on_after_one_that_never_prepared_is_forgotten() {
+fn transactions_continue_after_one_that_never_prepared_is_forgotten() {
     let mut cluster = granted(2);
     cluster.holds = |_| true;
     let lost = cluster.request(NodeId(1), both("k", ALWAYS));

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_is_kept_stays_with_tls_or_without() {
+    fn a_persistent_demo_keeps_its_tls_setting() {
         let directory = tempfile::tempdir().expect("temporary directory");
         assert!(certificates(directory.path(), false).is_ok_and(|made| made.is_none()));
         assert!(certificates(directory.path(), true).is_ok_and(|made| made.is_some()));

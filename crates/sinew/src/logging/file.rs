@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_stay_where_they_are() {
+    fn devices_are_not_rotated() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let path = directory.path().join("log");
         std::os::unix::fs::symlink("/dev/null", &path).expect("a link");
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn full_files_are_moved_away_and_the_oldest_go() {
+    fn full_files_are_rotated_and_the_oldest_deleted() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let path = directory.path().join("etcd.log");
         fs::write(directory.path().join("etcd-notes.log"), "not ours").expect("a file");

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_ask_for_what_is_done_anyway_are_not_reported() {
+    fn flags_that_request_the_default_behaviour_are_not_reported() {
         let args = ["--pre-vote", "--logger=zap", "--peer-skip-client-san-verification", "--proxy=off"];
         assert_eq!(parse(&args), Ok(vec![]));
     }

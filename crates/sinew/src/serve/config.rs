@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_slow_when_the_operator_says_so() {
+    fn the_slow_request_threshold_is_configurable() {
         let slow = |args: &[&str]| convert(args).expect("fine").slow_request.as_millis();
         assert_eq!(slow(&[]), 500);
         assert_eq!(slow(&["--warning-unary-request-duration=2s"]), 2000);
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_pinged_at_least_as_often_as_asked() {
+    fn clients_are_pinged_at_least_as_often_as_configured() {
         let ping = |args: &[&str]| {
             let ping = convert(args).expect("fine").client_ping;
             (ping.interval.as_secs(), ping.timeout.as_secs())
@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn timing_must_leave_room_for_a_lost_heartbeat() {
+    fn the_election_timeout_must_allow_for_a_lost_heartbeat() {
         convert(&["--heartbeat-interval=200"]).expect("exactly five times");
         refused(&["--heartbeat-interval=201"], "at least 1005");
         refused(&["--heartbeat-interval=0"], "use 100");

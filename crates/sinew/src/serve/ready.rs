@@ -102,7 +102,7 @@ mod tests {
 
     /// Without a timely notification the service manager aborts the startup, and the next attempt starts from scratch.
     #[test]
-    fn a_start_that_takes_long_asks_for_more_time_as_long_as_there_is_progress() {
+    fn a_slow_start_extends_the_timeout_while_it_makes_progress() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("notify");
         let listener = UnixDatagram::bind(&path).expect("a socket");

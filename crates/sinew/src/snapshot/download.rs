@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn if_a_member_gives_no_whole_snapshot_the_next_one_is_asked() {
+    async fn an_incomplete_download_falls_back_to_the_next_member() {
         let saved = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/0.1/snapshot");
         let whole = Bytes::from(std::fs::read(saved).expect("a snapshot"));
         let half = whole.slice(..whole.len() / 2);

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn names_tell_time_revision_and_cluster() {
+    fn names_contain_time_revision_and_cluster() {
         for (time_s, text) in [
             (0, "sinew-19700101T000000Z-r7-00000000000000ab.snap"),
             (951_782_399, "sinew-20000228T235959Z-r7-00000000000000ab.snap"),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_and_the_new_one_never() {
+    fn the_oldest_snapshots_are_deleted_but_never_the_new_one() {
         for (times, new, keep, expected) in [
             (&[1, 2, 3][..], 3, 3, &[][..]),
             (&[3, 1, 2], 3, 2, &[1]),

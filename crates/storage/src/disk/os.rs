@@ -163,7 +163,7 @@ mod tests {
     use crate::disk::{read_file, replace_file};
 
     #[test]
-    fn files_and_names_behave() {
+    fn file_and_directory_operations_work() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let disk = OsDisk::new(dir.path(), SyncMode::Durable);
         disk.create_dir("wal").expect("create");

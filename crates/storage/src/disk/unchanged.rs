@@ -89,7 +89,7 @@ mod tests {
     use crate::disk::MemDisk;
 
     #[test]
-    fn what_is_written_goes_nowhere() {
+    fn writes_are_discarded() {
         let disk = MemDisk::new(1);
         disk.create("a").and_then(|file| file.write_at(0, b"old")).expect("written");
         let unchanged = UnchangedDisk::new(Arc::new(disk.clone()));

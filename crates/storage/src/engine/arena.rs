@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_of_all_sizes_come_back() {
+    fn pieces_of_all_sizes_are_read_back() {
         let mut arena = Arena::new(&Arc::new(SpareChunks::new(0)));
         let sizes = [0, 1, 4095, 1, 0, 5000, 300_000, 7, 100_000, 200_000, 0];
         let pieces: Vec<_> = (0u8..).zip(sizes).map(|(fill, size)| arena.push(&vec![fill; size])).collect();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_used_again_and_few_are_kept() {
+    fn chunks_are_reused_and_spares_are_bounded() {
         let spare = Arc::new(SpareChunks::new(3 * CHUNK_BYTES_MAX as u64));
         let fill = |byte: u8| {
             let mut arena = Arena::new(&spare);

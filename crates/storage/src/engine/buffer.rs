@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_are_read_seldom_are_found_whoever_comes_first() {
+    fn rarely_read_rows_are_found_by_any_first_reader() {
         READ_SELDOM.into_iter().for_each(found_whoever_comes_first);
     }
 
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn each_group_has_its_rows_put_in_order_when_it_reads_them() {
+    fn the_rows_of_a_group_are_sorted_when_it_reads_them() {
         let buffer = empty(&Arc::default());
         let row = |key: &'static [u8]| (Bytes::from_static(key), Some(Bytes::new()));
         let written = [row(b"H\0\x01b"), row(b"H\0\x01a"), row(b"H\0\x02b"), row(b"H\0\x02a")];
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_goes_on_where_it_was_while_the_buffer_grows() {
+    fn a_scan_keeps_its_position_while_the_buffer_grows() {
         let buffer = empty(&Arc::default());
         let old: Vec<_> = (0..3000).map(|number| row(number * 2, Some(number))).collect();
         buffer.write(&old, 1);

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn the_original_stays_as_it_is() {
+    fn writes_to_a_copy_do_not_change_the_original() {
         let folder = tempfile::tempdir().expect("temporary directory");
         let (old, new) = (folder.path().join("old"), folder.path().join("new"));
         put(&LsmEngine::open(&old, EngineOptions::default()).expect("new"), "before");

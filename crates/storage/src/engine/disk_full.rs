@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_tables_that_no_version_ever_had_are_removed_and_only_when_nobody_writes() {
+    fn only_orphaned_tables_are_removed_and_only_while_no_write_runs() {
         let tree = tempfile::tempdir().expect("temporary directory");
         let tables = tree.path().join(TABLES);
         std::fs::create_dir(&tables).expect("create");

@@ -69,7 +69,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn the_changes_lead_from_the_old_rows_to_the_new_ones_and_name_no_other(
+        fn the_changes_are_the_minimal_difference_between_old_and_new_rows(
             old in prop::collection::btree_map(0u8..12, 0u8..3, 0..10),
             new in prop::collection::btree_map(0u8..12, 0u8..3, 0..10),
         ) {
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_cannot_be_read_ends_it() {
+    fn an_unreadable_row_ends_the_changes_with_a_fault() {
         let fault = Fault::Refused("no".to_owned());
         let broken = || -> Scan<'_> { Box::new([Err(Fault::Refused("no".to_owned()))].into_iter()) };
         let rows = Rows::from([(1, 1)]);

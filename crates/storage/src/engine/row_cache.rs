@@ -202,7 +202,7 @@ mod tests {
     const V2: Bytes = Bytes::from_static(b"2");
 
     #[test]
-    fn snapshots_from_before_a_write_are_sent_to_the_tree() {
+    fn snapshots_from_before_a_write_bypass_the_cache() {
         let cache = RowCache::new(1 << 20);
         cache.found(b"c", 5, Some(&V1));
         assert_eq!(cache.get(b"c", 5), Some(Some(V1)));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_with_the_same_hash_are_not_taken_for_each_other() {
+    fn rows_with_colliding_hashes_are_not_confused() {
         for old in [false, true] {
             let cache = RowCache::new(1 << 20);
             cache.found(b"a", 5, Some(&V1));

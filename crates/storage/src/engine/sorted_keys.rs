@@ -351,7 +351,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn keys_may_be_put_in_order_later(keys in keys(), settle_every in 1usize..200) {
+        fn keys_may_be_sorted_lazily(keys in keys(), settle_every in 1usize..200) {
             let (mut arena, mut sorted, mut model) = (arena(), SortedKeys::default(), BTreeMap::new());
             let mut replaced = Vec::new();
             let mut expected = Vec::new();

@@ -168,7 +168,7 @@ fn many_leases_do_not_drive_out_current_rows() {
 }
 
 #[test]
-fn resident_rows_are_given_up_when_they_are_many_and_read_again_when_they_are_few() {
+fn resident_rows_are_evicted_when_they_grow_and_reloaded_when_they_shrink() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let store = store_with(dir.path(), 100_000);
     let put = |range: std::ops::Range<u32>, value: Option<Bytes>| {

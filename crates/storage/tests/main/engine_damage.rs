@@ -120,7 +120,7 @@ fn a_flipped_byte_is_refused_or_harmless() {
 }
 
 #[test]
-fn what_is_no_table_is_put_aside() {
+fn foreign_files_among_the_tables_are_quarantined() {
     let dir = tempfile::tempdir().expect("dir");
     let engine = filled(dir.path());
     let expected = rows(&*engine.view());

@@ -154,7 +154,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_group_is_as_if_it_were_alone(seed in any::<u64>(), steps in 10u64..100) {
+    fn every_group_behaves_like_a_separate_engine(seed in any::<u64>(), steps in 10u64..100) {
         let dir = tempfile::tempdir().expect("temporary directory");
         let engine = Some(Arc::new(open_latest(dir.path(), TINY).expect("open")));
         let models = [(); GROUPS.len()].map(|()| MemEngine::new());

@@ -140,7 +140,7 @@ proptest! {
 }
 
 #[test]
-fn old_versions_go_once_no_view_needs_them() {
+fn old_versions_are_removed_once_no_view_needs_them() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let engine = LsmEngine::open(dir.path(), TINY).expect("open");
     let write = |at: u64| {
@@ -170,7 +170,7 @@ fn old_versions_go_once_no_view_needs_them() {
 }
 
 #[test]
-fn memory_is_bounded_even_if_nobody_does_the_upkeep() {
+fn memory_is_bounded_without_maintenance() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let engine = open_latest(dir.path(), TINY).expect("open");
     for at in 1..3000 {

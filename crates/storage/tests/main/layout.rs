@@ -65,7 +65,7 @@ fn a_joining_node_keeps_its_incarnation_until_its_directory_is_complete() {
 }
 
 #[test]
-fn an_interrupted_creation_binds_nobody() {
+fn an_interrupted_creation_does_not_fix_the_identity() {
     let root = tempfile::tempdir().expect("dir");
     drop(open(root.path(), &identity()).expect("create"));
     std::fs::write(root.path().join("wal/left"), "of the first attempt").expect("write");
@@ -101,7 +101,7 @@ fn a_second_process_is_refused() {
 }
 
 #[test]
-fn others_are_told_what_was_found_and_what_to_do() {
+fn a_mismatched_identity_or_format_is_refused_with_both_values() {
     let root = tempfile::tempdir().expect("dir");
     open(root.path(), &identity()).and_then(|mut dir| dir.finish_creation()).expect("create");
     let mine = identity();
@@ -136,7 +136,7 @@ fn the_format_grows_with_the_cluster_and_never_shrinks() {
 }
 
 #[test]
-fn a_directory_of_somebody_else_is_not_touched() {
+fn a_foreign_directory_is_not_modified() {
     let root = tempfile::tempdir().expect("dir");
     std::fs::write(root.path().join("thesis.tex"), "years of work").expect("write");
     let text = refusal(root.path(), &identity());

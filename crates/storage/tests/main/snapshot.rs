@@ -20,7 +20,7 @@ fn source(count: u64) -> MemEngine {
 }
 
 #[test]
-fn an_interrupted_transfer_goes_on_where_it_stopped() {
+fn an_interrupted_transfer_resumes_where_it_stopped() {
     let dir = tempfile::tempdir().expect("dir");
     let (source, target) = (source(300), LsmEngine::open(dir.path(), TINY).expect("open"));
     let mut writer = SnapshotWriter::new(target.builder(Space::FIRST).expect("builder"));

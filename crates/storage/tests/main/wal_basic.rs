@@ -53,7 +53,7 @@ fn run_maintenance(wal: &mut Wal) {
 }
 
 #[test]
-fn what_was_synced_comes_back() {
+fn synced_records_are_recovered() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let open = |may_create| {
         let disk = Arc::new(OsDisk::new(dir.path(), SyncMode::Durable));
@@ -138,7 +138,7 @@ fn a_new_log_is_small_and_its_segments_grow_with_it() {
 }
 
 #[test]
-fn a_log_on_a_full_disk_says_so_before_it_fails_and_goes_on_when_it_can() {
+fn a_log_reports_a_full_disk_before_it_fails_and_resumes_when_there_is_space() {
     let disk = MemDisk::new(1);
     let (mut wal, _) = Wal::open(Arc::new(disk.clone()), IDENTITY, ROOMY).expect("create");
     run_maintenance(&mut wal);
@@ -172,7 +172,7 @@ fn a_log_on_a_full_disk_says_so_before_it_fails_and_goes_on_when_it_can() {
 }
 
 #[test]
-fn a_log_without_any_room_gets_a_small_segment_and_keeps_it_over_a_restart() {
+fn a_log_without_disk_space_gets_a_small_segment_and_keeps_it_over_a_restart() {
     let disk = MemDisk::new(1);
     let options = WalOptions { segment_bytes: 32 << 20, may_create: true };
     let open = || Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open");
@@ -337,7 +337,7 @@ fn readers_on_other_threads_never_see_anything_wrong() {
 }
 
 #[test]
-fn a_mark_that_the_log_does_not_reach_starts_the_log_anew() {
+fn a_mark_beyond_the_log_resets_the_log() {
     let disk = MemDisk::new(1);
     let open = || Wal::open(Arc::new(disk.clone()), IDENTITY, SMALL).expect("open");
     let (mut wal, _) = open();

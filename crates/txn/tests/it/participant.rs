@@ -97,7 +97,7 @@ fn requests_wait_for_locks_and_the_oldest_is_next() {
 }
 
 #[test]
-fn what_the_log_does_not_take_holds_nothing() {
+fn a_withdrawn_prepare_releases_its_locks() {
     let mut leader = Leader::new();
     let refused = txn(5, CommitProtocol::Parallel);
     leader.propose(Entry::Prepare(part(&refused, "a")));
@@ -126,7 +126,7 @@ fn a_full_queue_still_takes_the_ends_of_transactions() {
 }
 
 #[test]
-fn no_end_is_appended_while_revisions_are_under_way() {
+fn no_end_is_appended_while_a_revision_request_is_in_flight() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     assert_eq!(leader.propose(commit(&holder, 9)), []);
@@ -135,7 +135,7 @@ fn no_end_is_appended_while_revisions_are_under_way() {
 }
 
 #[test]
-fn the_older_one_has_the_younger_one_ended() {
+fn an_older_transaction_wounds_a_younger_one() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     leader.write(6, "a");
@@ -147,7 +147,7 @@ fn the_older_one_has_the_younger_one_ended() {
 }
 
 #[test]
-fn it_tells_who_waits_for_whom() {
+fn waiters_and_their_blockers_are_reported() {
     let (holder, other) = (txn(5, CommitProtocol::Parallel), txn(8, CommitProtocol::Parallel));
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     leader.propose(Entry::Prepare(part(&other, "a")));
@@ -162,7 +162,7 @@ fn it_tells_who_waits_for_whom() {
 }
 
 #[test]
-fn the_next_leader_knows_the_locks_of_those_who_have_prepared() {
+fn the_next_leader_recovers_the_locks_of_prepared_transactions() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     leader.propose(Entry::Prepare(part(&txn(8, CommitProtocol::Parallel), "b")));
@@ -179,7 +179,7 @@ fn the_next_leader_knows_the_locks_of_those_who_have_prepared() {
 }
 
 #[test]
-fn a_transaction_that_is_known_gets_its_answer_at_once() {
+fn a_known_transaction_gets_its_response_at_once() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     let known = leader.propose(Entry::Prepare(part(&holder, "a")));
@@ -234,7 +234,7 @@ fn readers_and_watches_wait_for_prepared_writes_at_or_below_their_revision() {
 }
 
 #[test]
-fn in_a_full_partition_transactions_wait_for_room_and_writes_do_not() {
+fn in_a_full_partition_transactions_wait_for_a_slot_and_writes_do_not() {
     let mut leader = Leader::new();
     let numbered = |number: usize| txn(number as u64, CommitProtocol::Parallel);
     let prepare = |number: usize| {
@@ -276,7 +276,7 @@ fn two_tries() -> (Txn, Txn) {
 }
 
 #[test]
-fn the_late_end_of_a_first_try_lets_nobody_pass_the_second() {
+fn the_late_end_of_a_first_attempt_does_not_release_the_second() {
     must_show(Defect::EndOfAnotherTry, || {
         let (first, second) = two_tries();
         let mut leader = Leader::with_prepared(&second, "a", 7);
@@ -287,7 +287,7 @@ fn the_late_end_of_a_first_try_lets_nobody_pass_the_second() {
 }
 
 #[test]
-fn a_second_try_sees_what_the_first_one_gave_way_to() {
+fn a_second_attempt_sees_the_writes_that_aborted_the_first() {
     must_show(Defect::RetryKeepsReads, || {
         let ((first, second), older) = (two_tries(), txn(4, CommitProtocol::Parallel));
         let mut leader = Leader::with_prepared(&first, "a", 7);

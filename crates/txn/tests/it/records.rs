@@ -16,7 +16,7 @@ fn commit(txn: &Txn, revision: i64) -> Entry {
 }
 
 #[test]
-fn a_vote_stays_what_it_was() {
+fn a_vote_never_changes() {
     let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::Parallel));
     let first = at(&mut store, &Entry::Prepare(part(&txn, "a")), 7);
     assert!(matches!(&first, Some(Answer::Prepared(vote)) if vote.revision == Revision(7)));
@@ -31,7 +31,7 @@ fn a_vote_stays_what_it_was() {
 }
 
 #[test]
-fn who_did_not_prepare_in_time_never_will() {
+fn a_prepare_after_a_veto_or_an_abort_is_refused() {
     for end in [Entry::Veto, |txn| Entry::Finish(txn, Outcome::Aborted)] {
         let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::Parallel));
         at(&mut store, &end(txn.clone()), 0);
@@ -48,7 +48,7 @@ fn a_commit_without_a_vote_is_damage() {
 }
 
 #[test]
-fn what_is_forgotten_is_known_to_be_late() {
+fn a_forgotten_transaction_is_refused_as_late() {
     let (mut store, old, open) =
         (Memory::default(), txn(5, CommitProtocol::TwoPhase), txn(6, CommitProtocol::TwoPhase));
     at(&mut store, &Entry::Prepare(part(&old, "a")), 7);
@@ -75,7 +75,7 @@ fn what_is_forgotten_is_known_to_be_late() {
 }
 
 #[test]
-fn a_decision_record_refuses_lower_attempts_and_tells_the_last_value() {
+fn a_decision_record_refuses_lower_attempts_and_returns_the_last_value() {
     let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::TwoPhase));
     let by = |round| Attempt { round, by: TxnId { node: NodeId(2), number: round } };
     let commit = Outcome::Committed { revision: Revision(7), branch: Bytes::new() };

@@ -139,6 +139,6 @@ fn a_revision_without_those_of_its_events_that_lie_elsewhere_is_noticed() {
 }
 
 #[test]
-fn progress_that_does_not_ask_all_partitions_is_noticed() {
+fn progress_that_does_not_query_all_partitions_is_noticed() {
     must_be_caught_in(partitions, Defect::WatchProgressUnsettled, &["bookmarkable"]);
 }

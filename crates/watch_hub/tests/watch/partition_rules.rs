@@ -187,7 +187,7 @@ fn the_last_step_of_a_sealed_partition_ends_at_its_last_change_or_its_floor() {
 }
 
 #[test]
-fn nothing_is_asked_while_nobody_waits() {
+fn no_query_is_sent_while_no_stream_waits() {
     let mut hub = hub();
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     put(&mut hub, FIRST, 9, 10, "a");
@@ -195,7 +195,7 @@ fn nothing_is_asked_while_nobody_waits() {
 }
 
 #[test]
-fn changes_of_keys_that_nobody_watches_can_wait() {
+fn changes_of_unwatched_keys_can_wait() {
     let mut hub = hub();
     watch(&mut hub, Source::All, "b", "d");
     answer(&mut hub, 9);
@@ -208,7 +208,7 @@ fn changes_of_keys_that_nobody_watches_can_wait() {
 }
 
 #[test]
-fn progress_of_one_partition_reaches_the_present_of_the_whole_store() {
+fn progress_of_one_partition_reaches_the_current_revision_of_the_store() {
     let mut hub = hub();
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     hub.progress(STREAM, Revision(9));
@@ -221,7 +221,7 @@ fn progress_of_one_partition_reaches_the_present_of_the_whole_store() {
 }
 
 #[test]
-fn an_idle_watch_is_told_the_present_of_the_whole_store() {
+fn an_idle_watch_receives_the_current_revision_of_the_store() {
     let mut hub = hub();
     let state = State { revision: Revision(9), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: "a".into(), progress_notify: true, ..Create::default() };
@@ -234,7 +234,7 @@ fn an_idle_watch_is_told_the_present_of_the_whole_store() {
 }
 
 #[test]
-fn an_answer_to_a_question_from_before_the_watch_does_not_count() {
+fn the_result_of_a_query_from_before_the_watch_is_ignored() {
     let mut hub = hub();
     watch(&mut hub, Source::All, "a", "c");
     let asked = questions(&mut hub);
@@ -250,7 +250,7 @@ fn an_answer_to_a_question_from_before_the_watch_does_not_count() {
 }
 
 #[test]
-fn progress_waits_until_all_have_been_sent_as_much_but_not_for_long() {
+fn progress_waits_a_bounded_time_for_all_watches_to_reach_one_revision() {
     let mut hub = hub();
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     watch(&mut hub, Source::Partition(SECOND), "b", "");
@@ -273,7 +273,7 @@ fn progress_waits_until_all_have_been_sent_as_much_but_not_for_long() {
 }
 
 #[test]
-fn an_older_question_that_is_answered_late_takes_no_progress_back() {
+fn a_late_result_of_an_older_query_does_not_lower_progress() {
     let mut hub = hub();
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     watch(&mut hub, Source::All, "a", "c");

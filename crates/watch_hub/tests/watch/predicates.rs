@@ -222,7 +222,7 @@ fn events(record: &mut Record, at: usize) -> &mut Vec<Event> {
 }
 
 #[test]
-fn every_predicate_accepts_what_is_right_and_refuses_what_it_is_for() {
+fn every_predicate_accepts_correct_records_and_rejects_its_violation() {
     type Break = fn(&mut Record);
     let broken: &[(&str, Break)] = &[
         ("filter", |record| record.span = mvcc::Span::Key("b".into())),

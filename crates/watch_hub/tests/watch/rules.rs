@@ -67,7 +67,7 @@ fn watches_are_numbered_from_zero_and_chosen_numbers_are_kept() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_and_the_stream_goes_on() {
+fn invalid_requests_are_refused_and_the_stream_continues() {
     let mut hub = hub();
     hub.create(STREAM, &Create { id: 7, ..watch("a", "", 0) }, &at(9));
     hub.create(STREAM, &Create { id: 7, ..watch("a", "", 0) }, &at(9));
@@ -94,7 +94,7 @@ fn what_makes_no_sense_is_refused_and_the_stream_goes_on() {
 }
 
 #[test]
-fn a_watch_from_now_on_gets_each_revision_whole() {
+fn a_watch_from_the_current_revision_gets_each_revision_whole() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "c", 0), &at(9));
     drain(&mut hub);
@@ -108,7 +108,7 @@ fn a_watch_from_now_on_gets_each_revision_whole() {
 }
 
 #[test]
-fn an_ended_watch_is_answered_once_and_an_unknown_one_not_at_all() {
+fn a_cancellation_is_confirmed_once_and_an_unknown_watch_is_ignored() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 0), &at(9));
     apply(&mut hub, 10, &["a"]);
@@ -119,7 +119,7 @@ fn an_ended_watch_is_answered_once_and_an_unknown_one_not_at_all() {
 }
 
 #[test]
-fn a_watch_of_keys_that_the_client_may_not_see_any_more_ends_before_its_events() {
+fn a_watch_whose_permission_is_revoked_ends_before_its_events() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 0), &at(9));
     hub.create(STREAM, &watch("b", "c", 0), &at(9));
@@ -165,7 +165,7 @@ fn page(changes: Vec<Change>, next: i64, current: i64) -> EventPage {
 }
 
 #[test]
-fn the_past_comes_from_history_and_joins_the_present_without_a_seam() {
+fn a_watch_catches_up_from_history_without_a_gap() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 3), &at(9));
     assert!(matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. })));
@@ -193,7 +193,7 @@ fn history_that_is_compacted_meanwhile_ends_the_watch() {
 }
 
 #[test]
-fn one_page_is_read_at_a_time_and_cancelled_readers_hold_up_nobody() {
+fn one_page_is_read_at_a_time_and_cancelled_readers_block_no_other() {
     let mut hub = hub();
     for _ in 0..3 {
         hub.create(STREAM, &watch("a", "", 4), &at(9));
@@ -211,7 +211,7 @@ fn one_page_is_read_at_a_time_and_cancelled_readers_hold_up_nobody() {
 }
 
 #[test]
-fn a_reader_cancelled_when_its_turn_has_come_holds_up_nobody() {
+fn a_reader_cancelled_at_its_turn_blocks_no_other() {
     let mut hub = hub();
     for _ in 0..3 {
         hub.create(STREAM, &watch("a", "", 4), &at(9));
@@ -231,7 +231,7 @@ fn a_reader_cancelled_when_its_turn_has_come_holds_up_nobody() {
 }
 
 #[test]
-fn progress_is_told_after_the_events_it_speaks_of() {
+fn progress_follows_the_events_that_it_covers() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 0), &at(9));
     drain(&mut hub);
@@ -244,7 +244,7 @@ fn progress_is_told_after_the_events_it_speaks_of() {
 }
 
 #[test]
-fn progress_asked_ahead_of_the_changes_wakes_the_stream_when_they_come() {
+fn progress_requested_ahead_of_the_changes_wakes_the_stream_when_they_arrive() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 0), &at(9));
     drain(&mut hub);
@@ -311,7 +311,7 @@ fn a_stream_without_watches_gets_no_progress() {
 }
 
 #[test]
-fn periodic_progress_comes_only_to_those_who_asked_and_saw_nothing() {
+fn periodic_progress_goes_only_to_idle_watches_that_requested_it() {
     let mut hub = hub();
     hub.create(STREAM, &Create { progress_notify: true, ..watch("a", "", 0) }, &at(9));
     hub.create(STREAM, &Create { progress_notify: true, ..watch("b", "", 0) }, &at(9));
@@ -329,7 +329,7 @@ fn periodic_progress_comes_only_to_those_who_asked_and_saw_nothing() {
 }
 
 #[test]
-fn an_answer_about_progress_does_not_fall_behind_a_notice() {
+fn a_progress_response_is_never_below_an_earlier_notification() {
     let mut hub = hub();
     hub.create(STREAM, &Create { progress_notify: true, ..watch("a", "", 0) }, &at(9));
     drain(&mut hub);

@@ -84,7 +84,7 @@ mod tests {
     use crate::store::engine::{Batch, Engine as _, MemEngine};
 
     #[test]
-    fn rows_about_users_have_these_bytes_and_lead_back() {
+    fn auth_rows_have_these_bytes_and_round_trip() {
         let engine = MemEngine::new();
         assert_eq!(Auth::load(&*engine.view()).unwrap(), Auth::default());
         let mut auth = Auth::default();

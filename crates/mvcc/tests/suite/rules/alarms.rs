@@ -17,7 +17,7 @@ fn change(member: u64, raise: bool) -> Command {
 }
 
 #[test]
-fn while_any_member_is_out_of_space_only_what_takes_none_is_done() {
+fn while_any_member_is_out_of_space_only_commands_that_need_none_are_applied() {
     let mut store = Store::new();
     store.apply(&put("k", "v"));
     store.apply(&Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl_s: 60 }));
@@ -55,7 +55,7 @@ fn each_members_alarm_is_cleared_by_itself_and_all_survive_a_restart() {
 }
 
 #[test]
-fn from_the_second_level_on_small_writes_come_out_of_a_reserve_until_it_is_used_up() {
+fn from_version_2_small_writes_use_a_reserve_until_it_is_exhausted() {
     let mut store = Store::new();
     store.apply(&change(2, true));
     assert_eq!(store.reject(&put("k", "v")), Reject::NoSpace, "members of the first level would refuse it");

@@ -69,7 +69,7 @@ fn guarded() -> Store {
 }
 
 #[test]
-fn users_count_only_once_somebody_may_change_them() {
+fn enabling_authentication_requires_a_root_user_with_the_root_role() {
     let mut store = Store::new();
     assert_eq!(refused(&mut store, AuthChange::Enable), Reject::RootUserMissing);
     change(&mut store, user_add("root"));
@@ -99,7 +99,7 @@ fn users_count_only_once_somebody_may_change_them() {
 }
 
 #[test]
-fn changes_are_refused_in_etcds_words() {
+fn auth_changes_are_refused_with_the_errors_of_etcd() {
     let mut store = Store::new();
     change(&mut store, user_add("u"));
     change(&mut store, AuthChange::RoleAdd(text("r")));
@@ -189,7 +189,7 @@ fn a_command_is_applied_only_if_its_user_may_do_all_of_it() {
 }
 
 #[test]
-fn a_lease_belongs_to_those_who_may_write_all_its_keys() {
+fn a_lease_requires_write_permission_on_all_its_keys() {
     let mut store = guarded();
     let revoke = |id| Command::LeaseRevoke(LeaseRevoke { id: LeaseId(id) });
     for id in [1, 2] {
@@ -213,7 +213,7 @@ fn a_lease_belongs_to_those_who_may_write_all_its_keys() {
 }
 
 #[test]
-fn a_permission_taken_away_before_the_write_is_applied_does_not_let_it_through() {
+fn a_permission_revoked_before_the_write_is_applied_rejects_it() {
     let mut store = guarded();
     let (write, admin) = (by(&store, "u", put("w1", "late")), by(&store, "root", compact(2)));
     let revoke = AuthChange::RoleRevoke(text("some"), bytes("w"), bytes("x"));
@@ -259,7 +259,7 @@ fn from_version_4_only_a_change_that_matters_stops_a_write() {
 }
 
 #[test]
-fn permissions_side_by_side_cover_a_range_together() {
+fn adjacent_permissions_cover_a_range_together() {
     let mut store = Store::new();
     for change in [
         user_add("u"),

@@ -33,7 +33,7 @@ fn read(group: &Group, request: &RangeRequest) -> Result<Vec<(Bytes, i64)>, Reje
 }
 
 #[test]
-fn a_command_is_applied_at_the_revision_that_it_brings() {
+fn a_stamped_command_is_applied_at_its_own_revision() {
     let mut group = group(3);
     assert_eq!(group.apply_at(7, put("k", "1")).revision, Revision(7));
     assert_eq!(group.apply_at(20, put("k", "2")).revision, Revision(20));
@@ -63,7 +63,7 @@ fn a_transaction_reads_the_state_of_just_before_its_revision() {
 }
 
 #[test]
-fn a_reader_who_knows_the_clock_reads_above_the_last_revision_of_a_group() {
+fn a_reader_with_the_oracle_revision_reads_above_the_last_revision_of_a_group() {
     let mut group = group(3);
     group.apply_at(5, put("k", "1"));
     let read = |clock: i64, request: &RangeRequest| {
@@ -100,7 +100,7 @@ fn revisions_that_do_not_ascend_are_a_fault_and_change_nothing() {
 }
 
 #[test]
-fn the_floor_may_lie_above_what_an_idle_group_has_seen() {
+fn the_floor_may_exceed_the_revision_of_an_idle_group() {
     let mut group = group(3);
     group.apply_at(5, put("k", "1"));
     group.apply_at(6, put("k", "2"));
@@ -136,7 +136,7 @@ fn the_floor_may_lie_above_what_an_idle_group_has_seen() {
 }
 
 #[test]
-fn a_group_above_0_has_no_say_in_what_is_the_clusters() {
+fn only_group_0_accepts_cluster_wide_commands() {
     let shared = Arc::new(MemEngine::new());
     let (mut first, mut other) = (Group::open(&shared, 0), Group::open(&shared, 1));
     let alarm = Alarm { member: NodeId(1), kind: AlarmKind::NoSpace };
@@ -169,7 +169,7 @@ fn a_group_above_0_has_no_say_in_what_is_the_clusters() {
 
 /// Whatever it does, a group leaves the same rows as the first group of a cluster with one group.
 #[test]
-fn the_rows_of_a_group_are_those_of_a_store_of_its_own() {
+fn the_rows_of_a_group_equal_those_of_a_standalone_store() {
     let (mut alone, mut group) = (Store::new(), group(258));
     let version = compare("a", CompareResult::Equal, CompareTarget::Version(1));
     let txn = Txn { compares: vec![version], success: vec![Op::Put(put_of("b", "2"))], ..Txn::default() };

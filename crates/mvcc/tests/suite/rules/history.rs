@@ -26,7 +26,7 @@ fn a_delete_event_has_key_and_revision_alone() {
 }
 
 #[test]
-fn a_created_key_has_equal_revisions_and_no_pair_before() {
+fn a_created_key_has_equal_revisions_and_no_prev_kv() {
     let mut store = Store::new();
     store.put("k", "1");
     store.put("k", "2");
@@ -37,7 +37,7 @@ fn a_created_key_has_equal_revisions_and_no_pair_before() {
 }
 
 #[test]
-fn the_pair_before_is_silently_absent_once_compacted_swept_or_not() {
+fn prev_kv_is_absent_once_compacted_whether_swept_or_not() {
     let mut store = Store::new();
     store.put("k", "1");
     store.put("k", "2");
@@ -66,7 +66,7 @@ fn a_watch_may_start_at_the_floor_and_sees_the_tombstone_there() {
 }
 
 #[test]
-fn starting_after_the_present_gives_nothing_yet() {
+fn a_start_in_the_future_returns_no_events_yet() {
     let mut store = Store::new();
     store.put("k", "v");
     let page = store.events(10).unwrap();
@@ -181,7 +181,7 @@ fn a_floor_that_rises_in_the_middle_of_a_revision_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_fingerprint_depends_on_the_state_alone() {
+fn the_hash_depends_on_the_state_alone() {
     let mut store = Store::new();
     store.put("a", "1");
     store.put("b", "2");
@@ -208,7 +208,7 @@ fn the_fingerprint_depends_on_the_state_alone() {
 }
 
 #[test]
-fn after_a_crash_the_mark_says_which_entries_to_apply_again() {
+fn after_a_crash_the_mark_determines_which_entries_are_reapplied() {
     let mut store = Store::new();
     store.put("k", "1");
     store.engine.checkpoint();
@@ -222,7 +222,7 @@ fn after_a_crash_the_mark_says_which_entries_to_apply_again() {
 }
 
 #[test]
-fn a_dropped_batch_never_happened() {
+fn a_dropped_batch_has_no_effect() {
     let engine = MemEngine::new();
     let mut machine = Machine::open(&engine).unwrap();
     let mut apply = machine.begin(engine.view()).unwrap();
@@ -234,7 +234,7 @@ fn a_dropped_batch_never_happened() {
 }
 
 #[test]
-fn an_entry_that_is_no_command_is_a_fault() {
+fn an_undecodable_entry_is_a_fault() {
     let engine = MemEngine::new();
     let mut machine = Machine::open(&engine).unwrap();
     for payload in [&b""[..], b"\x01", b"\x02\x01", b"\x01\x09", b"\x01\x04\x02\x00"] {
@@ -245,7 +245,7 @@ fn an_entry_that_is_no_command_is_a_fault() {
 }
 
 #[test]
-fn damaged_rows_are_faults_not_answers() {
+fn damaged_rows_cause_faults_and_are_never_served() {
     let mut store = Store::new();
     store.put("k", "v");
     store.put("k", "w");
@@ -288,7 +288,7 @@ fn followers_need_no_outcome_and_get_none() {
 }
 
 #[test]
-fn from_the_second_level_on_the_fingerprint_covers_history_behind_the_floor() {
+fn from_version_2_the_hash_covers_history_above_the_floor() {
     let hash = |store: &Store, revision| mvcc::hash(&*store.engine.view(), Revision(revision)).unwrap().hash;
     let written = |values: &[&str]| {
         let mut store = Store::new();
@@ -320,7 +320,7 @@ fn from_the_second_level_on_the_fingerprint_covers_history_behind_the_floor() {
 }
 
 #[test]
-fn a_revision_from_before_the_level_keeps_its_fingerprint() {
+fn a_revision_from_before_the_version_change_keeps_its_hash() {
     let hash = |store: &Store, revision| mvcc::hash(&*store.engine.view(), Revision(revision)).unwrap().hash;
     let mut store = Store::new();
     store.put("a", "1");
@@ -331,7 +331,7 @@ fn a_revision_from_before_the_level_keeps_its_fingerprint() {
 }
 
 #[test]
-fn a_level_of_a_later_release_stops_the_member() {
+fn an_unsupported_cluster_version_stops_the_member() {
     let mut store = Store::new();
     let mut apply = store.machine.begin(store.engine.view()).unwrap();
     let later = ClusterVersion(ClusterVersion::LATEST.0 + 1);
@@ -340,7 +340,7 @@ fn a_level_of_a_later_release_stops_the_member() {
 }
 
 #[test]
-fn the_rows_about_a_range_tell_its_whole_past_without_the_others() {
+fn the_rows_of_a_range_suffice_to_read_its_history() {
     let mut store = Store::new();
     for round in 0..4 {
         for key in ["a", "b", "b\0", "c"] {

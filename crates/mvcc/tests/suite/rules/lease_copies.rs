@@ -131,7 +131,7 @@ fn seals_and_checked_revocations_have_these_bytes() {
 }
 
 #[test]
-fn a_partition_knows_a_lease_by_its_copy_until_the_end_has_come() {
+fn a_partition_keeps_the_copy_of_a_lease_until_its_end_is_applied() {
     let mut groups = Groups::new();
     let put = Command::Put(put_leased("k", 7));
     assert_eq!(groups.at_next(put.clone()).result, OutcomeResult::Rejected(Reject::LeaseNotFound));
@@ -156,7 +156,7 @@ fn a_partition_knows_a_lease_by_its_copy_until_the_end_has_come() {
 }
 
 #[test]
-fn a_lease_that_runs_out_closes_like_a_revoked_one_and_alone_goes_at_once() {
+fn an_expired_lease_closes_like_a_revoked_one_and_is_removed_at_once_without_copies() {
     let mut groups = Groups::new();
     groups.with_key(7);
     groups.first.apply(&grant(8));
@@ -185,7 +185,7 @@ fn copy_after_the_end() -> Option<u64> {
 }
 
 #[test]
-fn a_copy_that_comes_after_the_end_is_not_made() {
+fn a_copy_that_arrives_after_the_end_is_not_created() {
     assert_eq!(copy_after_the_end(), None);
     plant(Some(Defect::EndForgotten));
     let copied = copy_after_the_end();
@@ -223,7 +223,7 @@ fn keys_after_an_old_end() -> u64 {
 }
 
 #[test]
-fn an_end_that_comes_again_leaves_a_later_lease_with_that_id_alone() {
+fn a_repeated_end_does_not_affect_a_later_lease_with_the_same_id() {
     assert_eq!(keys_after_an_old_end(), 1);
     plant(Some(Defect::EndById));
     let keys = keys_after_an_old_end();
@@ -232,7 +232,7 @@ fn an_end_that_comes_again_leaves_a_later_lease_with_that_id_alone() {
 }
 
 #[test]
-fn what_an_entry_does_not_come_to_is_left_for_the_next_one() {
+fn ends_that_exceed_one_entry_are_left_for_the_next() {
     let mut groups = Groups::new();
     let numbers = [groups.with_key(7), groups.with_key(8)];
     for key in 0..LEASE_EXPIRE_KEYS_MAX {
@@ -256,7 +256,7 @@ fn what_an_entry_does_not_come_to_is_left_for_the_next_one() {
 }
 
 #[test]
-fn a_copy_with_more_keys_than_memory_has_room_for_ends_in_parts() {
+fn a_copy_with_more_keys_than_fit_in_memory_ends_in_parts() {
     let mut groups = Groups::new();
     let number = groups.with_key(7);
     for key in 0..=DELETE_BYTES_MAX >> 20 {
@@ -270,7 +270,7 @@ fn a_copy_with_more_keys_than_memory_has_room_for_ends_in_parts() {
 }
 
 #[test]
-fn what_happens_to_copies_is_told() {
+fn changes_of_lease_copies_are_reported() {
     let mut groups = Groups::new();
     let told = |group: &mut Group, commands: &[Command]| {
         let mut apply = group.machine.begin(mvcc::Engine::view(&group.engine)).unwrap();

@@ -43,7 +43,7 @@ fn granting_does_not_move_the_revision_and_an_id_is_taken_once() {
 }
 
 #[test]
-fn the_last_put_says_which_lease_a_key_hangs_on() {
+fn the_last_put_determines_the_lease_of_a_key() {
     let mut store = Store::new();
     store.apply(&grant(1, 60));
     store.apply(&grant(2, 60));
@@ -86,7 +86,7 @@ fn revoking_a_lease_without_keys_does_not_move_the_revision() {
 }
 
 #[test]
-fn an_expiry_decided_about_an_earlier_lease_of_that_id_does_nothing() {
+fn an_expiry_of_an_earlier_lease_with_the_same_id_has_no_effect() {
     let mut store = Store::new();
     store.apply(&grant(7, 60));
     store.apply(&revoke(7));
@@ -114,7 +114,7 @@ fn each_expired_lease_has_a_revision_of_its_own() {
 }
 
 #[test]
-fn an_expiry_stops_after_so_many_keys_but_never_inside_a_lease() {
+fn an_expiry_stops_at_the_key_limit_but_never_inside_a_lease() {
     let mut store = Store::new();
     for (id, keys) in [(1, LEASE_EXPIRE_KEYS_MAX + 1), (2, 1)] {
         store.apply(&grant(id, 60));
@@ -129,7 +129,7 @@ fn an_expiry_stops_after_so_many_keys_but_never_inside_a_lease() {
 }
 
 #[test]
-fn a_lease_with_more_keys_than_memory_has_room_for_ends_in_parts() {
+fn a_lease_with_more_keys_than_fit_in_memory_ends_in_parts() {
     let mut store = Store::new();
     store.apply(&grant(1, 60));
     let keys = 1 + (DELETE_BYTES_MAX >> 20);
@@ -172,7 +172,7 @@ fn a_checkpoint_is_kept_with_the_lease_and_cleared_by_zero() {
 }
 
 #[test]
-fn what_happens_to_leases_is_told_in_order() {
+fn lease_changes_are_reported_in_order() {
     let mut store = Store::new();
     let mut apply = store.machine.begin(store.engine.view()).unwrap();
     for command in [grant(7, 60), revoke(7), grant(7, 5)] {

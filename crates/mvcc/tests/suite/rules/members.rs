@@ -14,7 +14,7 @@ fn change(step: MemberStep) -> Command {
 }
 
 #[test]
-fn the_first_change_writes_the_founders_down_and_later_ones_do_not() {
+fn only_the_first_change_records_the_founders() {
     let mut store = Store::new();
     assert_eq!(mvcc::members(&*store.engine.view()).unwrap(), []);
     assert_eq!(store.apply(&change(MemberStep::Add(record(3, 3)))).result, OutcomeResult::Member);
@@ -26,7 +26,7 @@ fn the_first_change_writes_the_founders_down_and_later_ones_do_not() {
 }
 
 #[test]
-fn ids_are_never_given_away_again_and_places_only_after_their_member_left() {
+fn ids_are_never_reused_and_peer_urls_only_after_their_member_left() {
     let mut store = Store::new();
     assert_eq!(store.reject(&change(MemberStep::Add(record(1, 9)))), Reject::MemberExists);
     assert_eq!(store.reject(&change(MemberStep::Add(record(3, 2)))), Reject::PeerUrlsExist);

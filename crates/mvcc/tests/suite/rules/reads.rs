@@ -78,7 +78,7 @@ fn the_header_carries_the_current_revision_also_when_the_past_is_read() {
 }
 
 #[test]
-fn count_is_everything_in_range_whatever_limit_and_filters_say() {
+fn count_ignores_the_limit_and_the_filters() {
     let store = letters();
     let limited = store.range(&RangeRequest { limit: 2, ..span("a", "e") }).unwrap().result;
     assert_eq!((limited.kvs.len(), limited.more, limited.count), (2, true, 4));
@@ -170,7 +170,7 @@ fn keys_only_leaves_out_value_and_lease() {
 }
 
 #[test]
-fn a_read_within_bytes_stops_at_a_key_and_goes_on_there() {
+fn a_byte_limited_read_stops_at_a_key_and_resumes_there() {
     let mut store = Store::new();
     for key in ["a", "b", "c", "d"] {
         store.put(key, &"v".repeat(100));
@@ -188,7 +188,7 @@ fn a_read_within_bytes_stops_at_a_key_and_goes_on_there() {
 }
 
 #[test]
-fn a_stream_stays_at_its_revision_while_the_store_moves_on() {
+fn a_stream_stays_at_its_revision_during_later_writes() {
     let mut store = letters();
     let mut stream = RangeStream::open(&*store.engine.view(), RangeRequest { limit: 4, ..span("\0", "\0") }).unwrap();
     assert_eq!(stream.pinned(), Revision(8));
@@ -225,7 +225,7 @@ fn only_unfiltered_key_order_can_be_streamed() {
 }
 
 #[test]
-fn an_answer_wanted_whole_is_given_up_at_its_bound_whatever_the_order() {
+fn an_unpaged_read_stops_at_its_byte_limit_in_any_order() {
     let mut store = Store::new();
     for key in ["a", "b", "c"] {
         store.put(key, "a value of some length");

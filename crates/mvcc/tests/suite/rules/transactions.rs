@@ -169,7 +169,7 @@ fn a_transaction_without_effect_does_not_move_the_revision() {
 }
 
 #[test]
-fn a_transaction_that_cannot_finish_changes_nothing() {
+fn a_rejected_transaction_changes_nothing() {
     let mut store = Store::new();
     store.put("k", "v");
     store.put("k", "w");
@@ -202,7 +202,7 @@ fn a_read_at_the_revision_being_written_is_in_the_future() {
 }
 
 #[test]
-fn levels_share_the_limit_on_operations() {
+fn nested_transactions_share_the_limit_on_operations() {
     let limits = Limits { txn_ops_max: 3 };
     let reads = |count: usize| vec![Op::Range(get("k")); count];
     let check = |txn: Txn| Command::Txn(txn).validate(&limits);
@@ -221,7 +221,7 @@ fn levels_share_the_limit_on_operations() {
 }
 
 #[test]
-fn nesting_has_a_bound_and_the_bytes_respect_it() {
+fn nesting_is_bounded_in_validation_and_decoding() {
     let deep = |levels: usize| (1..levels).fold(Txn::default(), |inner, _| success(vec![Op::Txn(inner)]));
     let (fits, too_deep) = (Command::Txn(deep(16)), Command::Txn(deep(17)));
     assert_eq!(fits.validate(&Limits::default()), Ok(()));
@@ -327,7 +327,7 @@ fn a_key_deleted_and_put_at_one_revision_is_created_anew_and_survives_the_sweep(
 }
 
 #[test]
-fn a_transaction_of_reads_alone_needs_no_log_and_answers_the_same() {
+fn a_read_only_transaction_needs_no_log_and_has_the_same_response() {
     let mut store = Store::new();
     store.put("k", "v");
     let reads = Txn {
@@ -349,7 +349,7 @@ fn a_transaction_of_reads_alone_needs_no_log_and_answers_the_same() {
 }
 
 #[test]
-fn an_answer_beyond_its_bytes_is_left_out_and_the_writes_stay() {
+fn an_oversized_response_is_omitted_and_the_writes_are_kept() {
     let mut store = Store::new();
     for key in ["a", "b", "c"] {
         store.put(key, &"v".repeat(100));
@@ -382,7 +382,7 @@ fn an_answer_beyond_its_bytes_is_left_out_and_the_writes_stay() {
 }
 
 #[test]
-fn a_read_only_transaction_stops_at_its_bytes_also_when_it_sorts() {
+fn a_read_only_transaction_stops_at_its_byte_limit_even_when_it_sorts() {
     let mut store = Store::new();
     for number in 0..50 {
         store.put(&format!("k{number:02}"), &"v".repeat(100));

@@ -242,7 +242,7 @@ fn a_key_that_does_not_fit_the_engine_is_refused_everywhere() {
 }
 
 #[test]
-fn more_than_memory_has_room_for_is_not_deleted_at_once() {
+fn a_delete_beyond_the_memory_limit_is_rejected() {
     let mut store = Store::new();
     let value = "v".repeat(1 << 20);
     let pairs = DELETE_BYTES_MAX >> 20;

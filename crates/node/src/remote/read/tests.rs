@@ -391,7 +391,7 @@ fn a_holder_that_lags_and_has_no_leader_fails_without_waiting_for_one() {
 }
 
 #[test]
-fn after_a_start_an_idle_partition_does_not_make_the_store_old() {
+fn after_a_start_an_idle_partition_does_not_make_reads_stale() {
     let cluster = filled(1);
     let member = &cluster.member(1);
     cluster.has_leader.set(false);

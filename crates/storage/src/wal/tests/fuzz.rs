@@ -67,7 +67,7 @@ fn a_segment_with_good_checksums_is_read_or_refused() {
 
 /// If sealing were wrong the target above would test the checksums once more and nothing else.
 #[test]
-fn a_record_that_is_sealed_anew_is_believed() {
+fn a_record_with_a_recomputed_checksum_is_accepted() {
     let mut segment = image_bytes();
     // The promised round of the first record: behind both headers, its group is one byte.
     let promised = FIRST_FRAME as usize + FRAME_HEADER_BYTES + RECORD_HEADER_BYTES + 1;

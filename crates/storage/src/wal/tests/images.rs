@@ -138,7 +138,7 @@ fn a_cut_at_any_byte_gives_the_flushes_before_it() {
 }
 
 #[test]
-fn a_block_in_the_place_of_another_is_never_taken_for_it() {
+fn a_misplaced_block_is_never_accepted() {
     let image = image();
     let (end, full) = (image.states.last().expect("states").0, image.states.len() - 1);
     for from in 0..end / BLOCK {
@@ -330,7 +330,7 @@ fn a_log_of_another_node_or_format_is_refused() {
 }
 
 #[test]
-fn the_format_is_what_it_was() {
+fn the_format_matches_its_golden_text() {
     let contents = image().contents;
     let mut text = String::new();
     for (number, line) in contents.chunks(32).enumerate() {

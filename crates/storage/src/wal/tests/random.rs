@@ -302,7 +302,7 @@ fn first_failure(kind: DiskKind, seeds: u64) -> Option<String> {
 }
 
 #[test]
-fn histories_see_what_they_are_meant_to_see() {
+fn histories_cover_reopens_torn_writes_faults_and_full_disks() {
     let mut sum = Coverage::default();
     for seed in 1000..1030 {
         let coverage = run(seed, 400, DiskKind::Honest).expect("sound");
