@@ -30,8 +30,8 @@ impl Client {
 
     /// The alarms that are up, as pairs of member and kind.
     async fn alarms(&self) -> Vec<(u64, AlarmType)> {
-        let answer = self.maintenance().alarm(AlarmRequest::default()).await.expect("an answer").into_inner();
-        answer.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect()
+        let response = self.maintenance().alarm(AlarmRequest::default()).await.expect("an answer").into_inner();
+        response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect()
     }
 
     async fn compact(&self, revision: i64) {
@@ -187,8 +187,8 @@ async fn members_apart(folder: &std::path::Path, states: &[&[&str]]) -> Cluster 
 /// Waits for an alarm, and says of whom.
 async fn alarmed(cluster: &Cluster) -> (u64, AlarmType) {
     let alarm = eventually("an alarm", || async {
-        let answer = cluster.client(0).maintenance().alarm(AlarmRequest::default()).await;
-        let alarms = answer.map_err(|status| status.to_string())?.into_inner().alarms;
+        let response = cluster.client(0).maintenance().alarm(AlarmRequest::default()).await;
+        let alarms = response.map_err(|status| status.to_string())?.into_inner().alarms;
         alarms.first().cloned().ok_or_else(|| "no alarm yet".to_owned())
     })
     .await;

@@ -59,7 +59,7 @@ pub(crate) async fn sign_in(channel: Channel, name: &str) -> Result<String, Stat
 
 pub(crate) async fn sign_in_with(channel: Channel, name: &str, password: String) -> Result<String, Status> {
     let credentials = pb::AuthenticateRequest { name: name.to_owned(), password };
-    AuthClient::new(channel).authenticate(credentials).await.map(|answer| answer.into_inner().token)
+    AuthClient::new(channel).authenticate(credentials).await.map(|response| response.into_inner().token)
 }
 
 pub(crate) fn with<M>(token: &str, message: M) -> tonic::Request<M> {
@@ -173,23 +173,23 @@ fn a_token_outlives_restarts_and_a_watch_ends_with_its_permission() {
             sender.send(pb::WatchRequest { request_union: Some(create) }).await.expect("room");
             let requests = tokio_stream::wrappers::ReceiverStream::new(requests);
             let watch = WatchClient::new(cluster.client(at).channel()).watch(with(&token, requests)).await;
-            let mut answers = watch.expect("a stream").into_inner();
-            assert!(answers.message().await.expect("an answer").is_some_and(|answer| answer.created));
-            watches.push((sender, answers));
+            let mut responses = watch.expect("a stream").into_inner();
+            assert!(responses.message().await.expect("an answer").is_some_and(|response| response.created));
+            watches.push((sender, responses));
         }
         let mut users = AuthClient::new(cluster.client(2).channel());
         let revoke = pb::AuthUserRevokeRoleRequest { name: "alice".to_owned(), role: "alice".to_owned() };
         users.user_revoke_role(with(&root, revoke)).await.expect("revoked");
         let kv = cluster.client(0).kv();
         kv.clone().put(with(&root, put_request("a1", "secret"))).await.expect("a put");
-        for (_, mut answers) in watches {
+        for (_, mut responses) in watches {
             // A member that lags may still tell of earlier puts.
             let last = loop {
-                let answer = answers.message().await.expect("an answer").expect("an answer");
-                let told = answer.events.iter().filter_map(|event| event.kv.as_ref());
-                assert!(told.into_iter().all(|kv| kv.value != "secret"), "{answer:?}");
-                if answer.canceled {
-                    break answer;
+                let response = responses.message().await.expect("an answer").expect("an answer");
+                let received = response.events.iter().filter_map(|event| event.kv.as_ref());
+                assert!(received.into_iter().all(|kv| kv.value != "secret"), "{response:?}");
+                if response.canceled {
+                    break response;
                 }
             };
             assert!(last.cancel_reason.contains(DENIED), "{last:?}");
@@ -297,10 +297,10 @@ fn password_guessing_is_throttled_without_delaying_other_clients() {
             let channel = guesser.clone();
             guesses.spawn(async move { sign_in_with(channel, "alice", number.to_string()).await });
         }
-        for answered in 1..=4 {
+        for responded in 1..=4 {
             let refused = guesses.join_next().await.expect("a guess").expect("no panic").expect_err("a wrong password");
             assert!(refused.message().contains("authentication failed"), "{refused}");
-            assert!(begun.elapsed() >= PAUSE * answered, "{answered} answers after {:?}", begun.elapsed());
+            assert!(begun.elapsed() >= PAUSE * responded, "{responded} answers after {:?}", begun.elapsed());
         }
         sign_in(elsewhere, "alice").await.expect("the same user at another address");
         sign_in(guesser, "bob").await.expect("another user at the same address");

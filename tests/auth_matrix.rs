@@ -79,11 +79,11 @@ async fn call(channel: &Channel, path: &str, message: &[u8], token: Option<&str>
         request.metadata_mut().insert("token", token.parse().expect("text"));
     }
     let path = PathAndQuery::try_from(format!("/{path}")).expect("a path");
-    let answer = async {
-        let mut answers = client.streaming(request, path, Raw).await?.into_inner();
-        answers.message().await
+    let response = async {
+        let mut responses = client.streaming(request, path, Raw).await?.into_inner();
+        responses.message().await
     };
-    let words = match tokio::time::timeout(SILENCE, answer).await {
+    let words = match tokio::time::timeout(SILENCE, response).await {
         Ok(Ok(Some(message))) => String::from_utf8_lossy(&message).into_owned(),
         Ok(Ok(None)) | Err(_) => String::new(),
         Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => return 'u',

@@ -206,8 +206,8 @@ fn garbage_on_either_port_ends_its_own_connection_only() {
 }
 
 /// The answer must be an error with this code and exactly these words: clients compare them.
-fn says<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, words: &str) {
-    let status = answer.expect_err("an error");
+fn says<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, words: &str) {
+    let status = response.expect_err("an error");
     assert_eq!((status.code(), status.message()), (code, words));
 }
 
@@ -234,8 +234,8 @@ fn invalid_requests_are_refused_with_the_errors_that_clients_expect() {
             assert!(too_large && !huge.message().is_empty(), "{huge:?}");
 
             let unknown_lease = api::etcdserverpb::PutRequest { lease: 4_711, ..put_request("bad/lease", "x") };
-            let answer = node.put_request(unknown_lease).await;
-            says(answer, Code::NotFound, "etcdserver: requested lease not found");
+            let response = node.put_request(unknown_lease).await;
+            says(response, Code::NotFound, "etcdserver: requested lease not found");
             let future = api::etcdserverpb::RangeRequest { revision: 1 << 40, ..get_request("bad/k") };
             let words = "etcdserver: mvcc: required revision is a future revision";
             says(node.range(future).await, Code::OutOfRange, words);
@@ -259,8 +259,8 @@ fn unknown_service_or_method_is_unimplemented() {
         let codec = tonic_prost::ProstCodec::<_, api::etcdserverpb::PutResponse>::default();
         let request = tonic::Request::new(put_request("a", "b"));
         let path = "/etcdserverpb.KV/NoSuchMethod".parse().expect("a path");
-        let answer = grpc.unary(request, path, codec).await;
-        assert_eq!(answer.expect_err("an error").code(), Code::Unimplemented);
+        let response = grpc.unary(request, path, codec).await;
+        assert_eq!(response.expect_err("an error").code(), Code::Unimplemented);
     });
 }
 

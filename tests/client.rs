@@ -54,7 +54,7 @@ impl Client {
 
     async fn bounded<T>(&self, call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T, Status> {
         match tokio::time::timeout(self.call_timeout, call).await {
-            Ok(answer) => answer.map(tonic::Response::into_inner),
+            Ok(response) => response.map(tonic::Response::into_inner),
             Err(_) => Err(Status::deadline_exceeded("the test's own bound on a call")),
         }
     }

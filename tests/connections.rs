@@ -112,22 +112,22 @@ fn every_renewal_of_a_burst_gets_a_response() {
         let mut outgoing = frames.0.try_clone().expect("a second handle");
         let sending = std::thread::spawn(move || outgoing.write_all(&burst));
         assert_eq!(frames.next_of(1).0, HEADERS);
-        let mut answers = BytesMut::new();
+        let mut responses = BytesMut::new();
         for number in 0..RENEWALS {
-            let answer = loop {
-                match answers.split_first_chunk::<5>() {
+            let response = loop {
+                match responses.split_first_chunk::<5>() {
                     Some(([_, length @ ..], rest)) if rest.len() >= u32::from_be_bytes(*length) as usize => {
                         let length = u32::from_be_bytes(*length) as usize;
-                        answers.advance(5);
-                        break answers.split_to(length);
+                        responses.advance(5);
+                        break responses.split_to(length);
                     }
                     _ => match frames.next_of(1) {
-                        (DATA, more) => answers.extend_from_slice(&more),
+                        (DATA, more) => responses.extend_from_slice(&more),
                         (kind, _) => panic!("frame {kind} after {number} answers"),
                     },
                 }
             };
-            assert_eq!(LeaseKeepAliveResponse::decode(answer).expect("an answer").ttl, 60, "renewal {number}");
+            assert_eq!(LeaseKeepAliveResponse::decode(response).expect("an answer").ttl, 60, "renewal {number}");
         }
         sending.join().expect("no panic").expect("sent");
     });
@@ -164,8 +164,8 @@ fn a_client_may_send_any_authority() {
         let mut frames = Frames::connect(cluster.nodes[0].client_port);
         let status = message(&StatusRequest::default());
         for (stream, authority) in [(1, "http://host:2379/"), (3, "10.0.0.1:2379,10.0.0.2:2379"), (5, "host:2379")] {
-            let asked = call(stream, "/etcdserverpb.Maintenance/Status", authority);
-            frames.0.write_all(&[asked, frame(DATA, 1, stream, &status)].concat()).expect("sent");
+            let requested = call(stream, "/etcdserverpb.Maintenance/Status", authority);
+            frames.0.write_all(&[requested, frame(DATA, 1, stream, &status)].concat()).expect("sent");
             assert_eq!(frames.next_of(stream).0, HEADERS, "{authority}");
             assert_eq!(frames.next_of(stream).0, DATA, "{authority}");
         }
@@ -225,8 +225,8 @@ fn a_half_closed_connection_still_gets_a_response() {
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").expect("sent");
         stream.shutdown(Shutdown::Write).expect("closed");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an answer");
-        assert!(answer.contains(" 200 ") && answer.contains("true"), "{answer}");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("an answer");
+        assert!(response.contains(" 200 ") && response.contains("true"), "{response}");
     });
 }

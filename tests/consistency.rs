@@ -23,8 +23,8 @@ fn all_keys() -> RangeRequest {
 
 /// The values that a read at this level finds, one after the other.
 async fn read(client: &Client, level: &str, request: RangeRequest) -> Result<String, Status> {
-    let answer = client.kv().range(with_metadata("sinew-consistency", level, request)).await?.into_inner();
-    Ok(answer.kvs.iter().map(|pair| String::from_utf8_lossy(&pair.value)).collect())
+    let response = client.kv().range(with_metadata("sinew-consistency", level, request)).await?.into_inner();
+    Ok(response.kvs.iter().map(|pair| String::from_utf8_lossy(&pair.value)).collect())
 }
 
 /// Writes a value to the keys `a` to `d` at once, and returns the revision.

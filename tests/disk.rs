@@ -109,11 +109,11 @@ fn full_disk_is_reported_loses_nothing_and_recovers_when_space_is_freed() {
         cluster.restart(0);
         cluster.wait_ready().await;
         let node = cluster.client(0);
-        let answer = node.range(prefix_request("full/")).await.expect("a range");
-        let stored = usize::try_from(answer.count).expect("a count");
+        let response = node.range(prefix_request("full/")).await.expect("a range");
+        let stored = usize::try_from(response.count).expect("a count");
         // The write that failed may have reached the log before the space ran out.
         assert!(stored == acknowledged || stored == acknowledged + 1, "{stored} stored, {acknowledged} acknowledged");
-        for pair in &answer.kvs {
+        for pair in &response.kvs {
             let expected: &[u8] = if pair.key == "full/0".as_bytes() { b"before" } else { &[b'x'; LARGE] };
             assert!(pair.value == expected, "{:?} came back changed", pair.key);
         }
@@ -203,8 +203,8 @@ fn damaged_log_is_refused_by_name_and_the_undamaged_one_starts() {
         handle.write_all_at(&good, offset).expect("the segment as it was");
         cluster.restart(0);
         cluster.wait_ready().await;
-        let answer = cluster.client(0).range(prefix_request("rot/")).await.expect("a range");
-        assert_eq!(answer.count, 200, "refusing to start must not have changed anything");
+        let response = cluster.client(0).range(prefix_request("rot/")).await.expect("a range");
+        assert_eq!(response.count, 200, "refusing to start must not have changed anything");
     });
 }
 
@@ -227,9 +227,9 @@ fn torn_tail_of_the_log_is_dropped_and_the_node_starts() {
         cluster.restart(0);
         cluster.wait_ready().await;
         let node = cluster.client(0);
-        let answer = node.range(prefix_request("torn/")).await.expect("a range");
+        let response = node.range(prefix_request("torn/")).await.expect("a range");
         // Only what stood in the torn write may be gone, and it was the last one.
-        assert!(answer.count >= 99, "{} of 100 left", answer.count);
+        assert!(response.count >= 99, "{} of 100 left", response.count);
         node.put("torn/after", "1").await.expect("a put behind the tear");
 
         // The tear is behind us: another crash finds a log without one.
@@ -237,7 +237,7 @@ fn torn_tail_of_the_log_is_dropped_and_the_node_starts() {
         cluster.restart(0);
         cluster.wait_ready().await;
         let again = cluster.client(0).range(prefix_request("torn/")).await.expect("a range");
-        assert_eq!(again.count, answer.count + 1);
+        assert_eq!(again.count, response.count + 1);
     });
 }
 
@@ -260,7 +260,7 @@ fn garbage_behind_the_end_of_the_log_is_ignored() {
         handle.write_all_at(&garbage, next_block).expect("garbage behind the end");
         cluster.restart(0);
         cluster.wait_ready().await;
-        let answer = cluster.client(0).range(prefix_request("tail/")).await.expect("a range");
-        assert_eq!(answer.count, 50);
+        let response = cluster.client(0).range(prefix_request("tail/")).await.expect("a range");
+        assert_eq!(response.count, 50);
     });
 }

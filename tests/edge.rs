@@ -216,7 +216,7 @@ fn what_the_copy_cannot_serve_is_forwarded() {
             assert_eq!(stream.next().await.watch_id, id);
         }
         assert_fragments_are_contiguous(&client, &direct).await;
-        stream.ask_progress();
+        stream.request_progress();
         let notified = [stream.next().await.watch_id, stream.next().await.watch_id];
         assert!(notified.contains(&0) && notified.contains(&1), "{notified:?}");
         edge.wait_metric("etcd_debugging_mvcc_watcher_total", |watchers| watchers == 1.0).await;

@@ -65,7 +65,7 @@ impl Recorder {
                 let response = stream.next_without_timeout().await;
                 assert!(!response.canceled, "{watched}: {response:?}");
                 if !response.events.is_empty() && responses.len() % 4 == 0 {
-                    stream.ask_progress();
+                    stream.request_progress();
                 }
                 let is_last = shorts(&response.events).iter().any(|event| event.contains(&format!("={END}")));
                 responses.push(response);

@@ -52,7 +52,7 @@ fn single_node_keeps_all_data_across_a_shutdown() {
         assert!(status.success() || is_reference(), "{status}");
         cluster.restart(0);
         cluster.wait_ready().await;
-        let answer = cluster.client(0).range(crate::client::prefix_request("stop/")).await.expect("a range");
-        assert_eq!(answer.count, 50);
+        let response = cluster.client(0).range(crate::client::prefix_request("stop/")).await.expect("a range");
+        assert_eq!(response.count, 50);
     });
 }

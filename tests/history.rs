@@ -132,8 +132,8 @@ impl History {
                 }
             }
         }
-        let asked: BTreeSet<&str> = self.writes.iter().map(|write| write.key.as_str()).collect();
-        for key in stored.keys().filter(|key| !asked.contains(**key)) {
+        let requested: BTreeSet<&str> = self.writes.iter().map(|write| write.key.as_str()).collect();
+        for key in stored.keys().filter(|key| !requested.contains(**key)) {
             problems.push(format!("nobody wrote {key}"));
         }
     }

@@ -24,17 +24,17 @@ pub(crate) fn get(port: u16, path: &str) -> std::io::Result<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(Duration::from_secs(15)))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let code = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let code = response.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     Ok((code, body.to_owned()))
 }
 
 /// The same off the runtime's thread, which must go on serving the connections of the test.
-async fn ask(port: u16, path: &'static str) -> (u16, String) {
-    let answer = tokio::task::spawn_blocking(move || get(port, path)).await.expect("a thread");
-    answer.unwrap_or_else(|cause| panic!("GET {path}: {cause}"))
+async fn fetch(port: u16, path: &'static str) -> (u16, String) {
+    let response = tokio::task::spawn_blocking(move || get(port, path)).await.expect("a thread");
+    response.unwrap_or_else(|cause| panic!("GET {path}: {cause}"))
 }
 
 #[test]
@@ -44,17 +44,17 @@ fn every_node_serves_health_version_and_metrics_over_plain_http() {
         cluster.client(0).put("http/a", "1").await.expect("a put");
         for node in &cluster.nodes {
             let port = node.client_port;
-            let (code, body) = ask(port, "/health").await;
+            let (code, body) = fetch(port, "/health").await;
             assert!(code == 200 && body.contains(r#""health":"true""#), "{code} {body}");
-            let (code, body) = ask(port, "/version").await;
+            let (code, body) = fetch(port, "/version").await;
             assert!(code == 200 && body.contains(r#""etcdserver":"3."#), "{code} {body}");
             if !is_reference() {
                 for path in ["/livez", "/readyz"] {
-                    let (code, body) = ask(port, path).await;
+                    let (code, body) = fetch(port, path).await;
                     assert!(code == 200 && body.contains("ok"), "{path}: {code} {body}");
                 }
             }
-            let (code, body) = ask(port, "/metrics").await;
+            let (code, body) = fetch(port, "/metrics").await;
             assert_eq!(code, 200);
             for series in [
                 "etcd_server_has_leader 1",
@@ -64,7 +64,7 @@ fn every_node_serves_health_version_and_metrics_over_plain_http() {
             ] {
                 assert!(body.contains(series), "no {series} in\n{body}");
             }
-            let (code, _) = ask(port, "/no/such/page").await;
+            let (code, _) = fetch(port, "/no/such/page").await;
             assert_eq!(code, 404);
         }
     });
@@ -81,15 +81,15 @@ fn calls_are_counted_by_method_and_status_code() {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         requests.send(request).await.expect("room for a request");
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
-        let mut answers = WatchClient::new(client.channel()).watch(outgoing).await.expect("a watch").into_inner();
-        assert!(answers.message().await.expect("an answer").is_some_and(|answer| answer.created));
+        let mut responses = WatchClient::new(client.channel()).watch(outgoing).await.expect("a watch").into_inner();
+        assert!(responses.message().await.expect("an answer").is_some_and(|response| response.created));
         for value in ["1", "2"] {
             client.put("counted/a", value).await.expect("a put");
-            assert!(answers.message().await.expect("an answer").is_some_and(|answer| answer.events.len() == 1));
+            assert!(responses.message().await.expect("an answer").is_some_and(|response| response.events.len() == 1));
         }
         let future = RangeRequest { revision: 1_000_000, ..crate::client::get_request("counted/a") };
         client.range(future).await.expect_err("a read of the future");
-        drop((requests, answers));
+        drop((requests, responses));
         let port = cluster.nodes[0].client_port;
         let (put, range) = (labels("KV", "Put", "unary"), labels("KV", "Range", "unary"));
         let watch = labels("Watch", "Watch", "bidi_stream");
@@ -104,7 +104,7 @@ fn calls_are_counted_by_method_and_status_code() {
             format!("grpc_server_msg_sent_total{{{watch}}} 3"),
         ];
         eventually("the calls are counted", || async {
-            let (_, text) = ask(port, "/metrics").await;
+            let (_, text) = fetch(port, "/metrics").await;
             let missing = expected.iter().find(|line| !text.lines().any(|found| found == *line));
             missing.map_or(Ok(()), |line| {
                 let near = text.lines().filter(|found| found.starts_with(&line[..40])).collect::<Vec<_>>();
@@ -127,17 +127,17 @@ fn node_without_a_quorum_says_that_it_is_not_healthy_but_lives() {
         cluster.kill(2);
         let port = cluster.nodes[0].client_port;
         eventually("an unhealthy answer", || async {
-            let (code, body) = ask(port, "/health").await;
+            let (code, body) = fetch(port, "/health").await;
             if code == 503 && body.contains(r#""health":"false""#) { Ok(()) } else { Err(format!("{code} {body}")) }
         })
         .await;
         if !is_reference() {
-            assert_eq!(ask(port, "/livez").await.0, 200, "restarting it would not help, so it must count as alive");
-            assert_eq!(ask(port, "/readyz").await.0, 503);
+            assert_eq!(fetch(port, "/livez").await.0, 200, "restarting it would not help, so it must count as alive");
+            assert_eq!(fetch(port, "/readyz").await.0, 503);
         }
         cluster.restart(1);
         eventually("a healthy answer", || async {
-            let (code, body) = ask(port, "/health").await;
+            let (code, body) = fetch(port, "/health").await;
             if code == 200 { Ok(()) } else { Err(format!("{code} {body}")) }
         })
         .await;
@@ -152,8 +152,8 @@ fn grpc_health_says_serving() {
         // The first read may be answered a moment before the start counts as over.
         eventually("the health service says so", || async {
             let request = HealthCheckRequest { service: String::new() };
-            let answer = client.clone().check(request).await.expect("a health check").into_inner();
-            if answer.status() == ServingStatus::Serving { Ok(()) } else { Err(format!("{answer:?}")) }
+            let response = client.clone().check(request).await.expect("a health check").into_inner();
+            if response.status() == ServingStatus::Serving { Ok(()) } else { Err(format!("{response:?}")) }
         })
         .await;
     });
@@ -171,8 +171,8 @@ fn grpc_reflection_lists_the_services() {
             host: String::new(),
             message_request: Some(MessageRequest::ListServices(String::new())),
         };
-        let answer = client.server_reflection_info(tokio_stream::once(request)).await.expect("reflection");
-        let message = answer.into_inner().message().await.expect("an answer").expect("one message");
+        let response = client.server_reflection_info(tokio_stream::once(request)).await.expect("reflection");
+        let message = response.into_inner().message().await.expect("an answer").expect("one message");
         let Some(MessageResponse::ListServicesResponse(list)) = message.message_response else {
             panic!("not a list of services: {message:?}");
         };

@@ -341,7 +341,7 @@ fn a_batch_that_one_partition_lacks_is_invisible_until_the_finish_completes_it()
             assert_eq!((revision(found.header.as_ref()), found.kvs), (cursor, source.at(cursor)), "{level}");
         }
         assert_eq!(revision(client.status().await.expect("a status").header.as_ref()), cursor);
-        watch.ask_progress();
+        watch.request_progress();
         let progress = watch.next().await;
         assert_eq!((revision(progress.header.as_ref()), progress.events), (cursor, Vec::new()));
 

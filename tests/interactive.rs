@@ -19,8 +19,8 @@ use crate::transactions::{SIXTEEN, typed};
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mishap {
     RequestLost,
-    AnswerLost,
-    AnswerAndRecordLost,
+    ResponseLost,
+    ResponseAndRecordLost,
     /// A planted defect: the answer is lost, and the connection sends the request again.
     SentAgain,
 }
@@ -45,8 +45,8 @@ impl Store for Unreliable {
         }
         match mishap {
             Mishap::SentAgain => return wire.txn(request).await,
-            Mishap::AnswerAndRecordLost => revoke_all(self.channel.clone()).await,
-            Mishap::RequestLost | Mishap::AnswerLost => {}
+            Mishap::ResponseAndRecordLost => revoke_all(self.channel.clone()).await,
+            Mishap::RequestLost | Mishap::ResponseLost => {}
         }
         Err(Status::unavailable("the connection broke"))
     }
@@ -90,14 +90,14 @@ fn a_lost_response_never_makes_a_transaction_run_twice() {
         let check = async |mishap, id: fn() -> Option<TxnId>| {
             plain.delete("app/key").await.expect("a delete");
             *next.lock().expect("a lock") = Some(mishap);
-            let told = update(&client, id).await;
-            (told, plain.get("app/key").await.expect("a read").kvs.first().map_or(0, |kv| kv.version))
+            let received = update(&client, id).await;
+            (received, plain.get("app/key").await.expect("a read").kvs.first().map_or(0, |kv| kv.version))
         };
         let (random, fixed) = (|| Some(TxnId::random()), || Some(TxnId::new("fixed")));
-        assert!(matches!(check(Mishap::AnswerLost, || None).await, (Err(Error::Unknown(None)), 1)));
-        assert!(matches!(check(Mishap::AnswerLost, fixed).await, (Ok(_), 1)));
-        assert!(matches!(check(Mishap::AnswerLost, fixed).await, (Err(Error::IdUsed { .. }), 0)));
-        assert!(matches!(check(Mishap::AnswerAndRecordLost, random).await, (Err(Error::Unknown(Some(_))), 1)));
+        assert!(matches!(check(Mishap::ResponseLost, || None).await, (Err(Error::Unknown(None)), 1)));
+        assert!(matches!(check(Mishap::ResponseLost, fixed).await, (Ok(_), 1)));
+        assert!(matches!(check(Mishap::ResponseLost, fixed).await, (Err(Error::IdUsed { .. }), 0)));
+        assert!(matches!(check(Mishap::ResponseAndRecordLost, random).await, (Err(Error::Unknown(Some(_))), 1)));
         update(&client, random).await.expect("the revoked lease is replaced");
         assert!(matches!(check(Mishap::RequestLost, random).await, (Ok(_), 1)));
         assert!(matches!(check(Mishap::RequestLost, fixed).await, (Err(Error::IdClosed(_)), 0)));

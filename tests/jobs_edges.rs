@@ -5,7 +5,7 @@ use std::process::Command;
 use api::sinew::v1 as pb;
 use api::sinew::v1::jobs_client::JobsClient;
 use api::sinew::v1::work_request::Is as Say;
-use api::sinew::v1::work_response::Is as Told;
+use api::sinew::v1::work_response::Is as Received;
 use tokio_stream::StreamExt as _;
 
 use crate::cluster::{Cluster, is_reference, run_to_end};
@@ -57,11 +57,18 @@ fn enable_users(cluster: &Cluster) {
 }
 
 /// Opens a stream for the job `a`, says one thing, and leaves with the first answer.
-async fn visit(cluster: &Cluster, held: Option<pb::Run>, say: Say) -> Told {
+async fn visit(cluster: &Cluster, held: Option<pb::Run>, say: Say) -> Received {
     let hello = Say::Hello(pb::Hello { job: "a".to_owned(), held: held.into_iter().collect() });
     let says = tokio_stream::iter([hello, say].map(|is| pb::WorkRequest { is: Some(is) }));
-    let told = JobsClient::new(cluster.client(0).channel()).work(says.chain(tokio_stream::pending())).await;
-    told.expect("a stream").into_inner().message().await.expect("an answer").and_then(|told| told.is).expect("a word")
+    let received = JobsClient::new(cluster.client(0).channel()).work(says.chain(tokio_stream::pending())).await;
+    received
+        .expect("a stream")
+        .into_inner()
+        .message()
+        .await
+        .expect("an answer")
+        .and_then(|received| received.is)
+        .expect("a word")
 }
 
 #[test]
@@ -73,11 +80,11 @@ fn a_repeated_report_learns_that_it_counted_and_a_huge_one_does_not_count() {
         let cluster = Cluster::start(1).await;
         done(&cluster, &["submit", "a", "-f", path(&file("1\n2"))]);
         for (bytes, times, counts) in [(1_200_000, 1, false), (1, 2, true)] {
-            let told = visit(&cluster, None, Say::Ready(pb::Ready { more: 1 })).await;
-            let Told::Task(pb::Task { run, .. }) = told else { panic!("{told:?}") };
+            let received = visit(&cluster, None, Say::Ready(pb::Ready { more: 1 })).await;
+            let Received::Task(pb::Task { run, .. }) = received else { panic!("{received:?}") };
             for _ in 0..times {
                 let report = Say::Done(pb::Done { run, result: vec![0; bytes].into(), ..Default::default() });
-                assert_eq!(visit(&cluster, run, report).await, Told::Outcome(pb::Outcome { run, counts }));
+                assert_eq!(visit(&cluster, run, report).await, Received::Outcome(pb::Outcome { run, counts }));
             }
         }
     });

@@ -24,9 +24,9 @@ fn large_value_round_trips() {
             let key = format!("large/{at}");
             node.put(&key, value.clone()).await.expect("a large put");
             let reader = cluster.client((at + 1) % 3);
-            let answer = reader.get(&key).await.expect("a large get");
-            assert_eq!(answer.kvs[0].value.len(), value.len());
-            assert!(answer.kvs[0].value == value, "the value came back changed");
+            let response = reader.get(&key).await.expect("a large get");
+            assert_eq!(response.kvs[0].value.len(), value.len());
+            assert!(response.kvs[0].value == value, "the value came back changed");
         }
     });
 }
@@ -106,10 +106,10 @@ fn streamed_range_merges_to_the_plain_one() {
             let mut stream = node.kv().range_stream(request).await.expect("a streamed range").into_inner();
             let (mut pairs, mut chunks, mut last) = (Vec::new(), 0, None);
             while let Some(chunk) = stream.message().await.expect("a chunk") {
-                let answer = chunk.range_response.expect("a chunk carries a range");
-                pairs.extend(answer.kvs.clone());
+                let response = chunk.range_response.expect("a chunk carries a range");
+                pairs.extend(response.kvs.clone());
                 chunks += 1;
-                last = Some(answer);
+                last = Some(response);
             }
             let last = last.expect("at least one chunk");
             assert!(pairs == plain.kvs, "{} pairs streamed, {} in one answer", pairs.len(), plain.kvs.len());
@@ -162,8 +162,8 @@ fn thousand_idle_connections_and_a_stalled_reader_do_not_affect_other_clients() 
         let other = cluster.client(0);
         for at in 0..100 {
             other.put("slow/other", at.to_string()).await.expect("a put beside idle and slow connections");
-            let answer = other.get("slow/other").await.expect("a get beside idle and slow connections");
-            assert_eq!(answer.kvs[0].value, at.to_string().as_bytes());
+            let response = other.get("slow/other").await.expect("a get beside idle and slow connections");
+            assert_eq!(response.kvs[0].value, at.to_string().as_bytes());
         }
         assert_eq!(idle.len(), IDLE_CONNECTIONS);
         streams.iter().for_each(tokio::task::JoinHandle::abort);

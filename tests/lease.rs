@@ -41,17 +41,17 @@ impl Client {
     /// Renews once; the seconds the lease has.
     pub(crate) async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
         let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
-        let mut answers = self.leases().lease_keep_alive(requests).await?.into_inner();
-        let answer = tokio::time::timeout(Duration::from_secs(12), answers.message()).await;
-        let answer = answer.map_err(|_| Status::deadline_exceeded("no answer"))??;
-        answer.map(|answer| answer.ttl).ok_or_else(|| Status::unavailable("the stream ended"))
+        let mut responses = self.leases().lease_keep_alive(requests).await?.into_inner();
+        let response = tokio::time::timeout(Duration::from_secs(12), responses.message()).await;
+        let response = response.map_err(|_| Status::deadline_exceeded("no answer"))??;
+        response.map(|response| response.ttl).ok_or_else(|| Status::unavailable("the stream ended"))
     }
 
     /// Seconds left, -1 if there is no such lease; and the keys attached.
     async fn time_to_live(&self, id: i64) -> (i64, Vec<String>) {
-        let answer = self.leases().lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await;
-        let answer = answer.expect("an answer").into_inner();
-        (answer.ttl, answer.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect())
+        let response = self.leases().lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await;
+        let response = response.expect("an answer").into_inner();
+        (response.ttl, response.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect())
     }
 
     async fn has(&self, key: &str) -> bool {
@@ -60,10 +60,10 @@ impl Client {
 
     pub(crate) async fn lock(&self, name: &str, lease: i64) -> Result<(String, i64), Status> {
         let request = LockRequest { name: name.to_owned().into(), lease };
-        let answer = LockClient::new(self.channel()).lock(request).await?;
-        let key = String::from_utf8(answer.get_ref().key.to_vec()).expect("the key of a lock is text");
+        let response = LockClient::new(self.channel()).lock(request).await?;
+        let key = String::from_utf8(response.get_ref().key.to_vec()).expect("the key of a lock is text");
         // The reference tells no token: it has to be read.
-        let token = match answer.metadata().get("sinew-fence-token") {
+        let token = match response.metadata().get("sinew-fence-token") {
             Some(token) => token.to_str().ok().and_then(|token| token.parse().ok()).expect("a number"),
             None => self.get(&key).await?.kvs.first().ok_or_else(|| Status::aborted("lost"))?.create_revision,
         };
@@ -163,9 +163,9 @@ fn killing_the_leader_ends_no_lease_early() {
         cluster.kill(leader);
         let mut renewed = before;
         for _ in 0..8 {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             match other.keep_alive(kept).await {
-                Ok(1..) => renewed = asked,
+                Ok(1..) => renewed = requested_at,
                 Ok(_) => assert!(renewed.elapsed() > at_least(6), "lost while its client renewed it"),
                 Err(_) => {}
             }
@@ -195,12 +195,12 @@ fn a_paused_leader_expires_no_lease_when_it_resumes() {
         let mut is_resumed = false;
         // Renews through the new leader, and at last through the old one, which must have stepped down for that.
         loop {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             match if is_resumed { &old } else { &other }.keep_alive(lease).await {
                 Ok(1..) if is_resumed => break,
                 Ok(1..) => {
-                    renewed = asked;
-                    if asked > expired_at_old_leader {
+                    renewed = requested_at;
+                    if requested_at > expired_at_old_leader {
                         cluster.resume(leader);
                         is_resumed = true;
                     }
@@ -246,8 +246,8 @@ fn a_fence_lets_only_the_present_holder_write() {
         let mut kv = client.kv();
         kv.put(fenced(put_request("doc", "1"), &key, token)).await.expect("the holder may");
         let txn = TxnRequest { success: vec![put_op("doc", "2")], ..Default::default() };
-        let answer = kv.txn(fenced(txn.clone(), &key, token)).await.expect("the holder may").into_inner();
-        assert!(answer.succeeded && answer.responses.len() == 1, "{answer:?}");
+        let response = kv.txn(fenced(txn.clone(), &key, token)).await.expect("the holder may").into_inner();
+        assert!(response.succeeded && response.responses.len() == 1, "{response:?}");
         client.unlock(&key).await.expect("unlocked");
         // Somebody else holds it now, under another token.
         let (other_key, other_token) =
@@ -394,8 +394,8 @@ fn an_election_has_one_leader_and_observers_see_them_in_order() {
         let expected = ["one", "one again", "two"];
         let mut at = 0;
         while at < expected.len() {
-            let told = tokio::time::timeout(crate::TIMEOUT, seen.message()).await.expect("in time");
-            let value = told.expect("the stream goes on").expect("an answer").kv.expect("a leader").value;
+            let received = tokio::time::timeout(crate::TIMEOUT, seen.message()).await.expect("in time");
+            let value = received.expect("the stream goes on").expect("an answer").kv.expect("a leader").value;
             at += expected[at..].iter().position(|expected| *expected == value).expect("in order") + 1;
         }
         let leader = election(2).leader(LeaderRequest { name: "e".into() }).await.expect("a leader").into_inner();

@@ -104,8 +104,8 @@ async fn read_past(history: &History, node: &Client) -> Vec<(i64, Stored)> {
         }
         let request = get_request(&write.key);
         let request = api::etcdserverpb::RangeRequest { revision, ..request };
-        let answer = node.range(request).await.expect("a read of the past");
-        past.extend(answer.kvs.iter().map(|pair| (revision, Stored::from(pair))));
+        let response = node.range(request).await.expect("a read of the past");
+        past.extend(response.kvs.iter().map(|pair| (revision, Stored::from(pair))));
     }
     past
 }
@@ -150,8 +150,8 @@ impl Worker {
     async fn count(&mut self) -> bool {
         let key = format!("load/counter/{}", self.prng.below(COUNTERS));
         let version_at_least = self.shared.known.borrow().get(&key).copied().unwrap_or(0);
-        let Ok(answer) = self.node().range(get_request(&key)).await else { return false };
-        let (version, revision) = answer.kvs.first().map_or((0, 0), |pair| (pair.version, pair.mod_revision));
+        let Ok(response) = self.node().range(get_request(&key)).await else { return false };
+        let (version, revision) = response.kvs.first().map_or((0, 0), |pair| (pair.version, pair.mod_revision));
         self.learn(&key, version);
         self.shared.history.borrow_mut().reads.push(Read { key: key.clone(), version, version_at_least });
         let value = (version + 1).to_string();
@@ -165,7 +165,7 @@ impl Worker {
 
     async fn swap(&self, request: api::etcdserverpb::TxnRequest) -> Outcome {
         match self.node().txn(request).await {
-            Ok(answer) if answer.succeeded => Outcome::Acked(client::revision(answer.header.as_ref())),
+            Ok(response) if response.succeeded => Outcome::Acked(client::revision(response.header.as_ref())),
             Ok(_) => Outcome::Refused,
             // Whatever the words, a write that failed under fire may have happened.
             Err(_) => Outcome::Unknown,

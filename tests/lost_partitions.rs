@@ -155,11 +155,11 @@ fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
         local_watch.created(prefix(&key(""))).await;
         let pair = [key("pair"), format!("{}pair", healthy[1])];
         let txn = TxnRequest { success: pair.iter().map(|key| put_op(key, "v")).collect(), ..Default::default() };
-        let impatient = |at| cluster.client(at).with_timeout(Duration::from_millis(300));
-        impatient(survivor).txn(txn.clone()).await.expect_err("a lost participant");
+        let with_short_timeout = |at| cluster.client(at).with_timeout(Duration::from_millis(300));
+        with_short_timeout(survivor).txn(txn.clone()).await.expect_err("a lost participant");
         assert_eq!(keys(&client, &pair[1]).await, BTreeSet::new(), "the healthy partition is not locked");
         // This node may not have noticed the loss yet. The transaction then stays open until the recovery.
-        impatient(bystander).txn(txn.clone()).await.expect_err("a lost participant");
+        with_short_timeout(bystander).txn(txn.clone()).await.expect_err("a lost participant");
 
         assert!(recover(&cluster, &dead).await.contains_key(&number));
         for watch in [&mut remote_watch, &mut local_watch] {

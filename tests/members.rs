@@ -56,11 +56,11 @@ pub(crate) fn votes(members: &[Member], id: u64) -> bool {
 }
 
 /// Empties a stopped node and points it at new ports, so that it can join as somebody new.
-pub(crate) fn renew(cluster: &mut Cluster, at: usize, answer: &MemberAddResponse) {
+pub(crate) fn renew(cluster: &mut Cluster, at: usize, response: &MemberAddResponse) {
     let node = &mut cluster.nodes[at];
     let _ = std::fs::remove_dir_all(&node.data_dir);
-    let new = answer.member.as_ref().expect("the new member").id;
-    let names = answer.members.iter().flat_map(|member| {
+    let new = response.member.as_ref().expect("the new member").id;
+    let names = response.members.iter().flat_map(|member| {
         let name = if member.id == new { node.name.clone() } else { member.name.clone() };
         member.peer_urls.iter().map(move |url| format!("{name}={url}")).collect::<Vec<_>>()
     });
@@ -175,9 +175,9 @@ fn a_restarted_member_follows_a_leader_that_joined_meanwhile() {
         let client = cluster.client(leader);
         eventually("the new member leads", || async {
             let mut maintenance = MaintenanceClient::new(client.channel());
-            let asked = maintenance.move_leader(MoveLeaderRequest { target_id }).await;
+            let requested = maintenance.move_leader(MoveLeaderRequest { target_id }).await;
             let leads = client.status().await.map_err(|status| status.to_string())?.leader == target_id;
-            if leads { Ok(()) } else { Err(format!("{asked:?}")) }
+            if leads { Ok(()) } else { Err(format!("{requested:?}")) }
         })
         .await;
         // It has never heard of the one that leads now.

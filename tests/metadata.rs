@@ -38,10 +38,10 @@ async fn ended(port: u16, path: &str, timeout: &str, message: impl Message) -> (
     let length = u32::try_from(message.encoded_len()).expect("a small request");
     let framed = [&[0], &length.to_be_bytes()[..], &message.encode_to_vec()].concat();
     let mut sender = sender.ready().await.expect("room for a stream");
-    let (answer, mut body) = sender.send_request(request, false).expect("sent");
+    let (response, mut body) = sender.send_request(request, false).expect("sent");
     body.send_data(Bytes::from(framed), true).expect("sent");
-    let answer = tokio::time::timeout(TIMEOUT, answer).await.expect("an answer in time").expect("an answer");
-    let (head, mut body) = answer.into_parts();
+    let response = tokio::time::timeout(TIMEOUT, response).await.expect("an answer in time").expect("an answer");
+    let (head, mut body) = response.into_parts();
     while let Some(data) = tokio::time::timeout(TIMEOUT, body.data()).await.expect("an end in time") {
         drop(data.expect("a message"));
     }
@@ -129,8 +129,8 @@ fn needy<M>(message: M) -> Request<M> {
 async fn open_watch(client: &Client) -> Result<(), Status> {
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::key("k"))) };
     let requests = tokio_stream::StreamExt::chain(tokio_stream::once(create), tokio_stream::pending());
-    let mut answers = WatchClient::new(client.channel()).watch(needy(requests)).await?.into_inner();
-    answers.message().await.map(|answer| assert!(answer.is_some_and(|answer| answer.created)))
+    let mut responses = WatchClient::new(client.channel()).watch(needy(requests)).await?.into_inner();
+    responses.message().await.map(|response| assert!(response.is_some_and(|response| response.created)))
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn clients_that_compress_are_served() {
         let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::key("gzip"))) };
         let watches = WatchClient::new(client.channel()).send_compressed(GZIP).watch(tokio_stream::once(watch)).await;
         let created = watches.expect("a stream").into_inner().message().await.expect("an answer");
-        assert!(created.is_some_and(|answer| answer.created));
+        assert!(created.is_some_and(|response| response.created));
         let lease = client.grant(60).await.expect("a lease");
         let mut leases = LeaseClient::new(client.channel()).send_compressed(GZIP);
         let renewed = leases.lease_keep_alive(tokio_stream::once(LeaseKeepAliveRequest { id: lease })).await;
@@ -236,13 +236,13 @@ fn refusals_have_the_status_codes_of_etcd() {
         let unlock = locks.unlock(UnlockRequest::default()).await.map(drop);
         let update = MemberUpdateRequest { id: 404, peer_urls: Vec::new() };
         let update = ClusterClient::new(client.channel()).member_update(update).await.map(drop);
-        for (answer, code, text) in [
+        for (response, code, text) in [
             (lock, Code::Unknown, "etcdserver: requested lease not found"),
             (campaign, Code::Unknown, "etcdserver: requested lease not found"),
             (unlock, Code::Unknown, "etcdserver: key is not provided"),
             (update, Code::NotFound, "etcdserver: member not found"),
         ] {
-            let status = answer.expect_err(text);
+            let status = response.expect_err(text);
             assert_eq!((status.code(), status.message()), (code, text));
         }
         // Sorted by nothing, whatever by: that can be streamed.

@@ -69,8 +69,8 @@ fn read_by_ours() -> Vec<&'static str> {
 
 pub(crate) async fn metrics(cluster: &Cluster, at: usize) -> Metrics {
     let port = cluster.nodes[at].client_port;
-    let answer = tokio::task::spawn_blocking(move || http::get(port, "/metrics")).await.expect("a thread");
-    Metrics(answer.expect("an answer").1)
+    let response = tokio::task::spawn_blocking(move || http::get(port, "/metrics")).await.expect("a thread");
+    Metrics(response.expect("an answer").1)
 }
 
 pub(crate) struct Metrics(String);

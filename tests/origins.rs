@@ -113,8 +113,9 @@ fn listed_origins_get_cors_headers_and_unlisted_hosts_are_misdirected() {
         assert_eq!(foreign.header("access-control-allow-origin"), "");
         cluster.client(0).put("a", "2").await.expect("the whitelist does not apply to gRPC");
         if !is_reference() {
-            let asks = ["Host: db.example", "Origin: https://app.example", "Access-Control-Request-Headers: sinew-ack"];
-            let reply = send(port, PREFLIGHT, &asks);
+            let preflight =
+                ["Host: db.example", "Origin: https://app.example", "Access-Control-Request-Headers: sinew-ack"];
+            let reply = send(port, PREFLIGHT, &preflight);
             assert!(reply.header("access-control-allow-headers").ends_with(", sinew-ack"), "{reply:?}");
             assert_eq!(reply.header("vary"), "Origin");
         }

@@ -43,7 +43,7 @@ async fn connect(port: u16) -> SendRequest<Bytes> {
 }
 
 /// Asks for the whole range; the answer's headers, and its body unread.
-async fn ask(sender: SendRequest<Bytes>) -> Response<RecvStream> {
+async fn request_range(sender: SendRequest<Bytes>) -> Response<RecvStream> {
     let message = prefix_request("large/").encode_to_vec();
     let mut framed = vec![0];
     framed.extend_from_slice(&u32::try_from(message.len()).expect("a small request").to_be_bytes());
@@ -51,9 +51,9 @@ async fn ask(sender: SendRequest<Bytes>) -> Response<RecvStream> {
     let uri = "http://localhost/etcdserverpb.KV/Range";
     let request = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
     let mut sender = sender.ready().await.expect("room for a stream");
-    let (answer, mut body) = sender.send_request(request.body(()).expect("a request"), false).expect("sent");
+    let (response, mut body) = sender.send_request(request.body(()).expect("a request"), false).expect("sent");
     body.send_data(framed.into(), true).expect("sent");
-    tokio::time::timeout(TIMEOUT, answer).await.expect("an answer in time").expect("an answer")
+    tokio::time::timeout(TIMEOUT, response).await.expect("an answer in time").expect("an answer")
 }
 
 /// Resident memory of the node, as it says itself.
@@ -70,10 +70,10 @@ async fn keep_alive(client: Client, id: i64) {
     let mut lease = LeaseClient::new(client.channel());
     let stream = lease.lease_keep_alive(ReceiverStream::new(requests));
     sender.send(LeaseKeepAliveRequest { id }).await.expect("room for a request");
-    let mut answers = stream.await.expect("a stream").into_inner();
+    let mut responses = stream.await.expect("a stream").into_inner();
     loop {
-        let answer = answers.message().await.expect("an answer").expect("the stream goes on");
-        assert_eq!(answer.ttl, LEASE_TTL_S, "the lease has ended");
+        let response = responses.message().await.expect("an answer").expect("the stream goes on");
+        assert_eq!(response.ttl, LEASE_TTL_S, "the lease has ended");
         tokio::time::sleep(Duration::from_millis(300)).await;
         sender.send(LeaseKeepAliveRequest { id }).await.expect("room for a request");
     }
@@ -85,19 +85,19 @@ async fn progress(client: Client, count: usize) -> i64 {
     let send = async |union| sender.send(WatchRequest { request_union: Some(union) }).await.expect("room");
     let create = WatchCreateRequest { key: b"watched".to_vec().into(), ..Default::default() };
     send(RequestUnion::CreateRequest(create)).await;
-    let mut answers =
+    let mut responses =
         WatchClient::new(client.channel()).watch(ReceiverStream::new(requests)).await.expect("a watch").into_inner();
-    assert!(answers.message().await.expect("an answer").is_some_and(|answer| answer.created));
+    assert!(responses.message().await.expect("an answer").is_some_and(|response| response.created));
     let mut revision = 0;
     for _ in 0..count {
         send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
         // One that is asked while a watch is behind may be left out: then it is asked again.
-        while let Ok(answer) = tokio::time::timeout(Duration::from_secs(2), answers.message()).await {
-            let answer = answer.expect("an answer").expect("the stream goes on");
-            let told = answer.header.map_or(0, |header| header.revision);
-            assert!(told >= revision && !answer.canceled, "{answer:?} after {revision}");
-            revision = told;
-            if answer.watch_id == -1 {
+        while let Ok(response) = tokio::time::timeout(Duration::from_secs(2), responses.message()).await {
+            let response = response.expect("an answer").expect("the stream goes on");
+            let received = response.header.map_or(0, |header| header.revision);
+            assert!(received >= revision && !response.canceled, "{response:?} after {revision}");
+            revision = received;
+            if response.watch_id == -1 {
                 break;
             }
         }
@@ -141,23 +141,23 @@ fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
         let mut greedy = JoinSet::new();
         for _ in 0..GREEDY_CONNECTIONS {
             let sender = connect(port).await;
-            (0..GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(ask(sender.clone()))));
+            (0..GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(request_range(sender.clone()))));
         }
-        let answers = greedy.join_all().await;
-        let status = |answer: &Response<RecvStream>| answer.headers().get("grpc-status").cloned();
-        let (refused, held): (Vec<_>, Vec<_>) = answers.into_iter().partition(|answer| status(answer).is_some());
+        let responses = greedy.join_all().await;
+        let status = |response: &Response<RecvStream>| response.headers().get("grpc-status").cloned();
+        let (refused, held): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| status(response).is_some());
         assert!(!refused.is_empty(), "everything fitted");
         assert!(held.len() >= 8, "only {} had an answer", held.len());
-        for answer in &refused {
-            assert_eq!(status(answer).expect("refused"), "8", "resource exhausted: {:?}", answer.headers());
-            assert!(answer.headers().contains_key("grpc-retry-pushback-ms"), "no hint: {:?}", answer.headers());
+        for response in &refused {
+            assert_eq!(status(response).expect("refused"), "8", "resource exhausted: {:?}", response.headers());
+            assert!(response.headers().contains_key("grpc-retry-pushback-ms"), "no hint: {:?}", response.headers());
         }
         let resident = resident_bytes(port).await;
         assert!(resident < RESIDENT_BYTES_MAX, "{resident} bytes with {} answers held", held.len());
         let written: u64 = writers.join_all().await.into_iter().sum();
         assert!(written > WRITERS as u64, "only {written} writes");
-        let told = watching.await.expect("progress was told");
-        assert!(told > before.header.as_ref().map_or(0, |header| header.revision), "no progress: {told}");
+        let received = watching.await.expect("progress was told");
+        assert!(received > before.header.as_ref().map_or(0, |header| header.revision), "no progress: {received}");
         assert!(!keeping.is_finished(), "{:?}", keeping.await);
         keeping.abort();
         assert_eq!(client.get("leased").await.expect("a get").count, 1, "the lease ended");

@@ -170,18 +170,18 @@ async fn serve(network: &Network, mut dialler: TcpStream, to: usize, port: u16) 
     dialler.set_nodelay(true)?;
     target.set_nodelay(true)?;
     target.write_all(&hello).await?;
-    let (reader, mut answers) = dialler.into_split();
+    let (reader, mut responses) = dialler.into_split();
     let (mut welcome, writer) = target.into_split();
     if of_calls.is_some() {
         return tokio::select! {
             ended = relay(network, (from, to), reader, writer) => ended,
-            ended = relay(network, (to, from), welcome, answers) => ended,
+            ended = relay(network, (to, from), welcome, responses) => ended,
         };
     }
     let there = carry(network, (from, to), input, reader, writer);
     tokio::select! {
         ended = there => ended,
-        ended = tokio::io::copy(&mut welcome, &mut answers) => ended.map(|_| ()),
+        ended = tokio::io::copy(&mut welcome, &mut responses) => ended.map(|_| ()),
     }
 }
 

@@ -35,7 +35,7 @@ impl ServiceManager {
     }
 
     /// What it is told next, if anything comes soon.
-    fn hears(&self) -> Option<String> {
+    fn receive(&self) -> Option<String> {
         let mut bytes = [0; 1000];
         let length = self.socket.recv(&mut bytes).ok()?;
         Some(String::from_utf8_lossy(&bytes[..length]).into_owned())
@@ -44,7 +44,7 @@ impl ServiceManager {
     /// Waits until it is told `word`.
     fn waits_for(&self, word: &str) {
         let deadline = Instant::now() + TIMEOUT;
-        while !self.hears().is_some_and(|words| words.lines().any(|line| line == word)) {
+        while !self.receive().is_some_and(|words| words.lines().any(|line| line == word)) {
             assert!(Instant::now() < deadline, "no {word} after {TIMEOUT:?}");
         }
     }
@@ -52,14 +52,14 @@ impl ServiceManager {
 
 async fn readyz(cluster: &Cluster, at: usize) -> u16 {
     let port = cluster.nodes[at].client_port;
-    let asked = tokio::task::spawn_blocking(move || http::get(port, "/readyz")).await.expect("a thread");
-    asked.expect("an answer").0
+    let requested = tokio::task::spawn_blocking(move || http::get(port, "/readyz")).await.expect("a thread");
+    requested.expect("an answer").0
 }
 
 async fn serving(client: &Client) -> ServingStatus {
     let mut health = HealthClient::new(client.channel());
-    let answer = health.check(HealthCheckRequest { service: String::new() }).await.expect("a health check");
-    answer.into_inner().status()
+    let response = health.check(HealthCheckRequest { service: String::new() }).await.expect("a health check");
+    response.into_inner().status()
 }
 
 #[test]

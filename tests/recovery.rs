@@ -197,7 +197,9 @@ fn a_stale_copy_is_refused_unless_all_copies_are_simultaneous() {
             assert_eq!(cluster.wait_exit(0).await.code(), Some(1));
         }
         let said = cluster.output(0);
-        assert!(["is an old copy", "sinew member remove", "sinew recover"].iter().all(|told| said.contains(told)));
+        assert!(
+            ["is an old copy", "sinew member remove", "sinew recover"].iter().all(|message| said.contains(message))
+        );
         cluster.client(1).put("without", "it").await.expect("the others work");
         put_back(&latest, &data_dirs[0]);
         cluster.restart(0);

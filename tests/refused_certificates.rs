@@ -20,7 +20,7 @@ const WRONG: [(&str, &str); 6] = [
 ];
 
 const HTTP: &[&[u8]] = &[b"http/1.1"];
-const QUESTION: &[u8] = b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n";
+const REQUEST: &[u8] = b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n";
 
 fn subject(name: &str, host: &str, days: i32) -> Subject {
     Subject { common_name: name.to_owned(), hosts: vec![host.to_owned()], days }
@@ -50,7 +50,7 @@ fn make(certificates: &Certificates) {
 }
 
 /// Connects with this certificate and says `words`; whether there is an answer.
-async fn is_answered(certificates: &Certificates, name: &str, port: u16, protocol: &[&[u8]], words: &[u8]) -> bool {
+async fn has_response(certificates: &Certificates, name: &str, port: u16, protocol: &[&[u8]], words: &[u8]) -> bool {
     let settings = Settings {
         client_certificate: Some(certificates.pair(name)),
         trusted: Some(certificates.file("ca.crt")),
@@ -60,14 +60,14 @@ async fn is_answered(certificates: &Certificates, name: &str, port: u16, protoco
     let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
     let Ok(mut socket) = tls.connect(stream, "127.0.0.1", protocol).await else { return false };
     // With TLS 1.3 a client learns only from the answer that it was refused.
-    let mut answer = [0; 16];
-    let asked = async {
+    let mut response = [0; 16];
+    let requested = async {
         socket.write_all(words).await?;
         socket.flush().await?;
-        socket.read(&mut answer).await
+        socket.read(&mut response).await
     };
-    let asked = tokio::time::timeout(TIMEOUT, asked).await.expect("an answer, or the end of the connection");
-    asked.is_ok_and(|bytes| bytes > 0)
+    let requested = tokio::time::timeout(TIMEOUT, requested).await.expect("an answer, or the end of the connection");
+    requested.is_ok_and(|bytes| bytes > 0)
 }
 
 #[test]
@@ -100,11 +100,11 @@ fn every_port_refuses_every_wrong_certificate_by_name() {
         for (port, who) in [(clients, "clients"), (probes, "health and metrics"), (peers, "members")] {
             let is_peer = port == peers;
             // Members greet each other in frames; of what is none the log says so.
-            let (protocol, words) = if is_peer { (&[][..], &[0xff; 64][..]) } else { (HTTP, QUESTION) };
-            let is_served = is_answered(&certificates, "good", port, protocol, words).await;
+            let (protocol, words) = if is_peer { (&[][..], &[0xff; 64][..]) } else { (HTTP, REQUEST) };
+            let is_served = has_response(&certificates, "good", port, protocol, words).await;
             assert_eq!(is_served, !is_peer, "{who}: a good certificate");
             for (name, reason) in WRONG {
-                assert!(!is_answered(&certificates, name, port, protocol, words).await, "{who}: {name}");
+                assert!(!has_response(&certificates, name, port, protocol, words).await, "{who}: {name}");
                 let named = |line: &str| {
                     line.contains("refused a connection")
                         && line.contains(who)

@@ -103,14 +103,14 @@ fn progress_does_not_overtake_the_events_that_it_covers() {
                 }
             })
         };
-        let mut told = 0;
-        while told < 12 || !writer.is_finished() {
+        let mut received = 0;
+        while received < 12 || !writer.is_finished() {
             let mut stream = Stream::open(&client).await;
             stream.create(from(first, prefix("p/")));
             let mut sent = first - 1;
             // What is asked before the watch stands need not be answered.
             assert!(stream.next().await.created);
-            stream.ask_progress();
+            stream.request_progress();
             loop {
                 let response = stream.next().await;
                 // All writes are to keys of the watch: the revisions alone show what is missing.
@@ -124,10 +124,10 @@ fn progress_does_not_overtake_the_events_that_it_covers() {
                     break;
                 }
                 if is_reference() {
-                    stream.ask_progress(); // It does not answer while a watch is behind.
+                    stream.request_progress(); // It does not answer while a watch is behind.
                 }
             }
-            told += 1;
+            received += 1;
         }
         writer.await.expect("the writer");
     });
@@ -207,8 +207,8 @@ async fn events_only(stream: &mut Stream, count: usize, floor: i64) -> Vec<i64> 
         let response = stream.next().await;
         assert!(!response.canceled && !response.created, "{response:?}");
         if response.events.is_empty() {
-            let told = revision(response.header.as_ref());
-            assert!(told >= floor, "progress {told} of a watch from {floor} on");
+            let received = revision(response.header.as_ref());
+            assert!(received >= floor, "progress {received} of a watch from {floor} on");
         }
         found.extend(revisions(&response.events));
     }
@@ -275,8 +275,8 @@ fn a_delete_at_the_floor_outlives_compaction_and_kill_9() {
             }
             let mut deleted = 0;
             for name in ["a", "b", "c"] {
-                let answer = client.delete(&format!("t/{name}")).await.expect("a delete");
-                deleted = revision(answer.header.as_ref());
+                let response = client.delete(&format!("t/{name}")).await.expect("a delete");
+                deleted = revision(response.header.as_ref());
             }
             // Physical: the sweep is over. Else it may be under way when the process dies, in two of four rounds.
             let request = CompactionRequest { revision: deleted, physical: round % 2 == 0 };
@@ -375,16 +375,16 @@ fn no_renewal_of_a_revoked_lease_is_acknowledged() {
 async fn renew_until_the_end(client: Client, id: i64) -> (u64, i64) {
     let (requests, outgoing) = mpsc::channel(1);
     requests.try_send(LeaseKeepAliveRequest { id }).expect("room");
-    let answers = client.leases().lease_keep_alive(ReceiverStream::new(outgoing)).await;
-    let mut answers = answers.expect("a stream").into_inner();
+    let responses = client.leases().lease_keep_alive(ReceiverStream::new(outgoing)).await;
+    let mut responses = responses.expect("a stream").into_inner();
     let (mut count, mut newest) = (0, 0);
     loop {
-        let answer = tokio::time::timeout(TIMEOUT, answers.message()).await.expect("an answer in time");
-        let answer = answer.expect("an answer").expect("the stream goes on");
-        if answer.ttl <= 0 {
+        let response = tokio::time::timeout(TIMEOUT, responses.message()).await.expect("an answer in time");
+        let response = response.expect("an answer").expect("the stream goes on");
+        if response.ttl <= 0 {
             return (count, newest);
         }
-        (count, newest) = (count + 1, newest.max(revision(answer.header.as_ref())));
+        (count, newest) = (count + 1, newest.max(revision(response.header.as_ref())));
         requests.send(LeaseKeepAliveRequest { id }).await.expect("the stream goes on");
     }
 }

@@ -81,7 +81,7 @@ fn a_member_without_replicas_serves_watches_while_a_holder_is_killed() {
         // Progress covers writes to other keys.
         let elsewhere = write(&client, &["other".to_owned()]).await;
         for stream in [&mut all, &mut one] {
-            stream.ask_progress();
+            stream.request_progress();
             let progress = stream.next().await;
             assert!(progress.events.is_empty() && revision(progress.header.as_ref()) >= elsewhere, "{progress:?}");
         }

@@ -145,13 +145,13 @@ fn a_new_member_is_recognized_by_any_name_of_its_address() {
         cluster.wait_ready().await;
         let (client, port) = (cluster.client(0), cluster.nodes[1].peer_port);
         let (name, number) = (format!("http://localhost:{port}"), format!("http://127.0.0.1:{port}"));
-        for (added, told, started) in [
+        for (added, advertised, started) in [
             (format!("HTTP://LocalHost:{port}/"), &name, &number),
             (format!("http://127.0.0.1:{port}/"), &number, &name),
         ] {
             let added = client.add(&added, false).await.expect("a new member");
             let member = added.member.clone().expect("a member");
-            assert!(member.peer_urls == [&**told] && !member.is_learner, "{member:?}");
+            assert!(member.peer_urls == [&**advertised] && !member.is_learner, "{member:?}");
             renew(&mut cluster, 1, &added);
             set(&mut cluster.nodes[1].flags, "--initial-advertise-peer-urls", started);
             set(&mut cluster.nodes[1].flags, "--initial-cluster", &format!("{own},n1={started}"));

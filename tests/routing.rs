@@ -23,10 +23,10 @@ fn followers_serve_writes_and_linearizable_reads() {
             let at = revision(written.header.as_ref());
             assert!(at > last, "the revision went from {last} to {at}");
             last = at;
-            let answer = reader.get("routing/a").await.expect("a get");
-            assert_eq!(answer.kvs[0].value, value.as_bytes());
-            assert_eq!(answer.kvs[0].mod_revision, at);
-            assert!(revision(answer.header.as_ref()) >= at);
+            let response = reader.get("routing/a").await.expect("a get");
+            assert_eq!(response.kvs[0].value, value.as_bytes());
+            assert_eq!(response.kvs[0].mod_revision, at);
+            assert!(revision(response.header.as_ref()) >= at);
         }
         let created = nodes[1].txn(create_request("routing/b", "1")).await.expect("a txn");
         assert!(created.succeeded);
@@ -50,8 +50,8 @@ fn a_revision_returned_by_one_member_is_readable_on_all() {
             let revision = revision(written.header.as_ref());
             let stale = RangeRequest { serializable: true, revision, ..get_request("told") };
             let reader = &nodes[(step + 1) % 3];
-            let answer = reader.range(stale.clone()).await.expect("a serializable get");
-            assert_eq!(answer.kvs[0].value, step.to_string().as_bytes());
+            let response = reader.range(stale.clone()).await.expect("a serializable get");
+            assert_eq!(response.kvs[0].value, step.to_string().as_bytes());
             let written = nodes[step % 3].put("told", "again").await.expect("a put");
             let revision = written.header.expect("a header").revision;
             let op = RequestOp { request: Some(Request::RequestRange(RangeRequest { revision, ..stale })) };
@@ -97,8 +97,8 @@ fn without_a_quorum_local_reads_work_and_everything_else_is_refused() {
         cluster.kill(1);
         cluster.kill(2);
 
-        let answer = node.range(local).await.expect("a local read needs no quorum");
-        assert_eq!(answer.kvs[0].mod_revision, at);
+        let response = node.range(local).await.expect("a local read needs no quorum");
+        assert_eq!(response.kvs[0].mod_revision, at);
         for outcome in [node.get("quorum/a").await.map(|_| ()), node.put("quorum/b", "1").await.map(|_| ())] {
             let status = outcome.expect_err("an answer without a quorum");
             let honest = matches!(status.code(), Code::Unavailable | Code::Internal | Code::DeadlineExceeded);
@@ -115,7 +115,7 @@ fn without_a_quorum_local_reads_work_and_everything_else_is_refused() {
             node.put("quorum/c", "1").await.map(|_| ()).map_err(|status| status.to_string())
         })
         .await;
-        let answer = node.get("quorum/a").await.expect("a get");
-        assert_eq!((&answer.kvs[0].value[..], answer.kvs[0].mod_revision), (&b"1"[..], at));
+        let response = node.get("quorum/a").await.expect("a get");
+        assert_eq!((&response.kvs[0].value[..], response.kvs[0].mod_revision), (&b"1"[..], at));
     });
 }

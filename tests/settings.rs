@@ -83,8 +83,8 @@ fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
 
         let probes = address(&ports, "health_and_metrics").port();
         for path in ["/health", "/livez", "/readyz", "/metrics"] {
-            let answer = tokio::task::spawn_blocking(move || get(probes, path)).await.expect("a thread");
-            let (code, body) = answer.expect("an answer");
+            let response = tokio::task::spawn_blocking(move || get(probes, path)).await.expect("a thread");
+            let (code, body) = response.expect("an answer");
             assert_eq!(code, 200, "{path}: {body}");
         }
 

@@ -11,7 +11,7 @@ fn sinew(words: &[&str]) -> Ended {
 }
 
 /// The part of the output that depends on the seed alone.
-fn told(ended: &Ended) -> Vec<&str> {
+fn deterministic_lines(ended: &Ended) -> Vec<&str> {
     let lines = ended.output.lines();
     lines.map(|line| line.split(" in ").next().unwrap_or_default()).collect()
 }
@@ -31,7 +31,7 @@ fn a_seed_is_the_same_run_each_time() {
         let (one, two) = (sinew(&words), sinew(&words));
         assert!(one.status.success(), "{}", one.output);
         assert!(one.output.contains("every check held"), "{}", one.output);
-        assert_eq!(told(&one), told(&two));
+        assert_eq!(deterministic_lines(&one), deterministic_lines(&two));
         assert_eq!(trace(&one), trace(&two));
         let other = sinew(&["sim", "--seed", "4", "--duration", "10s", "--protocol", protocol]);
         assert_ne!(trace(&one), trace(&other), "another seed is another run");

@@ -105,21 +105,21 @@ impl Grants {
     async fn take(&mut self, client: &Client) -> (String, i64) {
         let lease = client.grant(60).await.expect("a lease");
         let request = LockRequest { name: "restored".into(), lease };
-        let answer = LockClient::new(client.channel()).lock(request).await.expect("the lock");
-        let token = answer.metadata().get("sinew-fence-token").expect("a token").to_str().expect("text");
+        let response = LockClient::new(client.channel()).lock(request).await.expect("the lock");
+        let token = response.metadata().get("sinew-fence-token").expect("a token").to_str().expect("text");
         let token: i64 = token.parse().expect("a number");
-        let answer = answer.into_inner();
-        let key = String::from_utf8(answer.key.to_vec()).expect("text");
+        let response = response.into_inner();
+        let key = String::from_utf8(response.key.to_vec()).expect("text");
         let request = json!({ "lock": { "acquire": { "name": "restored", "lease": lease } } });
-        self.add(request, revision(answer.header.as_ref()), json!({ "lock": { "key": key, "token": token } }));
+        self.add(request, revision(response.header.as_ref()), json!({ "lock": { "key": key, "token": token } }));
         (key, token)
     }
 
     async fn release(&mut self, client: &Client, key: &str) {
         let unlock = UnlockRequest { key: key.to_owned().into() };
-        let answer = LockClient::new(client.channel()).unlock(unlock).await.expect("unlocked").into_inner();
+        let response = LockClient::new(client.channel()).unlock(unlock).await.expect("unlocked").into_inner();
         let request = json!({ "lock": { "release": { "key": key } } });
-        self.add(request, revision(answer.header.as_ref()), json!({ "lock": { "key": key, "token": 0 } }));
+        self.add(request, revision(response.header.as_ref()), json!({ "lock": { "key": key, "token": 0 } }));
     }
 
     /// One thing after the other: the times say no more than that.
@@ -265,7 +265,7 @@ fn stalled_snapshot_readers_block_large_reads_for_a_bounded_time() {
         })
         .await;
         // Who reads on too late is told; who does just in time gets the whole.
-        let mut told = 0;
+        let mut received = 0;
         for mut pieces in stalled {
             let mut bytes = 0;
             loop {
@@ -274,12 +274,12 @@ fn stalled_snapshot_readers_block_large_reads_for_a_bounded_time() {
                     Ok(None) => break assert_eq!(bytes % 512, 32, "a part was taken for the whole"),
                     Err(status) => {
                         assert_eq!(status.code(), Code::Aborted, "{status}");
-                        told += 1;
+                        received += 1;
                         break;
                     }
                 }
             }
         }
-        assert!(told > 0, "nobody was told");
+        assert!(received > 0, "nobody was told");
     });
 }

@@ -86,8 +86,8 @@ pub(crate) fn restore(mut cluster: Cluster, snapshot: &Path, flags: &[&str]) -> 
 }
 
 pub(crate) async fn value_at(client: &Client, key: &str, revision: i64) -> Result<String, String> {
-    let answer = client.range(RangeRequest { revision, ..get_request(key) }).await;
-    let pairs = answer.map_err(|status| status.message().to_owned())?.kvs;
+    let response = client.range(RangeRequest { revision, ..get_request(key) }).await;
+    let pairs = response.map_err(|status| status.message().to_owned())?.kvs;
     Ok(pairs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()).unwrap_or_default())
 }
 

@@ -139,8 +139,8 @@ fn clients_need_a_valid_certificate_and_both_sides_report_the_reason() {
         let (port, plain) = (cluster.nodes[0].client_port, format!("http://{address}"));
         let (_, body) = http::get(port, "/health").expect("an answer");
         assert_eq!(body, "Client sent an HTTP request to an HTTPS server.\n");
-        let told = format!("{plain}: the server requires TLS; use https://");
-        says(&certificates.verb(&["get", "a"], &plain, "client"), 1, &told);
+        let message = format!("{plain}: the server requires TLS; use https://");
+        says(&certificates.verb(&["get", "a"], &plain, "client"), 1, &message);
         // Another one may serve it, as while a cluster changes to TLS.
         says(&certificates.verb(&["get", "a"], &format!("{plain},https://{address}"), "client"), 0, "1");
         certificates.issue("expired", -1);

@@ -67,7 +67,7 @@ fn top_shows_hot_prefixes_large_keys_and_clients_of_all_members() {
         requests.send(request).await.expect("room for a request");
         let watch = WatchClient::new(cluster.client(0).channel()).watch(ReceiverStream::new(outgoing)).await;
         let mut watch = watch.expect("a stream").into_inner();
-        assert!(watch.message().await.expect("an answer").is_some_and(|answer| answer.created));
+        assert!(watch.message().await.expect("an answer").is_some_and(|response| response.created));
         for at in 0..3 {
             let client = cluster.client(at);
             client.put("top/written/large", vec![7; 100_000]).await.expect("a put");

@@ -49,8 +49,8 @@ fn absent(key: &str) -> Compare {
 }
 
 /// The values that the reads of an answer show, nested ones included.
-fn values(answer: &TxnResponse) -> Vec<String> {
-    let shown = answer.responses.iter().flat_map(|response| match &response.response {
+fn values(reply: &TxnResponse) -> Vec<String> {
+    let shown = reply.responses.iter().flat_map(|response| match &response.response {
         Some(AnyResponse::ResponseRange(range)) => {
             range.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).collect()
         }
@@ -177,14 +177,17 @@ fn operators_see_transactions_that_are_open() {
             assert!(status.success(), "{output}");
             output
         };
-        let told = explain(&["-w", "json"], "\nput o/1 2\nput o/3 2\n\n\n");
-        let told: serde_json::Value = serde_json::from_str(&told).expect("JSON");
-        assert_eq!((&told["branch"], &told["tries"], &told["rounds"]), (&"success".into(), &1.into(), &1.into()));
-        for part in told["parts"].as_array().expect("its partitions") {
+        let received = explain(&["-w", "json"], "\nput o/1 2\nput o/3 2\n\n\n");
+        let received: serde_json::Value = serde_json::from_str(&received).expect("JSON");
+        assert_eq!(
+            (&received["branch"], &received["tries"], &received["rounds"]),
+            (&"success".into(), &1.into(), &1.into())
+        );
+        for part in received["parts"].as_array().expect("its partitions") {
             let steps = ["locked_us", "stamped_us", "prepared_us", "finished_us"].map(|step| part[step].as_u64());
-            assert!(steps.is_sorted() && steps[0].is_some(), "{told}");
+            assert!(steps.is_sorted() && steps[0].is_some(), "{received}");
         }
-        let by_name = explain(&[told["id"].as_str().expect("its name")], "");
+        let by_name = explain(&[received["id"].as_str().expect("its name")], "");
         assert!(by_name.contains("to the decision, rounds: 1, tries: 1"), "{by_name}");
         // These change nothing, so their answers may have the revision of that one.
         for (text, what) in [
@@ -195,7 +198,7 @@ fn operators_see_transactions_that_are_open() {
             ("\ndel none/ --prefix\n\n\n", "parallel commit"),
         ] {
             let output = explain(&[], text);
-            assert!(output.contains(what) && !output.contains(told["id"].as_str().expect("its name")), "{output}");
+            assert!(output.contains(what) && !output.contains(received["id"].as_str().expect("its name")), "{output}");
         }
         let alone = explain(&[], "\nput o/1 3\n\n\n");
         assert!(alone.contains("no cross-partition commit was needed"), "{alone}");
@@ -357,9 +360,9 @@ fn a_transaction_can_be_entered_interactively() {
 /// The revisions of the events in the next answer that has some.
 async fn next_batch(watch: &mut Stream) -> Vec<i64> {
     loop {
-        let answer = watch.next().await;
-        if !answer.events.is_empty() {
-            return answer.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).collect();
+        let response = watch.next().await;
+        if !response.events.is_empty() {
+            return response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).collect();
         }
     }
 }

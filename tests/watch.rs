@@ -56,7 +56,7 @@ impl Stream {
         self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     }
 
-    pub(crate) fn ask_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 
@@ -148,10 +148,10 @@ fn one_stream_carries_many_watches_and_responds_in_order() {
         let first = put(&client, "w/a", "0").await;
         let mut stream = Stream::open(&client).await;
 
-        let answer = stream.created(key("w/a")).await;
-        assert_eq!((answer.watch_id, revision(answer.header.as_ref())), (0, first));
-        let answer = stream.created(WatchCreateRequest { watch_id: 9, prev_kv: true, ..prefix("w/") }).await;
-        assert_eq!(answer.watch_id, 9);
+        let reply = stream.created(key("w/a")).await;
+        assert_eq!((reply.watch_id, revision(reply.header.as_ref())), (0, first));
+        let reply = stream.created(WatchCreateRequest { watch_id: 9, prev_kv: true, ..prefix("w/") }).await;
+        assert_eq!(reply.watch_id, 9);
         let second = put(&client, "w/a", "1").await;
         assert_eq!(second, first + 1);
         let mut found = BTreeMap::new();
@@ -164,9 +164,9 @@ fn one_stream_carries_many_watches_and_responds_in_order() {
         assert_eq!(found[&9], [format!("w/a=1@{second} was 0")]);
 
         stream.cancel(0);
-        let answer = stream.next().await;
-        assert!(answer.canceled && answer.watch_id == 0 && answer.cancel_reason.is_empty(), "{answer:?}");
-        assert_eq!(answer.compact_revision, 0);
+        let reply = stream.next().await;
+        assert!(reply.canceled && reply.watch_id == 0 && reply.cancel_reason.is_empty(), "{reply:?}");
+        assert_eq!(reply.compact_revision, 0);
         stream.cancel(0);
         stream.cancel(77);
         client.delete("w/a").await.expect("a delete");
@@ -199,8 +199,8 @@ fn invalid_requests_are_refused_and_the_stream_continues() {
             wrong.push((from(-1, key("r")), "etcdserver: mvcc: required revision has been compacted"));
         }
         for (create, reason) in wrong {
-            let answer = stream.created(create).await;
-            assert_eq!((answer.watch_id, answer.canceled, answer.cancel_reason.as_str()), (-1, true, reason));
+            let response = stream.created(create).await;
+            assert_eq!((response.watch_id, response.canceled, response.cancel_reason.as_str()), (-1, true, reason));
         }
         // An empty key with a zero byte as its end is everything.
         assert!(!stream.created(range("", "\0")).await.canceled);
@@ -228,7 +228,7 @@ fn a_watch_starts_in_the_past_the_present_or_the_future() {
 
         let mut future = Stream::open(&client).await;
         future.created(from(last + 4, prefix("p/"))).await;
-        future.ask_progress();
+        future.request_progress();
         for _ in 0..4 {
             last = put(&client, "p/odd", "more").await;
         }
@@ -262,23 +262,23 @@ fn progress_is_sent_on_request_and_periodically() {
         let cluster = Cluster::start_with(1, &[flag]).await;
         let client = cluster.client(0);
         let mut stream = Stream::open(&client).await;
-        stream.ask_progress();
+        stream.request_progress();
         stream.says_nothing().await;
         stream.created(key("q")).await;
         let at = put(&client, "q", "1").await;
         stream.events(1).await;
         let elsewhere = put(&client, "elsewhere", "1").await;
         assert_eq!(elsewhere, at + 1);
-        stream.ask_progress();
-        let answer = stream.next().await;
-        assert_eq!((answer.watch_id, answer.events.len(), answer.canceled), (-1, 0, false));
-        assert_eq!(revision(answer.header.as_ref()), elsewhere);
+        stream.request_progress();
+        let response = stream.next().await;
+        assert_eq!((response.watch_id, response.events.len(), response.canceled), (-1, 0, false));
+        assert_eq!(revision(response.header.as_ref()), elsewhere);
 
         let id = stream.created(WatchCreateRequest { progress_notify: true, ..key("q2") }).await.watch_id;
         for _ in 0..2 {
-            let answer = stream.next().await;
-            assert_eq!((answer.watch_id, answer.events.len()), (id, 0));
-            assert_eq!(revision(answer.header.as_ref()), elsewhere);
+            let response = stream.next().await;
+            assert_eq!((response.watch_id, response.events.len()), (id, 0));
+            assert_eq!(revision(response.header.as_ref()), elsewhere);
         }
     });
 }
@@ -348,7 +348,7 @@ fn every_member_serves_watches_of_everything() {
         }
         for stream in &mut streams {
             assert_eq!(revisions(&stream.events(300).await), expected);
-            stream.ask_progress();
+            stream.request_progress();
             let progress = stream.next().await;
             assert_eq!(progress.watch_id, -1);
             assert_next(revision(progress.header.as_ref()), expected[299]);
@@ -368,9 +368,9 @@ fn a_watch_resumes_elsewhere_without_a_gap_when_its_node_is_killed() {
             for step in 0usize.. {
                 let key = format!("k/{step}");
                 // An unknown outcome may be either; what counts is what the watch says about the revisions.
-                let answer = clients[step % 3].with_timeout(Duration::from_secs(3)).put(&key, "x").await;
-                if let Ok(answer) = answer {
-                    acknowledged.push((key, revision(answer.header.as_ref())));
+                let reply = clients[step % 3].with_timeout(Duration::from_secs(3)).put(&key, "x").await;
+                if let Ok(reply) = reply {
+                    acknowledged.push((key, revision(reply.header.as_ref())));
                 }
                 if acknowledged.len() == 1500 {
                     break;
@@ -486,8 +486,8 @@ fn thousands_of_watches_receive_only_their_own_keys() {
             stream.create(key(&format!("n/{number:05}")));
         }
         for number in 0..WATCHES {
-            let answer = stream.next().await;
-            assert!(answer.created && !answer.canceled && answer.watch_id == number as i64, "{answer:?}");
+            let reply = stream.next().await;
+            assert!(reply.created && !reply.canceled && reply.watch_id == number as i64, "{reply:?}");
         }
         for number in [0, 1, 4321, WATCHES - 1] {
             put(&client, &format!("n/{number:05}"), "x").await;

@@ -40,8 +40,8 @@ fn push_down(lines: &mut Vec<String>, at: usize, prefix: &str, words: &str) {
 
 /// The part of `body` that fits behind `prefix`, and the rest.
 fn split(prefix: &str, body: &str) -> (String, String, String) {
-    let room = WIDTH_MAX - prefix.chars().count();
-    let cut = body.char_indices().take(room + 1).filter(|(_, c)| *c == ' ').last().map_or(body.len(), |(at, _)| at);
+    let width = WIDTH_MAX - prefix.chars().count();
+    let cut = body.char_indices().take(width + 1).filter(|(_, c)| *c == ' ').last().map_or(body.len(), |(at, _)| at);
     (prefix.to_owned(), body[..cut].trim_end().to_owned(), body[cut..].trim_start().to_owned())
 }
 

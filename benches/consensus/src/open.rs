@@ -131,8 +131,8 @@ impl RaftNetwork<Types> for Peer {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<u64>> {
-        let answer = self.node().append_entries(request).await;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
+        let response = self.node().append_entries(request).await;
+        response.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
     }
 
     async fn install_snapshot(
@@ -144,8 +144,8 @@ impl RaftNetwork<Types> for Peer {
     }
 
     async fn vote(&mut self, request: VoteRequest<u64>, _option: RPCOption) -> Rpc<VoteResponse<u64>> {
-        let answer = self.node().vote(request).await;
-        answer.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
+        let response = self.node().vote(request).await;
+        response.map_err(|error| RPCError::RemoteError(RemoteError::new(self.target, error)))
     }
 }
 
@@ -283,7 +283,7 @@ impl RaftStateMachine<Types> for Machine {
         I: IntoIterator<Item = Entry<Types>> + OptionalSend,
     {
         let mut machine = self.lock();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for entry in entries {
             machine.applied = Some(entry.log_id);
             match entry.payload {
@@ -293,9 +293,9 @@ impl RaftStateMachine<Types> for Machine {
                     machine.membership = StoredMembership::new(Some(entry.log_id), membership);
                 }
             }
-            answers.push(());
+            responses.push(());
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

@@ -41,8 +41,8 @@ impl Ours {
     /// Runs turns of a replica until it is idle. Responses from the disk and the state machine may start another turn.
     fn turn(&mut self, at: usize) {
         let Host { replica, lsn, ready, ledger } = &mut self.hosts[at];
-        let mut is_answered = true;
-        while std::mem::take(&mut is_answered) && replica.has_ready() {
+        let mut has_response = true;
+        while std::mem::take(&mut has_response) && replica.has_ready() {
             *lsn = lsn.next();
             replica.ready_into(*lsn, ready);
             for message in ready.messages.drain(..) {
@@ -54,12 +54,12 @@ impl Ours {
                     commands.filter(|_| committed.effective).for_each(|entry| ledger.take(&entry.payload));
                 }
                 replica.applied(replica.mark().position.index);
-                is_answered = true;
+                has_response = true;
             }
             if !ready.records.is_empty() {
                 ready.records.clear();
                 replica.persisted(self.now, Synced::attest(*lsn));
-                is_answered = true;
+                has_response = true;
             }
         }
     }

@@ -6,11 +6,11 @@ use std::thread::JoinHandle;
 use futures_util::future::BoxFuture;
 use member::background;
 use member::host::filling;
-use member::peer::call::Asked;
+use member::peer::call::Incoming;
 use member::peer::remote::handover::Accepted;
 use member::peer::remote::{Connections, Listener};
 use member::request::RequestPath;
-use member::shared::mailbox::{AnswerBatch, Mailbox};
+use member::shared::mailbox::{CompletionBatch, Mailbox};
 use member::startup::sockets::{Bound, to_async};
 use member::startup::{StartError, runtime};
 use member::watch::LocalHub;
@@ -37,14 +37,14 @@ pub struct ClientThread {
     pub mailbox: Arc<Mailbox>,
     pub hub: Arc<LocalHub>,
     pub node: mpsc::UnboundedSender<Vec<Event>>,
-    pub batches: mpsc::UnboundedReceiver<AnswerBatch>,
+    pub batches: mpsc::UnboundedReceiver<CompletionBatch>,
     pub listeners: Vec<Bound>,
     /// Listeners that serve the gateway, health and metrics, but not gRPC.
     pub gateway_listeners: Vec<Bound>,
     /// Listeners that serve only health and metrics.
     pub http_listeners: Vec<Bound>,
     /// Calls from other members; only one thread serves them.
-    pub questions: Option<mpsc::Receiver<Asked>>,
+    pub incoming_calls: Option<mpsc::Receiver<Incoming>>,
     /// What remains of the member's startup once it runs; only one thread has it.
     pub startup_task: Option<BoxFuture<'static, ()>>,
     pub remote_calls: RemoteCalls,
@@ -84,8 +84,8 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
                 if let Some(task) = thread.startup_task {
                     tokio::spawn(task);
                 }
-                if let Some(questions) = thread.questions {
-                    tokio::spawn(MemberCalls::new(&path).serve(questions));
+                if let Some(incoming_calls) = thread.incoming_calls {
+                    tokio::spawn(MemberCalls::new(&path).serve(incoming_calls));
                 }
                 tokio::spawn(Arc::clone(&hub).run(stop.clone()));
                 match to_async(thread.http_listeners) {

@@ -59,9 +59,9 @@ pub const SNAPSHOTS_SENDING_MAX: usize = 2;
 /// Snapshots that a node receives or installs at a time. Each takes disk space for a second copy of its group.
 pub const SNAPSHOTS_RECEIVING_MAX: usize = 2;
 /// Bytes of pairs in one response. A client that needs more must paginate or stream.
-pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Bytes of pairs in the responses to one batch of commands, and in large responses not yet sent, per node.
-pub const ANSWERS_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
+pub const RESPONSES_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
 /// Client requests one node works on at a time; above it "too many requests". A large one counts as several.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 65_536;
 /// Of these, reserved for renewals of leases and for operators.
@@ -85,7 +85,7 @@ pub const LEASE_BATCHES_MAX: usize = 4;
 /// Time without a renewal after which a leader writes the remaining time of a lease to the log (as etcd does).
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// Lease renewals and queries in flight at a leader, per group; above it "too many requests".
-pub const LEASE_ASKS_MAX: usize = 262_144;
+pub const LEASE_REQUESTS_MAX: usize = 262_144;
 /// Bytes of keys and values in one batch of imported changes; a single larger event goes alone.
 pub const IMPORT_BATCH_BYTES: usize = 1024 * 1024;
 /// Events in one such batch.

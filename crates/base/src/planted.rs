@@ -80,7 +80,7 @@ defects! {
     /// A read is satisfied by a confirmation from before it was requested.
     LateConfirmation = "C19",
     /// A follower's read index request confirms other reads, which may have started after it was sent.
-    QuestionForAll = "C24",
+    RequestConfirmsAll = "C24",
     /// A node's monotonic clock follows the wall clock, including its jumps.
     WallClock = "C23",
     /// A leader requests entries from its disk again at each heartbeat, although the request is still pending.
@@ -252,13 +252,13 @@ defects! {
     /// Only the first command of a round gets a revision from the oracle; the others count up from it.
     OneRevisionPerRound = "T6",
     /// A partition's new leader asks for revisions before its epoch start is applied.
-    AskBeforeEpochStart = "T7",
+    RequestBeforeEpochStart = "T7",
     /// The end of a partition's log is reported without confirming leadership with a quorum.
     SettleWithoutProof = "T8",
     /// A settle request is served by a confirmation from before it was sent.
     SettleOldProof = "T9",
     /// The end of a partition's log is reported while revisions for it are in flight.
-    SettleIgnoresAsks = "T10",
+    SettleIgnoresRequests = "T10",
     /// The commit index is reported as the end of a partition's log.
     SettleAtCommit = "T11",
     /// A read queries the revision oracle and the partitions concurrently.

@@ -79,7 +79,7 @@ impl<'a> Changes<'a> {
             return;
         }
         let mark = store.mark();
-        let done = store.apply(&writer.request, revision).is_ok_and(|answer| answer.modified);
+        let done = store.apply(&writer.request, revision).is_ok_and(|response| response.modified);
         if !done || revision <= self.whole_until {
             return;
         }

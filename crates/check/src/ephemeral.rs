@@ -54,7 +54,7 @@ impl<'a> EphemeralKeys<'a> {
 
     /// Whether a lock service may have attached this key to a lease by then, because the lock had been requested.
     pub(crate) fn may_join(&self, key: &Bytes, lease: i64, at: u64) -> bool {
-        let asked = name_of(key).and_then(|name| self.queues.get(name));
-        asked.is_some_and(|asked| asked.iter().any(|(by, invoked)| *by == lease && *invoked <= at))
+        let requested = name_of(key).and_then(|name| self.queues.get(name));
+        requested.is_some_and(|requested| requested.iter().any(|(by, invoked)| *by == lease && *invoked <= at))
     }
 }

@@ -66,11 +66,11 @@ fn lives(history: &History) -> BTreeMap<i64, LeaseHistory<'_>> {
         if matches!(operation.outcome, Outcome::Failed { .. }) {
             continue;
         }
-        let told = match operation.response() {
+        let reported = match operation.response() {
             Some(Response::Lease { id, ttl }) => Some((*id, *ttl)),
             _ => None,
         };
-        match (&operation.request, told) {
+        match (&operation.request, reported) {
             (Request::Lease(Lease::Grant { .. }), Some((id, ttl))) => {
                 let life = lives.entry(id).or_default();
                 life.grants.push(operation);

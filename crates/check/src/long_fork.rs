@@ -58,10 +58,10 @@ fn reversed(shown: &Observed<'_>, prefix: &Bytes, creators: &Creators<'_>) -> Op
         creators.get(&pair.key).filter(|creator| creator.revision() == Some(pair.mod_revision))
     };
     let created = shown.with_prefix(prefix).filter_map(|pair| Some((&pair.key, creator_of(pair)?)));
-    let (later, asked) = created.max_by_key(|(_, creator)| creator.invoked)?;
+    let (later, requested) = created.max_by_key(|(_, creator)| creator.invoked)?;
     let mut missing = creators.iter().filter(|(key, _)| !shown.pairs.contains_key(&key[..]));
-    let (earlier, there) = missing.find(|(_, creator)| creator.returned.is_some_and(|at| at < asked.invoked))?;
+    let (earlier, there) = missing.find(|(_, creator)| creator.returned.is_some_and(|at| at < requested.invoked))?;
     let reason =
         format!("a response shows {later} without {earlier}, which existed before the write of {later} was invoked");
-    Some((reason, [asked.id, there.id]))
+    Some((reason, [requested.id, there.id]))
 }

@@ -15,13 +15,13 @@ use crate::verdict::{Impossible, Options, Verdict};
 /// Client, node and number of the connection.
 type Connection = (u64, u64, u64);
 /// An operation, and the revision of its response.
-type Answer<'a> = (&'a Operation, Revision);
+type Observation<'a> = (&'a Operation, Revision);
 
 /// Checks `history`.
 #[must_use]
 pub fn check(history: &History, options: &Options) -> Verdict {
     let is_one_store = options.numbering.unwrap_or(history.header.numbering) == Numbering::Dense;
-    let mut connections: BTreeMap<Connection, Vec<Answer<'_>>> = BTreeMap::new();
+    let mut connections: BTreeMap<Connection, Vec<Observation<'_>>> = BTreeMap::new();
     let mut judged = 0;
     for operation in &history.operations {
         let Some(revision) = operation.revision() else { continue };
@@ -39,8 +39,8 @@ pub fn check(history: &History, options: &Options) -> Verdict {
         let connection = (operation.client, operation.node, operation.connection);
         connections.entry(connection).or_default().push((operation, revision));
     }
-    for answers in connections.into_values() {
-        if let Err(impossible) = check_connection(answers, is_one_store) {
+    for observations in connections.into_values() {
+        if let Err(impossible) = check_connection(observations, is_one_store) {
             return impossible.into();
         }
     }
@@ -51,28 +51,28 @@ pub fn check(history: &History, options: &Options) -> Verdict {
 #[derive(Default)]
 struct Received<'a> {
     /// The response with the greatest revision.
-    greatest: Option<Answer<'a>>,
+    greatest: Option<Observation<'a>>,
     /// The greatest revision among the responses about each single key.
-    about: BTreeMap<&'a Bytes, Answer<'a>>,
+    about: BTreeMap<&'a Bytes, Observation<'a>>,
 }
 
 impl<'a> Received<'a> {
-    fn hear(&mut self, answer: Answer<'a>) {
-        let greater = |known: Option<&Answer<'a>>| known.is_none_or(|(_, greatest)| answer.1 > *greatest);
+    fn observe(&mut self, observation: Observation<'a>) {
+        let greater = |known: Option<&Observation<'a>>| known.is_none_or(|(_, greatest)| observation.1 > *greatest);
         if greater(self.greatest.as_ref()) {
-            self.greatest = Some(answer);
+            self.greatest = Some(observation);
         }
-        for span in answer.0.request.spans() {
+        for span in observation.0.request.spans() {
             if let Span::Key(key) = span
                 && greater(self.about.get(key))
             {
-                self.about.insert(key, answer);
+                self.about.insert(key, observation);
             }
         }
     }
 
     /// The response that one to `operation` must not fall behind.
-    fn floor(&self, operation: &Operation, is_one_store: bool) -> Option<Answer<'a>> {
+    fn floor(&self, operation: &Operation, is_one_store: bool) -> Option<Observation<'a>> {
         match (operation.request.level(), &*operation.request.spans()) {
             (level, _) if is_one_store || level == Level::Strict => self.greatest,
             (Level::Serializable, [Span::Key(key)]) => self.about.get(key).copied(),
@@ -81,15 +81,15 @@ impl<'a> Received<'a> {
     }
 }
 
-fn check_connection(mut answers: Vec<Answer<'_>>, is_one_store: bool) -> Result<(), Impossible> {
-    let mut by_return = answers.clone();
+fn check_connection(mut observations: Vec<Observation<'_>>, is_one_store: bool) -> Result<(), Impossible> {
+    let mut by_return = observations.clone();
     by_return.sort_by_key(|(operation, _)| operation.returned);
-    answers.sort_by_key(|(operation, _)| operation.invoked);
+    observations.sort_by_key(|(operation, _)| operation.invoked);
     let mut earlier = by_return.into_iter().peekable();
     let mut received = Received::default();
-    for (operation, revision) in answers {
-        while let Some(answer) = earlier.next_if(|(other, _)| other.returned < Some(operation.invoked)) {
-            received.hear(answer);
+    for (operation, revision) in observations {
+        while let Some(observation) = earlier.next_if(|(other, _)| other.returned < Some(operation.invoked)) {
+            received.observe(observation);
         }
         if let Some((other, greatest)) = received.floor(operation, is_one_store)
             && revision < greatest

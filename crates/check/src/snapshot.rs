@@ -14,7 +14,7 @@ use crate::verdict::{Impossible, Verdict};
 /// Checks `history`.
 #[must_use]
 pub fn check(history: &History) -> Verdict {
-    let rules = [same_answers, reached, after_compaction, refusals];
+    let rules = [same_responses, reached, after_compaction, refusals];
     let mut judged = 0;
     for rule in rules {
         match rule(history) {
@@ -33,16 +33,16 @@ fn past_reads(history: &History) -> impl Iterator<Item = (&Operation, &Range)> {
     })
 }
 
-fn same_answers(history: &History) -> Result<usize, Impossible> {
+fn same_responses(history: &History) -> Result<usize, Impossible> {
     let mut known: BTreeMap<_, (&Response, u64)> = BTreeMap::new();
     let mut judged = 0;
     for (operation, range) in past_reads(history) {
         let Some(response) = operation.response() else { continue };
         judged += 1;
         // Only responses to equal requests are compared; the consistency level makes no difference.
-        let question = Range { level: Level::Strict, ..range.clone() };
-        let question = format!("{question:?}");
-        let (first, by) = known.entry(question).or_insert((response, operation.id));
+        let request = Range { level: Level::Strict, ..range.clone() };
+        let request = format!("{request:?}");
+        let (first, by) = known.entry(request).or_insert((response, operation.id));
         if *first != response {
             let reason = format!("two responses about revision {} differ", range.revision);
             return Err(Impossible::new(reason, [operation.id, *by]));

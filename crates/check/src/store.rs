@@ -30,7 +30,7 @@ pub(crate) struct Store {
 }
 
 /// The response that a correct store gives.
-pub(crate) struct Answer {
+pub(crate) struct Expected {
     pub(crate) response: Response,
     /// Whether keys were changed, and so a revision used up.
     pub(crate) modified: bool,
@@ -77,13 +77,13 @@ impl Store {
 
     /// Executes a request at `revision`. After a refusal nothing has changed. Reads with a revision of their own get
     /// an empty response.
-    pub(crate) fn apply(&mut self, request: &Request, revision: Revision) -> Result<Answer, KeyNotFound> {
+    pub(crate) fn apply(&mut self, request: &Request, revision: Revision) -> Result<Expected, KeyNotFound> {
         let mark = self.mark();
         let result = self.run(request, revision);
         if result.is_err() {
             self.undo(mark);
         }
-        result.map(|response| Answer { response, modified: self.mark() > mark })
+        result.map(|response| Expected { response, modified: self.mark() > mark })
     }
 
     fn run(&mut self, request: &Request, revision: Revision) -> Result<Response, KeyNotFound> {

@@ -19,20 +19,20 @@ pub(crate) fn floors(operations: &[Operation]) -> Vec<Option<Floor>> {
 
 /// Like [`floors`], but at a given time for each operation instead of its invocation.
 pub(crate) fn floors_at(operations: &[Operation], moment: impl Fn(&Operation) -> u64) -> Vec<Option<Floor>> {
-    let mut answers: Vec<(u64, Revision, usize)> = operations
+    let mut responses: Vec<(u64, Revision, usize)> = operations
         .iter()
         .enumerate()
         .filter_map(|(at, operation)| Some((operation.returned?, operation.revision()?, at)))
         .chain(operations.iter().enumerate().flat_map(|(at, operation)| delivered(at, operation)))
         .collect();
-    answers.sort_unstable();
+    responses.sort_unstable();
     let mut by_moment: Vec<usize> = (0..operations.len()).collect();
     by_moment.sort_by_key(|at| moment(&operations[*at]));
     let mut floors = vec![None; operations.len()];
-    let mut answers = answers.into_iter().peekable();
+    let mut responses = responses.into_iter().peekable();
     let mut floor: Option<Floor> = None;
     for at in by_moment {
-        while let Some((_, revision, by)) = answers.next_if(|answer| answer.0 < moment(&operations[at])) {
+        while let Some((_, revision, by)) = responses.next_if(|response| response.0 < moment(&operations[at])) {
             if floor.is_none_or(|floor| revision > floor.revision) {
                 floor = Some(Floor { revision, at: by });
             }

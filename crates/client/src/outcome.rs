@@ -93,7 +93,7 @@ pub(crate) struct Records(Mutex<Option<Lease>>);
 #[derive(Debug)]
 struct Lease {
     id: i64,
-    asked_at: Instant,
+    requested_at: Instant,
     records: u32,
 }
 
@@ -103,7 +103,7 @@ impl Records {
         let young = Duration::from_secs(REMEMBERED_S.unsigned_abs() / 2);
         self.0.lock().unwrap_or_else(PoisonError::into_inner).as_mut().and_then(|lease| {
             lease.records = lease.records.saturating_add(1);
-            (lease.asked_at.elapsed() < young && lease.records <= RECORDS_PER_LEASE_MAX).then_some(lease.id)
+            (lease.requested_at.elapsed() < young && lease.records <= RECORDS_PER_LEASE_MAX).then_some(lease.id)
         })
     }
 }
@@ -114,16 +114,16 @@ impl<S: Store> Client<S> {
     /// # Errors
     /// The outcome cannot be determined at the moment, or the user may not read and write the record.
     pub async fn outcome(&self, id: &TxnId) -> Result<Recorded, Error> {
-        let (_, answer) = self.send_with_record(&TxnRequest::default(), id, NOT_DONE).await?;
-        let answer = answer.map_err(Error::Refused)?;
-        let done = pairs(&answer).find(|record| record.value != NOT_DONE);
+        let (_, response) = self.send_with_record(&TxnRequest::default(), id, NOT_DONE).await?;
+        let response = response.map_err(Error::Refused)?;
+        let done = pairs(&response).find(|record| record.value != NOT_DONE);
         Ok(done.map_or(Recorded::NotRecently, |record| Recorded::Done(record.create_revision)))
     }
 
     /// Sends a commit that leaves no record.
     pub(crate) async fn commit_unnamed(&self, request: TxnRequest) -> Result<Outcome, Error> {
         match self.store.txn(request).await {
-            Ok(answer) => Ok(outcome_of(&answer)),
+            Ok(response) => Ok(outcome_of(&response)),
             Err(status) if is_refusal(&status) => Err(Error::Refused(status)),
             Err(_) => Ok(Outcome::Unknown),
         }
@@ -138,17 +138,17 @@ impl<S: Store> Client<S> {
             false => Err(Error::IdUsed { id: id.clone(), revision: record.create_revision }),
         };
         match self.send_with_record(request, id, &done).await? {
-            (_, Ok(answer)) => match pairs(&answer).next() {
-                None => Ok(outcome_of(&answer)),
+            (_, Ok(response)) => match pairs(&response).next() {
+                None => Ok(outcome_of(&response)),
                 Some(record) if record.value == NOT_DONE => Err(Error::IdClosed(id.clone())),
                 Some(record) => committed(record),
             },
             (_, Err(status)) if is_refusal(&status) => Err(Error::Refused(status)),
             (lease, Err(_)) => {
                 // On the lease of the commit: only while that lives does a missing record prove anything.
-                let question = with_record(&TxnRequest::default(), id, NOT_DONE, lease);
-                let Ok(answer) = self.store.txn(question).await else { return Ok(Outcome::Unknown) };
-                match pairs(&answer).next() {
+                let probe = with_record(&TxnRequest::default(), id, NOT_DONE, lease);
+                let Ok(response) = self.store.txn(probe).await else { return Ok(Outcome::Unknown) };
+                match pairs(&response).next() {
                     None => Ok(Outcome::NotDone),
                     Some(record) if record.value == NOT_DONE => Ok(Outcome::Unknown),
                     Some(record) => committed(record),
@@ -168,16 +168,16 @@ impl<S: Store> Client<S> {
             match self.store.txn(with_record(request, id, text, lease)).await {
                 // Not applied. The lease may be revoked, or have a key that this user may not write.
                 Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {}
-                answer => return Ok((lease, answer)),
+                response => return Ok((lease, response)),
             }
         }
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         let lease = self.store.grant(REMEMBERED_S).await.map_err(Error::Refused)?;
         *self.records.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Lease { id: lease, asked_at, records: 1 });
+            Some(Lease { id: lease, requested_at, records: 1 });
         match self.store.txn(with_record(request, id, text, lease)).await {
             Err(status) if status.code() == Code::PermissionDenied => Err(Error::Denied(id.clone())),
-            answer => Ok((lease, answer)),
+            response => Ok((lease, response)),
         }
     }
 }
@@ -204,16 +204,16 @@ pub(crate) const fn op(request: Request) -> RequestOp {
 }
 
 /// What the reads of a request found.
-pub(crate) fn pairs(answer: &TxnResponse) -> impl Iterator<Item = &KeyValue> {
-    answer.responses.iter().flat_map(|response| match &response.response {
+pub(crate) fn pairs(reply: &TxnResponse) -> impl Iterator<Item = &KeyValue> {
+    reply.responses.iter().flat_map(|response| match &response.response {
         Some(Response::ResponseRange(found)) => &found.kvs[..],
         _ => &[],
     })
 }
 
-fn outcome_of(answer: &TxnResponse) -> Outcome {
-    match answer.succeeded {
-        true => Outcome::Done(answer.header.as_ref().map_or(0, |header| header.revision)),
+fn outcome_of(response: &TxnResponse) -> Outcome {
+    match response.succeeded {
+        true => Outcome::Done(response.header.as_ref().map_or(0, |header| header.revision)),
         false => Outcome::NotDone,
     }
 }

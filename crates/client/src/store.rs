@@ -110,8 +110,8 @@ impl Wire {
     async fn sign_in(&self, credentials: &Credentials) -> Result<(), Status> {
         let request = AuthenticateRequest { name: credentials.user.clone(), password: credentials.password.clone() };
         let token = match AuthClient::new(self.channel.clone()).authenticate(request).await {
-            Ok(answer) => {
-                let token = answer.into_inner().token.parse::<AsciiMetadataValue>();
+            Ok(response) => {
+                let token = response.into_inner().token.parse::<AsciiMetadataValue>();
                 let mut token = token.map_err(|_| Status::unauthenticated("the server's token is not text"))?;
                 token.set_sensitive(true);
                 Some(token)
@@ -140,7 +140,7 @@ impl Wire {
         if let Some(credentials) = &self.credentials {
             match send(self.with_token(message.clone())).await {
                 Err(status) if NEEDS_TOKEN.contains(&status.message()) => self.sign_in(credentials).await?,
-                answer => return answer.map(Response::into_inner),
+                response => return response.map(Response::into_inner),
             }
         }
         send(self.with_token(message)).await.map(Response::into_inner)

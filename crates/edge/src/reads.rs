@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ErrorCode, etcdserverpb as pb};
-use base::limits::{ANSWER_BYTES_MAX, TXN_OPS_MAX};
+use base::limits::{RESPONSE_BYTES_MAX, TXN_OPS_MAX};
 use base::{Consistency, Instant, Revision};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderValue;
@@ -145,14 +145,14 @@ pub(crate) async fn txn(
     if txn.validate(&Limits { txn_ops_max: TXN_OPS_MAX }).is_err() || !edge.prefix.covers_all(&txn.needs()) {
         return Ok(None);
     }
-    let recency = Recency { level, serializable: txn.is_serializable(), revision: txn.latest_asked_for() };
+    let recency = Recency { level, serializable: txn.is_serializable(), revision: txn.latest_requested() };
     let Some(opened) = open(edge, caller, recency).await? else { return Ok(None) };
     let is_cheap = txn.reads_are_cheap();
     let read = move |opened: &Opened, bytes_max| {
         let outcome = mvcc::read_txn(&*opened.view, &txn, bytes_max)?;
         match outcome.result {
             OutcomeResult::Txn(result) => Ok(Some(convert::txn_response(opened.header_at(outcome.revision), result))),
-            OutcomeResult::AnswerTooLarge => Ok(None),
+            OutcomeResult::ResponseTooLarge => Ok(None),
             OutcomeResult::Rejected(reject) => Err(reject.into()),
             _ => Err(errors::mismatched_response()),
         }
@@ -223,7 +223,7 @@ async fn run<M: Message + 'static>(
         return Ok(opened.respond(message));
     }
     let large = async move {
-        let read = move || read(&opened, ANSWER_BYTES_MAX).map(|found| found.map(|message| opened.respond(message)));
+        let read = move || read(&opened, RESPONSE_BYTES_MAX).map(|found| found.map(|message| opened.respond(message)));
         let mut response = edge.permits.run(read).await??.ok_or_else(errors::response_too_large)?;
         if let Some(permit) = edge.permits.response_permit(response.get_ref().encoded_len()).await? {
             response.extensions_mut().insert(permit);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb as pb;
-use api_server::client_port::body::{AnswerBody, RequestBody};
+use api_server::client_port::body::{RequestBody, ResponseBody};
 use api_server::client_port::call_options::{API_VERSION, CallOptions};
 use api_server::client_port::counted::{self, Received};
 use api_server::client_port::dispatch::is_grpc;
@@ -60,7 +60,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const HEADER_TAG: u8 = 0x0a;
 
 type Incoming = Request<Received<RequestBody>>;
-type Outcome = Result<Response<AnswerBody>, Status>;
+type Outcome = Result<Response<ResponseBody>, Status>;
 
 /// Everything a client thread of an edge serves.
 pub(crate) struct EdgeService {
@@ -104,7 +104,7 @@ impl Single {
     }
 
     async fn respond<M: Message>(&self, response: tonic::Response<M>) -> Outcome {
-        Ok(unary::respond(response, self.compresses).await.map(AnswerBody::Unary))
+        Ok(unary::respond(response, self.compresses).await.map(ResponseBody::Unary))
     }
 }
 
@@ -203,12 +203,12 @@ impl EdgeService {
                 response
             }
             path if StandardServices::has_path(path) => {
-                Ok(self.standard.call(request.map(Body::new)).await.map(AnswerBody::from))
+                Ok(self.standard.call(request.map(Body::new)).await.map(ResponseBody::from))
             }
             path => {
                 let (effect, (head, body)) = (Effect::of(path), request.into_parts());
                 let response = self.forwarder.call(head.uri.path(), head.headers, Body::new(body), effect).await?;
-                Ok(response.map(AnswerBody::from))
+                Ok(response.map(ResponseBody::from))
             }
         }
     }
@@ -225,7 +225,7 @@ impl EdgeService {
         let length = u32::try_from(call.message.len()).map_err(|_| errors::too_large())?;
         let body = Body::new(Full::new(Bytes::from([&[0][..], &length.to_be_bytes(), &call.message].concat())));
         let response = Box::pin(self.forwarder.call(call.head.uri.path(), call.head.headers, body, effect)).await?;
-        Ok(response.map(AnswerBody::from))
+        Ok(response.map(ResponseBody::from))
     }
 
     async fn range(&self, mut call: Single) -> Outcome {
@@ -244,7 +244,7 @@ impl EdgeService {
         let (metadata, chunks, _) = response.into_parts();
         let mut response = streaming::response(chunks);
         response.headers_mut().extend(metadata.into_headers());
-        Ok(response.map(AnswerBody::from))
+        Ok(response.map(ResponseBody::from))
     }
 
     async fn txn(&self, mut call: Single) -> Outcome {
@@ -298,7 +298,7 @@ impl EdgeService {
         let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
         let (edge, forwarder) = (Arc::clone(&self.edge), Arc::clone(&self.forwarder));
         let origin = Origin { edge, forwarder, thread: self.thread, connection, caller, headers };
-        Ok(streaming::response(WatchStream::new(origin, requests)).map(AnswerBody::from))
+        Ok(streaming::response(WatchStream::new(origin, requests)).map(ResponseBody::from))
     }
 
     /// Lists the members with this edge's URLs, so that clients that update their endpoints stay here.
@@ -309,7 +309,7 @@ impl EdgeService {
         for member in list.members.iter_mut().filter(|member| !member.client_urls.is_empty()) {
             member.client_urls.clone_from(&self.edge.config.advertise_client_urls);
         }
-        Ok(unary::respond(tonic::Response::new(list), false).await.map(AnswerBody::Unary))
+        Ok(unary::respond(tonic::Response::new(list), false).await.map(ResponseBody::Unary))
     }
 
     /// Reports to a following edge whether authentication is enabled. An anonymous confirmation proves that it is not.

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::hash::Hash;
 
-use crate::fingerprint::{Fingerprint, FixedMap, fingerprint};
+use crate::hashing::{FixedMap, Hash128, hash128};
 
 /// A state of a model, with its transitions.
 pub(crate) trait Model: Clone + Hash {
@@ -103,7 +103,7 @@ impl SearchResult {
 /// Searches until the state space is exhausted, `states_max` is reached, or an invariant is violated.
 pub(crate) fn run<M: Model>(config: &M::Config, states_max: usize) -> SearchResult {
     let first = M::initial(config);
-    let mut known: FixedMap<Fingerprint, ()> = FixedMap::from_iter([(fingerprint(&first), ())]);
+    let mut known: FixedMap<Hash128, ()> = FixedMap::from_iter([(hash128(&first), ())]);
     // Of each state: the one it was first reached from, and which of its successors it is.
     let mut origins: Vec<(u32, u32)> = vec![(0, 0)];
     let mut level = vec![(0u32, first)];
@@ -119,7 +119,7 @@ pub(crate) fn run<M: Model>(config: &M::Config, states_max: usize) -> SearchResu
                     }
                     Ok(mut successor) => {
                         situations |= successor.take_situations();
-                        if known.insert(fingerprint(&successor), ()).is_none() {
+                        if known.insert(hash128(&successor), ()).is_none() {
                             next.push((u32::try_from(origins.len()).expect("fewer than 2^32 states"), successor));
                             origins.push((number, nth));
                         }

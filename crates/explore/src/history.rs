@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use base::{Ballot, Index, ReplicaId};
 use kernel::{Entry, EntryKind, Protocol, ReadDone, ReadId};
 
-use crate::fingerprint::Fingerprint;
+use crate::hashing::Hash128;
 use crate::host::{HandedOut, Host};
 
 /// An entry as the group decided it.
@@ -16,7 +16,7 @@ use crate::host::{HandedOut, Host};
 struct Chosen {
     origin: Ballot,
     kind: EntryKind,
-    payload: Fingerprint,
+    payload: Hash128,
     effective: bool,
     /// The ballot in which it was first handed out.
     by: Ballot,
@@ -48,22 +48,22 @@ impl History {
     }
 
     /// Records the start of a read.
-    pub(crate) fn ask(&mut self, host: u64, id: u8) {
+    pub(crate) fn start_read(&mut self, host: u64, id: u8) {
         self.reads.push((host, ReadId(u64::from(id)), self.decided()));
     }
 
     /// Drops the pending reads of a host that restarted.
     pub(crate) fn restart(&mut self, host: u64) {
-        self.reads.retain(|(asked, ..)| *asked != host);
+        self.reads.retain(|(requested, ..)| *requested != host);
     }
 
     /// I9: a read sees everything that was decided before it was asked for.
-    pub(crate) fn answer(&mut self, host: u64, done: &ReadDone) -> Violation {
-        let asked = self.reads.iter().position(|(asked, id, _)| (*asked, *id) == (host, done.id));
-        let Some(asked) = asked else {
+    pub(crate) fn finish_read(&mut self, host: u64, done: &ReadDone) -> Violation {
+        let requested = self.reads.iter().position(|(requested, id, _)| (*requested, *id) == (host, done.id));
+        let Some(requested) = requested else {
             return Some(format!("I9: host {host} completes {:?} twice or without a request", done.id));
         };
-        let (.., floor) = self.reads.remove(asked);
+        let (.., floor) = self.reads.remove(requested);
         let Ok(at) = done.at else { return None };
         violation_unless(at >= floor, || {
             format!("I9: stale read: host {host} reads at {at}, but {floor} was decided when the read was requested")

@@ -16,7 +16,7 @@ use kernel::{
 use crate::config::{Config, Target};
 use crate::coverage::{Situation, Situations};
 use crate::disk::Disk;
-use crate::fingerprint::{Fingerprint, Interner, fingerprint};
+use crate::hashing::{Hash128, Interner, hash128};
 use crate::promises;
 
 /// The constant time.
@@ -91,7 +91,7 @@ pub(crate) struct HandedOut {
     pub(crate) index: Index,
     pub(crate) origin: Ballot,
     pub(crate) kind: EntryKind,
-    pub(crate) payload: Fingerprint,
+    pub(crate) payload: Hash128,
     pub(crate) effective: bool,
     /// The ballot of the replica that hands it out.
     pub(crate) by: Ballot,
@@ -375,8 +375,8 @@ impl Turn<'_> {
             return;
         }
         // Nothing is written before a campaign, so what is sent are the requests.
-        let asked = replica.ready(self.lsn.next()).messages;
-        for Message { group, protocol, from, to, ballot, body } in asked {
+        let requested = replica.ready(self.lsn.next()).messages;
+        for Message { group, protocol, from, to, ballot, body } in requested {
             if matches!(body, Body::PreVote { .. }) {
                 let body = Body::PreVoteReply { granted: true, promised: Ballot::ZERO };
                 replica.step(NOW, Message { group, protocol, from: to, to: from, ballot, body });
@@ -495,7 +495,7 @@ impl Turn<'_> {
             index: entry.index,
             origin: entry.origin,
             kind: entry.kind,
-            payload: fingerprint(&entry.payload),
+            payload: hash128(&entry.payload),
             effective,
             by,
             decided_under,

@@ -25,9 +25,9 @@ pub(crate) fn broken_promise(disk: &Disk, commit: Index, message: &Message) -> O
             let accepted = *matched <= commit || is_accepted(message.protocol, durable, *matched, ballot);
             is_overtaken || (promised == ballot && held >= *matched && accepted)
         }
-        Body::AppendReply { ok: false, promised: told, .. }
-        | Body::ElectReply { granted: false, promised: told, .. }
-        | Body::PreVoteReply { promised: told, .. } => promised >= *told,
+        Body::AppendReply { ok: false, promised: reported, .. }
+        | Body::ElectReply { granted: false, promised: reported, .. }
+        | Body::PreVoteReply { promised: reported, .. } => promised >= *reported,
         Body::SnapshotInstalled { position } => durable.base.index >= position.index,
         Body::PreVote { .. }
         | Body::FetchLog { .. }

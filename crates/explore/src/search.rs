@@ -6,7 +6,7 @@
 
 use crate::config::Config;
 use crate::coverage::Situation;
-use crate::fingerprint::{Fingerprint, FixedMap, fingerprint};
+use crate::hashing::{FixedMap, Hash128, hash128};
 use crate::world::{PackedState, World};
 
 /// How many states are expanded between two reports of progress.
@@ -108,7 +108,7 @@ pub fn run_while(config: &Config, mut should_continue: impl FnMut(&Progress) -> 
 struct Search<'a> {
     config: &'a Config,
     world: World,
-    known: FixedMap<Fingerprint, ()>,
+    known: FixedMap<Hash128, ()>,
     /// Of each state: the state it was first reached from, and which of its successors it is.
     origins: Vec<(u32, u32)>,
     first: PackedState,
@@ -123,7 +123,7 @@ impl<'a> Search<'a> {
     fn new(config: &'a Config) -> Self {
         let mut world = World::new(config);
         let first = world.initial();
-        let known = FixedMap::from_iter([(fingerprint(&first), ())]);
+        let known = FixedMap::from_iter([(hash128(&first), ())]);
         let situations = [0; Situation::ALL.len()];
         Self {
             config,
@@ -178,7 +178,7 @@ impl<'a> Search<'a> {
             successor.situations.iter().for_each(|situation| situations[situation as usize] += 1);
             if let Some(what) = successor.violation {
                 violation.get_or_insert((number, nth, what));
-            } else if known.insert(fingerprint(&successor.words), ()).is_none() {
+            } else if known.insert(hash128(&successor.words), ()).is_none() {
                 let new = u32::try_from(origins.len()).expect("fewer than 2^32 states fit in memory");
                 origins.push((number, nth));
                 next.push((new, successor.words.into()));

@@ -302,7 +302,7 @@ pub fn for_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
         Defect::LateConfirmation => {
             Config { leader: 1, bounds: Bounds { proposals: 1, campaigns: 1, reads: 1, ..bounds }, ..base }
         }
-        Defect::QuestionForAll => {
+        Defect::RequestConfirmsAll => {
             Config { leader: 1, bounds: Bounds { proposals: 1, campaigns: 1, reads: 2, ..bounds }, ..base }
         }
         Defect::PreVotesCount => Config { pre_votes: true, bounds: Bounds { campaigns: 2, ..bounds }, ..base },

@@ -7,12 +7,12 @@ use std::hash::{Hash, Hasher};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
-use crate::fingerprint::{Fingerprint, fingerprint};
+use crate::hashing::{Hash128, hash128};
 
 #[derive(Clone)]
 struct Part<T> {
     value: T,
-    fingerprint: OnceLock<Fingerprint>,
+    hash128: OnceLock<Hash128>,
 }
 
 /// A part of a state.
@@ -21,7 +21,7 @@ pub(crate) struct Shared<T>(Arc<Part<T>>);
 
 impl<T> Shared<T> {
     pub(crate) fn new(value: T) -> Self {
-        Self(Arc::new(Part { value, fingerprint: OnceLock::new() }))
+        Self(Arc::new(Part { value, hash128: OnceLock::new() }))
     }
 }
 
@@ -42,26 +42,26 @@ impl<T> Deref for Shared<T> {
 impl<T: Clone> DerefMut for Shared<T> {
     fn deref_mut(&mut self) -> &mut T {
         let part = Arc::make_mut(&mut self.0);
-        part.fingerprint = OnceLock::new();
+        part.hash128 = OnceLock::new();
         &mut part.value
     }
 }
 
 impl<T: Hash> Shared<T> {
-    fn fingerprint(&self) -> &Fingerprint {
-        self.0.fingerprint.get_or_init(|| fingerprint(&self.0.value))
+    fn hash128(&self) -> &Hash128 {
+        self.0.hash128.get_or_init(|| hash128(&self.0.value))
     }
 }
 
 impl<T: Hash> Hash for Shared<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.fingerprint().hash(state);
+        self.hash128().hash(state);
     }
 }
 
 impl<T: Hash> PartialEq for Shared<T> {
     fn eq(&self, other: &Self) -> bool {
-        self.fingerprint() == other.fingerprint()
+        self.hash128() == other.hash128()
     }
 }
 
@@ -73,11 +73,11 @@ mod tests {
     fn a_change_affects_only_its_own_copy_and_hash() {
         let first = Shared::new(vec![1]);
         let mut second = first.clone();
-        assert_eq!(fingerprint(&first), fingerprint(&second));
+        assert_eq!(hash128(&first), hash128(&second));
         second.push(2);
         assert_eq!((&*first, &*second), (&vec![1], &vec![1, 2]));
-        assert_ne!(fingerprint(&first), fingerprint(&second));
+        assert_ne!(hash128(&first), hash128(&second));
         second.pop();
-        assert_eq!(fingerprint(&first), fingerprint(&second));
+        assert_eq!(hash128(&first), hash128(&second));
     }
 }

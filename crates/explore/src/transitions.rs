@@ -10,7 +10,7 @@ use kernel::Body;
 
 use crate::config::Config;
 use crate::coverage::Situations;
-use crate::fingerprint::{FixedMap, Interner};
+use crate::hashing::{FixedMap, Interner};
 use crate::host::{Event, Host, Input, Packet};
 
 /// A transition in terms of interned hosts and packets.

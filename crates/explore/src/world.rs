@@ -11,7 +11,7 @@ use kernel::{Body, Lapse, Message};
 
 use crate::config::{Bounds, Config};
 use crate::coverage::{Situation, Situations};
-use crate::fingerprint::{FixedMap, Interner};
+use crate::hashing::{FixedMap, Interner};
 use crate::history::{History, Violation, compare};
 use crate::host::{Event, Host, Input, Packet, needs_atomic_batches};
 use crate::transitions::{Outcome, TransitionCache};
@@ -277,11 +277,11 @@ impl World {
 
     /// The assumptions under which a packet may arrive.
     fn lapses(&mut self, host: u32, packet: u32) -> Vec<Lapse> {
-        let asks_for_vote = matches!(
+        let requests_vote = matches!(
             &**self.cache.packets.get(packet),
             Packet::Message(Message { body: Body::PreVote { .. } | Body::Elect { .. }, .. })
         );
-        if !asks_for_vote || !self.cache.config.stickiness {
+        if !requests_vote || !self.cache.config.stickiness {
             return vec![Lapse::Silence];
         }
         let lenient = self.cache.step(host, Input::Deliver(packet, Lapse::Silence));
@@ -343,7 +343,7 @@ impl World {
         if !outcome.events.is_empty() || matches!(input, Input::Read { .. }) {
             let mut history = History::clone(self.histories.get(state.history));
             if let Input::Read { id } = input {
-                history.ask(number, id);
+                history.start_read(number, id);
             }
             for event in &outcome.events {
                 let violation = match event {
@@ -354,7 +354,7 @@ impl World {
                         history.lead(number, *ballot)
                     }
                     Event::HandedOut(out) => history.hand_out(number, out, &self.holders(state, out)),
-                    Event::Read(done) => history.answer(number, done),
+                    Event::Read(done) => history.finish_read(number, done),
                     Event::Restarted => {
                         history.restart(number);
                         None

@@ -111,7 +111,7 @@ fn c19_late_confirmation_is_found() {
 
 #[test]
 fn c24_request_that_confirms_all_reads_is_found() {
-    must_find(Defect::QuestionForAll, &["I9:"]);
+    must_find(Defect::RequestConfirmsAll, &["I9:"]);
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn t6_one_revision_for_a_round_is_found() {
 
 #[test]
 fn t7_request_before_the_epoch_start_is_found() {
-    must_find(Defect::AskBeforeEpochStart, &["R2:"]);
+    must_find(Defect::RequestBeforeEpochStart, &["R2:"]);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn t9_old_proof_for_the_end_of_a_log_is_found() {
 
 #[test]
 fn t10_end_of_a_log_with_revisions_in_flight_is_found() {
-    must_find(Defect::SettleIgnoresAsks, &["R4:"]);
+    must_find(Defect::SettleIgnoresRequests, &["R4:"]);
 }
 
 #[test]

@@ -238,10 +238,10 @@ mod tests {
             for holds in [true, false] {
                 let mut result = response(true, own);
                 result.responses.push(outcome(response(holds, if holds { shared } else { 0 })));
-                let told: Vec<bool> =
+                let reported: Vec<bool> =
                     split_results(result, own, shared).iter().map(|response| response.succeeded).collect();
                 let expected = (0..own + shared).map(|at| at < own || holds);
-                assert_eq!(told, expected.collect::<Vec<_>>());
+                assert_eq!(reported, expected.collect::<Vec<_>>());
             }
         }
     }

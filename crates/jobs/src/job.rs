@@ -48,13 +48,13 @@ pub fn chunk(tasks: &[Task]) -> usize {
     fits.count().max(1)
 }
 
-/// Writes the next tasks of a lane. `fingerprint` covers the list up to the last of them; it is `None` if the job
+/// Writes the next tasks of a lane. `hash` covers the list up to the last of them; it is `None` if the job
 /// already stores the fingerprint of the whole list.
 #[must_use]
-pub fn load(lane: &LaneKeys, loaded: &Loaded, tasks: &[Task], fingerprint: Option<&str>) -> Txn {
+pub fn load(lane: &LaneKeys, loaded: &Loaded, tasks: &[Task], hash: Option<&str>) -> Txn {
     let (key, changed) = (lane.load(), loaded.changed);
     let next = loaded.next + u32::try_from(tasks.len()).expect("a chunk is small");
-    let value = fingerprint.map_or_else(|| next.to_string(), |fingerprint| format!("{next} {fingerprint}"));
+    let value = hash.map_or_else(|| next.to_string(), |hash| format!("{next} {hash}"));
     let mut success = vec![txn::put(key.clone(), Bytes::from(value))];
     let mut index = loaded.next;
     for group in tasks.chunks(LOAD_GROUP) {
@@ -78,7 +78,7 @@ pub struct Loaded {
     /// When that was written; 0 for never.
     pub changed: Revision,
     /// The fingerprint of all tasks before it, if their whole list was not known beforehand.
-    pub fingerprint: Option<String>,
+    pub hash: Option<String>,
 }
 
 impl Loaded {
@@ -87,14 +87,14 @@ impl Loaded {
     /// # Errors
     /// The value is malformed.
     pub fn read(found: Option<&KeyValue>, from: u32) -> Result<Self, Damaged> {
-        let Some(kv) = found else { return Ok(Self { next: from, changed: Revision(0), fingerprint: None }) };
+        let Some(kv) = found else { return Ok(Self { next: from, changed: Revision(0), hash: None }) };
         let text = String::from_utf8_lossy(&kv.value);
-        let (next, fingerprint) = text.split_once(' ').map_or((&*text, None), |(next, rest)| (next, Some(rest)));
+        let (next, hash) = text.split_once(' ').map_or((&*text, None), |(next, rest)| (next, Some(rest)));
         let Ok(next) = next.parse() else {
             let key = String::from_utf8_lossy(&kv.key).into_owned();
             return Err(Damaged { key, reason: "it is not a number".to_owned() });
         };
-        Ok(Self { next, changed: kv.mod_revision, fingerprint: fingerprint.map(str::to_owned) })
+        Ok(Self { next, changed: kv.mod_revision, hash: hash.map(str::to_owned) })
     }
 }
 
@@ -258,7 +258,7 @@ impl List {
 
     /// Identifies the list: a submission can be resumed only with the same list.
     #[must_use]
-    pub fn fingerprint(&self) -> String {
+    pub fn hash(&self) -> String {
         format!("{}-{:08x}{:08x}", self.tasks, self.sums.0, self.sums.1)
     }
 }
@@ -268,7 +268,7 @@ impl Job {
     #[must_use]
     pub fn with(self, list: &List) -> Self {
         let priorities = list.priorities.iter().copied().collect();
-        Self { tasks: list.tasks, list: list.fingerprint(), priorities, has_keys: list.has_keys, ..self }
+        Self { tasks: list.tasks, list: list.hash(), priorities, has_keys: list.has_keys, ..self }
     }
 }
 
@@ -300,12 +300,12 @@ mod tests {
     #[test]
     fn the_load_progress_of_a_lane_round_trips() {
         let lane = LaneKeys::new("a", "0000");
-        for fingerprint in [None, Some("7-0011")] {
-            let txn = load(&lane, &Loaded::read(None, 5).unwrap(), &tasks(2, 1), fingerprint);
+        for hash in [None, Some("7-0011")] {
+            let txn = load(&lane, &Loaded::read(None, 5).unwrap(), &tasks(2, 1), hash);
             let Op::Put(put) = &txn.success[0] else { panic!("{txn:?}") };
             let kv = KeyValue { key: put.key.clone(), value: put.value.clone(), ..KeyValue::default() };
             let loaded = Loaded::read(Some(&kv), 5).unwrap();
-            assert_eq!((loaded.next, loaded.fingerprint.as_deref()), (7, fingerprint));
+            assert_eq!((loaded.next, loaded.hash.as_deref()), (7, hash));
         }
         let damaged = KeyValue { key: lane.load(), value: "x".into(), ..KeyValue::default() };
         assert!(Loaded::read(Some(&damaged), 5).is_err());
@@ -315,7 +315,7 @@ mod tests {
     fn different_lists_have_different_hashes() {
         let of = |texts: &[&'static str]| {
             let tasks = texts.iter().map(|text| Task { payload: (*text).into(), ..Task::default() });
-            List::of(&tasks.collect::<Vec<_>>()).fingerprint()
+            List::of(&tasks.collect::<Vec<_>>()).hash()
         };
         assert_eq!(of(&["a", "b"]), of(&["a", "b"]));
         let lists = [of(&[]), of(&["a"]), of(&["ab"]), of(&["a", "b"]), of(&["b", "a"]), of(&["a", "b", "b"])];

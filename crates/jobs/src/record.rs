@@ -160,8 +160,8 @@ impl Job {
     /// Whether both were submitted with the same rules, at whatever times.
     #[must_use]
     pub fn has_rules_of(&self, other: &Self) -> bool {
-        let asked = |job: &Self| Rules { deadline_ms: job.allowed_ms, ..job.rules.clone() };
-        asked(self) == asked(other)
+        let requested = |job: &Self| Rules { deadline_ms: job.allowed_ms, ..job.rules.clone() };
+        requested(self) == requested(other)
     }
 
     /// Why an ended job did not fully succeed, or `None` if it did.

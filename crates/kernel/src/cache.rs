@@ -242,12 +242,12 @@ mod tests {
     #[test]
     fn a_slice_tests_each_entry_once_and_stops_at_the_first_refused() {
         for cache in all_cuts() {
-            let mut asked = Vec::new();
+            let mut requested = Vec::new();
             let slice = cache.slice(Index(2), |entry| {
-                asked.push(entry.index.0);
+                requested.push(entry.index.0);
                 entry.index.0 != 4
             });
-            assert_eq!((slice, asked), (entries(2..4), vec![2, 3, 4]), "{cache:?}");
+            assert_eq!((slice, requested), (entries(2..4), vec![2, 3, 4]), "{cache:?}");
         }
     }
 

@@ -37,7 +37,7 @@ pub(crate) struct Candidacy {
     /// Requested by the leader, for a leadership transfer.
     forced: bool,
     /// The replicas that were asked.
-    asked: BTreeSet<ReplicaId>,
+    requested: BTreeSet<ReplicaId>,
     /// Votes of others.
     pub(crate) votes: BTreeMap<ReplicaId, Vote>,
 }
@@ -61,7 +61,8 @@ impl Replica {
         }
         let interval = self.config.heartbeat_interval;
         // Another voter may have received one more heartbeat, and is sticky for that much longer.
-        let unstuck = self.heard.map_or(self.now, |heard| heard + self.config.election_timeout + interval);
+        let unstuck =
+            self.last_contact.map_or(self.now, |last_contact| last_contact + self.config.election_timeout + interval);
         self.election_deadline = self.election_deadline.min(unstuck.max(self.now) + interval * delay_heartbeats);
     }
 
@@ -122,7 +123,7 @@ impl Replica {
         let ballot = self.choose_ballot();
         self.become_follower(ballot, None);
         self.voted_for = Some(self.id());
-        self.role = RoleState::Candidate(Candidacy { forced, asked: BTreeSet::new(), votes: BTreeMap::new() });
+        self.role = RoleState::Candidate(Candidacy { forced, requested: BTreeSet::new(), votes: BTreeMap::new() });
         let voters = self.other_voters();
         self.solicit(voters);
     }
@@ -131,7 +132,7 @@ impl Replica {
     fn solicit(&mut self, voters: Vec<ReplicaId>) {
         let RoleState::Candidate(candidacy) = &mut self.role else { return };
         let forced = candidacy.forced;
-        let fresh: Vec<ReplicaId> = voters.into_iter().filter(|voter| candidacy.asked.insert(*voter)).collect();
+        let fresh: Vec<ReplicaId> = voters.into_iter().filter(|voter| candidacy.requested.insert(*voter)).collect();
         let last = self.log.last_position();
         let (accepted, commit, membership) = (self.accepted, self.commit, self.timeline.effective().index);
         for to in fresh {
@@ -151,7 +152,7 @@ impl Replica {
     /// Responds to a pre-vote, without changing any state.
     pub(crate) fn on_pre_vote(&mut self, from: ReplicaId, ballot: Ballot, claim: &Claim, membership: Index) {
         self.contacts.remember(from, ballot.node);
-        if self.tell_if_removed(from, ballot, membership) {
+        if self.notify_if_removed(from, ballot, membership) {
             return;
         }
         let willing = self.config.protocol.grant(&self.view(), claim) != Grant::Refuse;
@@ -177,7 +178,7 @@ impl Replica {
     /// Grants or rejects a vote. A rejection does not raise the promise.
     pub(crate) fn on_elect(&mut self, from: ReplicaId, ballot: Ballot, claim: &Claim, forced: bool, membership: Index) {
         self.contacts.remember(from, ballot.node);
-        if self.tell_if_removed(from, ballot, membership) {
+        if self.notify_if_removed(from, ballot, membership) {
             return;
         }
         // A repeated request gets the same response; the vote is granted once per incarnation and ballot.
@@ -281,8 +282,9 @@ impl Replica {
         if self.is_leader() {
             return true;
         }
-        let heard = self.heard.is_some_and(|heard| self.now.since(heard) < self.config.election_timeout);
-        heard && self.leader != Some(candidate)
+        let last_contact =
+            self.last_contact.is_some_and(|last_contact| self.now.since(last_contact) < self.config.election_timeout);
+        last_contact && self.leader != Some(candidate)
     }
 
     /// Becomes leader if the votes suffice. The replica's own vote counts once its promise is durable.
@@ -413,7 +415,7 @@ impl Replica {
 
     /// Notifies a replica that it was removed, according to a committed membership no older than its own. It may have
     /// the entry that removes it without knowing that it is committed, and would otherwise campaign forever.
-    fn tell_if_removed(&mut self, from: ReplicaId, ballot: Ballot, membership: Index) -> bool {
+    fn notify_if_removed(&mut self, from: ReplicaId, ballot: Ballot, membership: Index) -> bool {
         let committed = self.timeline.at(self.commit);
         let index = committed.index;
         let removed = index >= membership && !committed.contains(from);

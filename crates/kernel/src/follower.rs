@@ -9,7 +9,7 @@ use base::{Ballot, Index, ReplicaId};
 
 use crate::entries::Entries;
 use crate::entry::Position;
-use crate::message::{Body, UNANSWERED};
+use crate::message::{Body, NO_REPLY};
 use crate::policy::{AcceptPlan, AppendView};
 use crate::replica::{Replica, RoleState};
 
@@ -68,7 +68,7 @@ impl Replica {
         if append.ballot > self.promised || !following {
             self.become_follower(append.ballot, Some(append.from));
         }
-        self.heard = Some(self.now);
+        self.last_contact = Some(self.now);
         self.reset_election_timer();
         let payload: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
         if self.log.unapplied_bytes() + payload > UNAPPLIED_BYTES_MAX && self.log.unapplied_bytes() > 0 {
@@ -159,7 +159,7 @@ impl Replica {
     /// earlier entries have their own acknowledgements pending.
     fn acknowledge(&mut self, append: &Header, matched: Index, hint: Position) {
         let Header { from: to, ballot, confirm_seq, is_heartbeat, is_sync } = *append;
-        if confirm_seq == UNANSWERED {
+        if confirm_seq == NO_REPLY {
             return;
         }
         let (promised, priority) = (self.promised, self.config.leader_priority);

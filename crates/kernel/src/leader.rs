@@ -55,7 +55,7 @@ pub(crate) struct Leadership {
 pub(crate) struct Transfer {
     pub(crate) to: ReplicaId,
     pub(crate) deadline: Instant,
-    pub(crate) told: bool,
+    pub(crate) is_notified: bool,
 }
 
 impl Leadership {
@@ -115,7 +115,7 @@ impl Replica {
         assert!(self.promised.node == self.node(), "{} cannot lead {}", self.node(), self.promised);
         let epoch_start = self.log.last().next();
         self.leader = Some(self.id());
-        self.heard = None;
+        self.last_contact = None;
         self.role = RoleState::Leader(Box::new(Leadership {
             epoch_start,
             resume_from,
@@ -163,7 +163,7 @@ impl Replica {
         let RoleState::Leader(leadership) = &mut self.role else { return };
         if let Some(late) = leadership.transfer.take_if(|transfer| now >= transfer.deadline) {
             // The target did not catch up. If the protocol can elect a lagging replica, let it campaign anyway.
-            if !late.told && self.config.protocol.elects_laggards() {
+            if !late.is_notified && self.config.protocol.elects_laggards() {
                 let last = self.log.last_position();
                 self.send(late.to, self.promised, Body::TimeoutNow { last });
             }
@@ -176,7 +176,7 @@ impl Replica {
         let RoleState::Leader(leadership) = &mut self.role else { return };
         leadership.heartbeat_at = next;
         // A leader whose disk hangs must not keep the others from electing one whose disk writes.
-        if self.is_disk_stalled() || !self.hears_quorum() {
+        if self.is_disk_stalled() || !self.has_active_quorum() {
             return self.step_down();
         }
         let RoleState::Leader(leadership) = &mut self.role else { return };
@@ -184,7 +184,7 @@ impl Replica {
             peer.heartbeat_due = true;
         }
         if let Some(transfer) = &mut leadership.transfer {
-            transfer.told = false;
+            transfer.is_notified = false;
         }
         self.maybe_hand_over();
         self.prefer_another();
@@ -193,11 +193,11 @@ impl Replica {
     }
 
     /// Whether a quorum responded within an election timeout.
-    fn hears_quorum(&self) -> bool {
+    fn has_active_quorum(&self) -> bool {
         let RoleState::Leader(leadership) = &self.role else { return false };
         has_quorum(self.timeline.effective(), |replica| {
-            let heard = leadership.peers.get(replica).map(|peer| peer.heard);
-            replica == self.id() || heard.is_some_and(|at| self.now.since(at) < self.config.election_timeout)
+            let last_contact = leadership.peers.get(replica).map(|peer| peer.last_contact);
+            replica == self.id() || last_contact.is_some_and(|at| self.now.since(at) < self.config.election_timeout)
         })
     }
 
@@ -212,7 +212,7 @@ impl Replica {
     pub fn last_response(&self, node: NodeId) -> Option<Instant> {
         let RoleState::Leader(leadership) = &self.role else { return None };
         let on_node = leadership.peers.iter().filter(|(id, _)| self.node_of(*id) == Some(node));
-        on_node.map(|(_, peer)| peer.heard).max()
+        on_node.map(|(_, peer)| peer.last_contact).max()
     }
 
     /// Whether the oldest write in flight is older than an election timeout.
@@ -237,7 +237,7 @@ impl Replica {
             self.suspicious += 1;
             return;
         }
-        peer.heard = self.now;
+        peer.last_contact = self.now;
         peer.is_quiesced = false;
         peer.priority = reply.priority;
         peer.confirmed = peer.confirmed.max(reply.confirm_seq);
@@ -308,7 +308,7 @@ impl Replica {
         }
         if leadership.transfer.is_none() {
             let deadline = self.now + self.config.election_timeout;
-            leadership.transfer = Some(Transfer { to, deadline, told: false });
+            leadership.transfer = Some(Transfer { to, deadline, is_notified: false });
         }
         self.maybe_hand_over();
         Ok(())
@@ -320,8 +320,8 @@ impl Replica {
         let own = self.config.leader_priority;
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let membership = self.timeline.effective();
-        let heard = |peer: &Progress| now.since(peer.heard) <= 2 * self.config.heartbeat_interval;
-        let voters = leadership.peers.iter().filter(|(id, peer)| membership.voters.contains(id) && heard(peer));
+        let last_contact = |peer: &Progress| now.since(peer.last_contact) <= 2 * self.config.heartbeat_interval;
+        let voters = leadership.peers.iter().filter(|(id, peer)| membership.voters.contains(id) && last_contact(peer));
         let best = voters.max_by_key(|(id, peer)| (peer.priority, std::cmp::Reverse(*id)));
         leadership.preferred = best.map_or(own, |(_, peer)| own.max(peer.priority));
         let Some((to, peer)) = best.filter(|(_, peer)| peer.priority > own && now >= leadership.prefer_at) else {
@@ -343,10 +343,10 @@ impl Replica {
     /// Tells the chosen successor to campaign once it holds the whole log.
     pub(crate) fn maybe_hand_over(&mut self) {
         let RoleState::Leader(leadership) = &mut self.role else { return };
-        let Some(transfer) = leadership.transfer.as_mut().filter(|transfer| !transfer.told) else { return };
+        let Some(transfer) = leadership.transfer.as_mut().filter(|transfer| !transfer.is_notified) else { return };
         let (to, last) = (transfer.to, self.log.last_position());
         if leadership.peers.get(to).is_some_and(|peer| peer.matched == last.index) {
-            transfer.told = true;
+            transfer.is_notified = true;
             self.send(to, self.promised, Body::TimeoutNow { last });
         }
     }

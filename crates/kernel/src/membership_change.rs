@@ -51,7 +51,7 @@ impl Replica {
     fn keeps_up(&self, learner: ReplicaId) -> bool {
         let RoleState::Leader(leadership) = &self.role else { return false };
         leadership.peers.get(learner).is_some_and(|peer| {
-            self.now.since(peer.heard) <= 2 * self.config.heartbeat_interval
+            self.now.since(peer.last_contact) <= 2 * self.config.heartbeat_interval
                 && peer.matched > Index(0)
                 && peer.matched.0 + PROMOTION_LAG_MAX > self.log.last().0
         })
@@ -86,7 +86,7 @@ impl Replica {
             let deadline = self.now + self.config.election_timeout;
             if let RoleState::Leader(leadership) = &mut self.role {
                 // Any voter that catches up is notified above, so this transfer only holds back the proposals.
-                leadership.transfer.get_or_insert(Transfer { to, deadline, told: false });
+                leadership.transfer.get_or_insert(Transfer { to, deadline, is_notified: false });
             }
             return;
         }

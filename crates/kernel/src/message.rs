@@ -29,7 +29,7 @@ const _: () = assert!(size_of::<Message>() <= 128, "a message should stay small"
 
 /// The sequence number of an append that only announces a new commit index. It needs no response: the entries were
 /// already acknowledged, and heartbeats check liveness. A rejection is still sent.
-pub const UNANSWERED: u64 = 0;
+pub const NO_REPLY: u64 = 0;
 
 /// The entries that come with a vote.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -114,7 +114,7 @@ pub enum Body {
         /// Last index of the log the leader was elected with, epoch start included.
         sync_index: Index,
         /// Increases with every append of this leader that expects a response, and identifies read confirmations.
-        /// [`UNANSWERED`] if no response is expected.
+        /// [`NO_REPLY`] if no response is expected.
         confirm_seq: u64,
         /// Highest leader priority among the voters that the leader hears, itself included.
         preferred: u8,

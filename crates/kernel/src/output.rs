@@ -43,7 +43,7 @@ pub(crate) struct Outbox {
     pub(crate) reads: Vec<ReadDone>,
     pub(crate) loads: Vec<LoadRequest>,
     pub(crate) snapshots_to_send: Vec<ReplicaId>,
-    told: Option<Announcement>,
+    announced: Option<Announcement>,
 }
 
 /// The state whose changes are reported to the host. The ballot identifies the leader, if there is one.
@@ -84,8 +84,8 @@ impl Replica {
         exchange(&mut ready.loads, &mut out.loads);
         exchange(&mut ready.snapshots_to_send, &mut out.snapshots_to_send);
         let current = Some(self.announcement());
-        ready.status_changed = self.out.told != current;
-        self.out.told = current;
+        ready.status_changed = self.out.announced != current;
+        self.out.announced = current;
     }
 
     /// Periodically records the commit index along with other records. After a restart without a leader, this is the
@@ -113,7 +113,7 @@ impl Replica {
             || self.forwards.is_collecting()
             || self.has_appends()
             || self.has_startable_reads()
-            || out.told != Some(self.announcement())
+            || out.announced != Some(self.announcement())
     }
 
     fn announcement(&self) -> Announcement {
@@ -139,12 +139,12 @@ impl Replica {
         let mut hand_out = HandOut {
             timeline: &mut self.timeline,
             committed: &mut ready.committed,
-            room: decided.min(APPLY_ENTRIES_MAX),
+            capacity: decided.min(APPLY_ENTRIES_MAX),
             bytes: 0,
             weigh: self.config.weigh,
             before: None,
         };
-        while hand_out.room > 0 {
+        while hand_out.capacity > 0 {
             let (piece, at) = self.log.piece_with(hand_out.timeline.mark().position.index.next());
             hand_out.take(piece, at);
         }
@@ -189,7 +189,7 @@ struct HandOut<'a> {
     timeline: &'a mut Timeline,
     committed: &'a mut Vec<Committed>,
     /// The number of entries that still fit.
-    room: usize,
+    capacity: usize,
     /// The weight of the entries so far.
     bytes: usize,
     weigh: Weigh,
@@ -202,10 +202,10 @@ impl HandOut<'_> {
     /// The rest is left for another turn.
     fn take(&mut self, piece: &Entries, from: usize) {
         let (mut start, mut end, mut effective) = (from, from, true);
-        for entry in piece[from..].iter().take(self.room) {
+        for entry in piece[from..].iter().take(self.capacity) {
             let bytes = self.bytes + self.weigh.0(&entry.payload);
             if bytes > APPLY_BYTES_MAX && self.bytes > 0 {
-                self.room = end - from;
+                self.capacity = end - from;
                 break;
             }
             self.bytes = bytes;
@@ -219,7 +219,7 @@ impl HandOut<'_> {
             }
             end += 1;
         }
-        self.room -= end - from;
+        self.capacity -= end - from;
         if end > start {
             self.committed.push(Committed { entries: piece.part(start..end), effective });
         }

@@ -49,7 +49,7 @@ pub(crate) struct Progress {
     /// The replication mode.
     pub(crate) mode: Mode,
     /// When it last responded in this ballot; initially the time of the election.
-    pub(crate) heard: Instant,
+    pub(crate) last_contact: Instant,
     /// It accepted an offer to quiesce, and has sent nothing since.
     pub(crate) is_quiesced: bool,
     /// Its leader priority.
@@ -79,7 +79,7 @@ impl Progress {
             matched: Index(0),
             next,
             mode: Mode::Probe { waiting: false },
-            heard: now,
+            last_contact: now,
             is_quiesced: false,
             priority: 0,
             confirmed: 0,

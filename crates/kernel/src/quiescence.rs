@@ -58,7 +58,7 @@ impl Replica {
         self.advance(now);
         let (now, is_led, is_current) = (self.now, self.promised == ballot, self.commit == commit);
         if let Some(peer) = self.peer_on(node).filter(|_| is_led) {
-            peer.heard = now;
+            peer.last_contact = now;
             peer.is_quiesced |= is_current;
         }
     }
@@ -77,7 +77,7 @@ impl Replica {
         let RoleState::Leader(leadership) = &self.role else { return };
         let is_quiesced = |peer: &Progress| peer.is_quiesced && has_everything(peer, self.commit);
         let is_missing = |id, peer: &Progress| {
-            self.now.since(peer.heard) >= self.config.election_timeout && self.node_of(id).is_some_and(&is_down)
+            self.now.since(peer.last_contact) >= self.config.election_timeout && self.node_of(id).is_some_and(&is_down)
         };
         let agrees = |id| id == self.id() || leadership.peers.get(id).is_some_and(is_quiesced);
         self.is_quiesced |= self.is_idle_leader()
@@ -85,24 +85,25 @@ impl Replica {
             && has_quorum(self.timeline.effective(), agrees);
     }
 
-    /// Restarts the timers of a quiesced replica, as if each node had sent its last heartbeat or response at `heard`.
-    pub fn wake(&mut self, now: Instant, heard: impl Fn(NodeId) -> Instant) {
+    /// Restarts the timers of a quiesced replica, as if each node had sent its last heartbeat or response at
+    /// `last_contact`.
+    pub fn wake(&mut self, now: Instant, last_contact: impl Fn(NodeId) -> Instant) {
         if !std::mem::take(&mut self.is_quiesced) {
             return;
         }
         self.advance(now);
         let next_heartbeat = self.next_heartbeat();
         let RoleState::Leader(leadership) = &mut self.role else {
-            let heard = heard(self.promised.node);
-            self.heard = Some(heard);
-            return self.start_election_timer(heard);
+            let last_contact = last_contact(self.promised.node);
+            self.last_contact = Some(last_contact);
+            return self.start_election_timer(last_contact);
         };
         leadership.heartbeat_at = next_heartbeat;
         for (id, peer) in leadership.peers.iter_mut() {
             if std::mem::take(&mut peer.is_quiesced)
                 && let Some(node) = self.timeline.effective().nodes.get(&id)
             {
-                peer.heard = peer.heard.max(heard(*node));
+                peer.last_contact = peer.last_contact.max(last_contact(*node));
             }
         }
     }

@@ -68,7 +68,7 @@ impl ReadRounds {
 pub(crate) struct Forwards {
     numbers: Prng,
     collecting: Vec<ReadId>,
-    asked: BTreeMap<ReadId, (Instant, Vec<ReadId>)>,
+    requested: BTreeMap<ReadId, (Instant, Vec<ReadId>)>,
     /// Numbers in the order of their deadlines.
     order: VecDeque<(Instant, ReadId)>,
     waiting: usize,
@@ -79,7 +79,7 @@ impl Forwards {
         Self {
             numbers: Prng::new(!seed),
             collecting: Vec::new(),
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             order: VecDeque::new(),
             waiting: 0,
         }
@@ -95,13 +95,13 @@ impl Forwards {
 
     /// For a model without time: every read in progress has until `deadline`.
     pub(crate) fn assume_deadline(&mut self, deadline: Instant) {
-        self.asked.values_mut().for_each(|(at, _)| *at = deadline);
+        self.requested.values_mut().for_each(|(at, _)| *at = deadline);
         self.order.iter_mut().for_each(|(at, _)| *at = deadline);
     }
 
     fn take(&mut self, number: ReadId) -> Vec<ReadId> {
-        let Some((_, readers)) = self.asked.remove(&number) else { return Vec::new() };
-        self.order.retain(|(_, asked)| *asked != number);
+        let Some((_, readers)) = self.requested.remove(&number) else { return Vec::new() };
+        self.order.retain(|(_, requested)| *requested != number);
         self.waiting -= readers.len();
         readers
     }
@@ -174,24 +174,24 @@ impl Replica {
         }
         let readers = std::mem::take(&mut leadership.reads.queued);
         if self.is_sole_voter() {
-            return self.answer_reads(&readers, Ok(commit));
+            return self.respond_to_readers(&readers, Ok(commit));
         }
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let confirm_from = if planted(Defect::LateConfirmation) { 1 } else { leadership.confirm_seq + 1 };
         leadership.reads.round = Some(Round { at: commit, confirm_from, readers, is_wide: false });
-        self.ask_quorum();
+        self.request_confirmations();
     }
 
     /// Asks just enough replicas for a quorum with this one, beginning with those that confirmed most recently, since
     /// they are most likely alive. If one of them does not answer, all are asked with the next heartbeat, or when more
     /// reads come.
-    fn ask_quorum(&mut self) {
+    fn request_confirmations(&mut self) {
         let own = self.id();
         let membership = self.timeline.effective();
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let peers = &mut leadership.peers;
-        let asked = |peers: &Peers, replica| peers.get(replica).is_some_and(|peer| peer.confirm_due);
-        while !has_quorum(membership, |replica| replica == own || asked(peers, replica)) {
+        let requested = |peers: &Peers, replica| peers.get(replica).is_some_and(|peer| peer.confirm_due);
+        while !has_quorum(membership, |replica| replica == own || requested(peers, replica)) {
             let others = peers.iter_mut().filter(|(id, peer)| !peer.confirm_due && membership.is_voter(*id));
             let Some((_, peer)) = others.max_by_key(|(_, peer)| peer.confirmed) else { return };
             peer.confirm_due = true;
@@ -216,7 +216,7 @@ impl Replica {
     fn end_round(&mut self) {
         let RoleState::Leader(leadership) = &mut self.role else { return };
         if let Some(Round { at, readers, .. }) = leadership.reads.round.take() {
-            self.answer_reads(&readers, Ok(at));
+            self.respond_to_readers(&readers, Ok(at));
         }
     }
 
@@ -225,11 +225,11 @@ impl Replica {
         let ReadRounds { round, queued } = leadership.reads;
         let refusal = Err(self.not_leader());
         let readers = round.map_or_else(Vec::new, |round| round.readers);
-        self.answer_reads(&readers, refusal);
-        self.answer_reads(&queued, refusal);
+        self.respond_to_readers(&readers, refusal);
+        self.respond_to_readers(&queued, refusal);
     }
 
-    fn answer_reads(&mut self, readers: &[Reader], at: Result<Index, Refusal>) {
+    fn respond_to_readers(&mut self, readers: &[Reader], at: Result<Index, Refusal>) {
         for reader in readers {
             match *reader {
                 Reader::Local(id) => self.out.reads.push(ReadDone { id, at }),
@@ -248,13 +248,13 @@ impl Replica {
         let own = self.id();
         let reader = Reader::Remote(from, id);
         match self.check_read() {
-            Err(refusal) => self.answer_reads(&[reader], Err(refusal)),
+            Err(refusal) => self.respond_to_readers(&[reader], Err(refusal)),
             Ok(())
                 if ballot == self.promised
                     && has_quorum(self.timeline.effective(), |replica| replica == own || replica == from) =>
             {
-                self.answer_reads(&[reader], Ok(self.commit));
-                if planted(Defect::QuestionForAll) {
+                self.respond_to_readers(&[reader], Ok(self.commit));
+                if planted(Defect::RequestConfirmsAll) {
                     self.end_round();
                 }
             }
@@ -271,8 +271,8 @@ impl Replica {
     #[must_use]
     pub fn is_confirmed_by(&self, node: NodeId, ballot: Ballot) -> bool {
         let (own, membership) = (self.id(), self.timeline.effective());
-        let is_asking = |replica: ReplicaId| replica == own || membership.nodes.get(&replica) == Some(&node);
-        self.check_read().is_ok() && ballot == self.promised && has_quorum(membership, is_asking)
+        let is_requester = |replica: ReplicaId| replica == own || membership.nodes.get(&replica) == Some(&node);
+        self.check_read().is_ok() && ballot == self.promised && has_quorum(membership, is_requester)
     }
 
     /// Handles the response to a forwarded read. Unknown ids are ignored.
@@ -295,7 +295,7 @@ impl Replica {
         let number = ReadId(self.forwards.numbers.next_u64());
         let deadline = self.now + self.config.election_timeout;
         self.forwards.waiting += readers.len();
-        self.forwards.asked.insert(number, (deadline, readers));
+        self.forwards.requested.insert(number, (deadline, readers));
         self.forwards.order.push_back((deadline, number));
         self.send(leader, self.promised, Body::ReadIndex { id: number });
     }
@@ -315,8 +315,8 @@ impl Replica {
         let at = Err(self.not_leader());
         self.forwards.order.clear();
         self.forwards.waiting = 0;
-        let asked = std::mem::take(&mut self.forwards.asked);
-        let readers = asked.into_values().flat_map(|(_, readers)| readers);
+        let requested = std::mem::take(&mut self.forwards.requested);
+        let readers = requested.into_values().flat_map(|(_, readers)| readers);
         let collected = std::mem::take(&mut self.forwards.collecting);
         self.out.reads.extend(readers.chain(collected).map(|id| ReadDone { id, at }));
     }

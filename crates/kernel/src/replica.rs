@@ -61,7 +61,7 @@ pub struct Replica {
     /// Highest ballot anyone claimed to have promised: a candidacy must be above it.
     pub(crate) learnt: Ballot,
     /// When the leader was last heard. Not known after a restart.
-    pub(crate) heard: Option<Instant>,
+    pub(crate) last_contact: Option<Instant>,
     pub(crate) election_deadline: Instant,
     /// Heartbeats and the election timer are stopped, see `quiescence`.
     pub(crate) is_quiesced: bool,
@@ -151,7 +151,7 @@ impl Replica {
             voted_for: None,
             deferred_to: BTreeSet::new(),
             learnt: promised,
-            heard: None,
+            last_contact: None,
             election_deadline: now,
             is_quiesced: false,
             preferred: 0,
@@ -313,7 +313,8 @@ impl Replica {
         let peers = match &self.role {
             RoleState::Leader(leadership) => {
                 let alive = |peer: &Progress| {
-                    self.is_quiesced && peer.is_quiesced || self.now.since(peer.heard) < self.config.election_timeout
+                    self.is_quiesced && peer.is_quiesced
+                        || self.now.since(peer.last_contact) < self.config.election_timeout
                 };
                 leadership.peers.iter().map(|(id, peer)| (id, peer.matched, alive(peer))).collect()
             }
@@ -467,7 +468,7 @@ impl Replica {
         let role = std::mem::replace(&mut self.role, RoleState::Follower);
         if self.leader != leader {
             self.leader = leader;
-            self.heard = None;
+            self.last_contact = None;
         }
         if leader.is_some() {
             self.deferred_to.clear();

@@ -10,7 +10,7 @@ use crate::entries::Entries;
 use crate::entry::{Entry, Position};
 use crate::leader::Leadership;
 use crate::log::Log;
-use crate::message::{Body, Message, UNANSWERED};
+use crate::message::{Body, Message, NO_REPLY};
 use crate::progress::{Load, Mode, Progress};
 use crate::ready::LoadRequest;
 use crate::replica::{Replica, RoleState};
@@ -47,7 +47,10 @@ impl Replica {
         leadership.peers.iter().any(|(_, peer)| {
             let waits_for_load = peer.load != Load::Idle && peer.loaded.is_empty();
             let behind = peer.next <= self.log.last() && !waits_for_load;
-            peer.heartbeat_due || peer.confirm_due || (behind && peer.is_open()) || tells_commit(peer, self.commit)
+            peer.heartbeat_due
+                || peer.confirm_due
+                || (behind && peer.is_open())
+                || should_send_commit(peer, self.commit)
         })
     }
 
@@ -102,7 +105,7 @@ impl Replica {
         }
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let Some(peer) = leadership.peers.get_mut(from) else { return };
-        peer.heard = self.now;
+        peer.last_contact = self.now;
         if peer.acknowledged(position.index, Index(0), base) {
             if peer.mode == Mode::Snapshot {
                 // The log was compacted past the snapshot while it was in flight: this takes another one.
@@ -116,7 +119,7 @@ impl Replica {
 }
 
 /// Whether to send the commit index to the follower. It is useless during a probe or a snapshot.
-fn tells_commit(peer: &Progress, commit: Index) -> bool {
+fn should_send_commit(peer: &Progress, commit: Index) -> bool {
     peer.mode == Mode::Replicate && peer.commit_sent < commit
 }
 
@@ -152,7 +155,7 @@ impl Turn<'_> {
         if peer.heartbeat_due && (peer.load == Load::Failed || planted(Defect::LoadRepeated)) {
             peer.load = Load::Idle;
         }
-        let asks = peer.heartbeat_due || peer.confirm_due;
+        let wants_reply = peer.heartbeat_due || peer.confirm_due;
         let mut said = false;
         while peer.next <= self.log.last() && peer.is_open() {
             if peer.next <= self.log.base().index {
@@ -177,8 +180,8 @@ impl Turn<'_> {
             self.append(id, peer, entries, bytes, number);
         }
         // Entries wait for the follower's disk before they are acknowledged, an empty append does not: a read must not.
-        if peer.confirm_due || (!said && (peer.heartbeat_due || tells_commit(peer, self.commit))) {
-            let number = if asks { self.next_number() } else { UNANSWERED };
+        if peer.confirm_due || (!said && (peer.heartbeat_due || should_send_commit(peer, self.commit))) {
+            let number = if wants_reply { self.next_number() } else { NO_REPLY };
             self.append(id, peer, Entries::default(), 0, number);
         }
         peer.heartbeat_due = false;

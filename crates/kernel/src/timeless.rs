@@ -34,13 +34,13 @@ impl Replica {
     pub fn assume(&mut self, now: Instant, lapse: Lapse) {
         let timeout = self.config.election_timeout;
         assert!(now > Instant(0) + timeout, "{now:?} is not later than the timeout {timeout:?}");
-        let is_heard = matches!(lapse, Lapse::Nothing | Lapse::Heartbeat | Lapse::Transfer);
-        let heard = if is_heard { now } else { now - timeout };
+        let has_contact = matches!(lapse, Lapse::Nothing | Lapse::Heartbeat | Lapse::Transfer);
+        let last_contact = if has_contact { now } else { now - timeout };
         let due = |is_due: bool| if is_due { now } else { now + timeout };
         self.now = now;
         self.random = Prng::new(0);
         self.contacts.clear();
-        self.heard = self.heard.map(|_| heard);
+        self.last_contact = self.last_contact.map(|_| last_contact);
         self.election_deadline = due(lapse == Lapse::Election);
         self.durable.assume_just_issued(now);
         self.forwards.assume_deadline(due(lapse == Lapse::Election));
@@ -51,7 +51,7 @@ impl Replica {
                 transfer.deadline = due(matches!(lapse, Lapse::Election | Lapse::Transfer));
             }
             for (_, peer) in leadership.peers.iter_mut() {
-                peer.heard = heard;
+                peer.last_contact = last_contact;
             }
         }
     }

@@ -171,7 +171,7 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
         Body::ReadIndex { id } => put_varint(out, id.0),
         Body::ReadIndexReply { id, at } => {
             put_varint(out, id.0);
-            put_read_answer(out, at);
+            put_read_result(out, at);
         }
         Body::TimeoutNow { last } => last.put(out),
         Body::SnapshotInstalled { position } => position.put(out),
@@ -225,7 +225,7 @@ fn body(reader: &mut Reader, tag: u8) -> Result<Body, DecodeError> {
             priority: reader.u8("priority")?,
         },
         READ_INDEX => Body::ReadIndex { id: ReadId(reader.varint("read id")?) },
-        READ_INDEX_REPLY => Body::ReadIndexReply { id: ReadId(reader.varint("read id")?), at: read_answer(reader)? },
+        READ_INDEX_REPLY => Body::ReadIndexReply { id: ReadId(reader.varint("read id")?), at: read_result(reader)? },
         TIMEOUT_NOW => Body::TimeoutNow { last: reader.read("last")? },
         SNAPSHOT_INSTALLED => Body::SnapshotInstalled { position: reader.read("position")? },
         REMOVED => Body::Removed { index: reader.read("index")? },
@@ -235,7 +235,7 @@ fn body(reader: &mut Reader, tag: u8) -> Result<Body, DecodeError> {
     })
 }
 
-fn put_read_answer(out: &mut Vec<u8>, at: &Result<Index, Refusal>) {
+fn put_read_result(out: &mut Vec<u8>, at: &Result<Index, Refusal>) {
     match at {
         Ok(at) => {
             out.push(0);
@@ -253,7 +253,7 @@ fn put_read_answer(out: &mut Vec<u8>, at: &Result<Index, Refusal>) {
     }
 }
 
-fn read_answer(reader: &mut Reader) -> Result<Result<Index, Refusal>, DecodeError> {
+fn read_result(reader: &mut Reader) -> Result<Result<Index, Refusal>, DecodeError> {
     Ok(match reader.u8("read answer")? {
         0 => Ok(reader.read("read index")?),
         1 => Err(Refusal::NotLeader(Some(NodeId(reader.varint("leader")?)).filter(|node| node.0 != 0))),

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use api::ErrorCode;
 use base::limits::{
-    ANSWER_BYTES_MAX, OVERLOAD_PAUSE, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX, WATCHES_MAX, WATCHES_PER_STREAM_MAX,
+    OVERLOAD_PAUSE, RESPONSE_BYTES_MAX, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX, WATCHES_MAX, WATCHES_PER_STREAM_MAX,
 };
 use base::{Fault, Revision};
 use kernel::Refusal;
@@ -103,7 +103,7 @@ pub enum Denial {
     #[error("{0}")]
     Exhausted(Text),
     /// A read found more data than one response may hold.
-    #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", ANSWER_BYTES_MAX >> 20)]
+    #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", RESPONSE_BYTES_MAX >> 20)]
     ResponseTooLarge,
     /// Not all of these fences hold.
     #[error("sinew: fence does not hold, nothing was done: {0}")]

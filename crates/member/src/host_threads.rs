@@ -26,7 +26,7 @@ use crate::host::replica_files::ReplicaFiles;
 use crate::host::topology_follower::TopologyFollower;
 use crate::host::usage::UsageMeter;
 use crate::metrics::disks::DiskPaths;
-use crate::peer::call::Asked;
+use crate::peer::call::Incoming;
 use crate::peer::context::{Dependencies, OwnData, PeerRecords};
 use crate::peer::inbox::Inbox;
 use crate::peer::introduction;
@@ -34,7 +34,7 @@ use crate::peer::link_meter::LinkMeter;
 use crate::peer::remote::handover::NodeSide;
 use crate::peer::transport::Transport;
 use crate::shared::failure::Failure;
-use crate::shared::mailbox::{AnswerBatch, Outbox};
+use crate::shared::mailbox::{CompletionBatch, Outbox};
 use crate::startup::sockets::{Bound, to_async};
 use crate::startup::{StartError, runtime};
 use crate::state::MemberState;
@@ -78,9 +78,9 @@ impl HostThreads<'_> {
         opened: Opened,
         node_sender: mpsc::UnboundedSender<Vec<Event>>,
         events: mpsc::UnboundedReceiver<Vec<Event>>,
-        mailboxes: &[mpsc::UnboundedSender<AnswerBatch>],
+        mailboxes: &[mpsc::UnboundedSender<CompletionBatch>],
         peer_listeners: Vec<Bound>,
-        questions: mpsc::Sender<Asked>,
+        incoming_calls: mpsc::Sender<Incoming>,
         remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
         let Opened { stores, topology, wal, logged, groups, data } = opened;
@@ -94,7 +94,7 @@ impl HostThreads<'_> {
         let starts = Starts::begin(data.disk(), *me, introduction::start_id())?;
         let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = initial_events(&stores)?;
-        member_list.reached(mvcc::level(&*stores.cluster())?);
+        member_list.reached(mvcc::cluster_version(&*stores.cluster())?);
         let founded = stores.routing.founded();
         let oracle_start = founded.map.has_several().then_some(founded.start);
         let (log_jobs, log_receiver) = std_mpsc::channel();
@@ -217,7 +217,7 @@ impl HostThreads<'_> {
                     topology: shared_topology,
                     metrics: Arc::clone(&metrics),
                     certificates,
-                    questions,
+                    incoming_calls,
                     remote_calls,
                 };
                 let transport = Transport::start(dependencies, peer_records, own, listeners, Rc::clone(&inbox));

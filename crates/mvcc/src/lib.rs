@@ -88,7 +88,7 @@ pub use snapshot::saved_rows::saved_value;
 pub use snapshot::source_reader::{SourcePage, SourceReader};
 pub use snapshot::split_partitions::Splitter;
 pub use snapshot::verify::Verifier;
-pub use store::cluster_version::level;
+pub use store::cluster_version::cluster_version;
 pub use store::engine::{Batch, Engine, MemEngine, Scan, View, bounds_cross};
 pub use store::group_prefix::{FIRST_ROW, GroupEngine, Space, kind as row_kind};
 pub use store::keys::{

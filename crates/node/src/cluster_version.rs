@@ -16,7 +16,7 @@ use base::{ClusterVersion, GroupId, Instant, NodeId};
 use bytes::Bytes;
 use mvcc::cross_partition::batch::is_batch;
 
-use crate::protocol::{BatchMessage, Effect, ForwardAnswer, LeaseAsk, LeaseReply, OracleMessage, PeerMessage};
+use crate::protocol::{BatchMessage, Effect, ForwardResult, LeaseReply, LeaseRequestKind, OracleMessage, PeerMessage};
 use crate::revision_oracle::Authorization;
 use crate::turn::Turn;
 
@@ -144,29 +144,29 @@ impl PeerMessage {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::Group(_)
-            | Self::ForwardReply { answer: ForwardAnswer::Accepted { .. } | ForwardAnswer::Refused(_), .. }
+            | Self::ForwardReply { reply: ForwardResult::Accepted { .. } | ForwardResult::Refused(_), .. }
             | Self::SnapshotChunk { to: None, .. }
             | Self::SnapshotAck { .. }
             | Self::SnapshotRefused { .. }
-            | Self::LeaseAsk { ask: LeaseAsk::KeepAlive | LeaseAsk::TimeToLive, .. }
-            | Self::LeaseReply { answer: LeaseReply::Times(_) | LeaseReply::NotFound | LeaseReply::Refused(_), .. }
+            | Self::LeaseRequest { kind: LeaseRequestKind::KeepAlive | LeaseRequestKind::TimeToLive, .. }
+            | Self::LeaseReply { reply: LeaseReply::Times(_) | LeaseReply::NotFound | LeaseReply::Refused(_), .. }
             // Release 0.1 decodes these as the refusal of a snapshot, and ignores them.
             | Self::Understands(_)
             | Self::Host(_) => ClusterVersion::FIRST,
             Self::Forward { payload, .. } => forwarded_since(payload),
             Self::Transaction(txn::Message::Propose(_, txn::Entry::Prepare(part))) => part_since(&part.operations),
-            Self::ForwardReply { answer: ForwardAnswer::UsersChanged, .. }
-            | Self::LeaseAsk { ask: LeaseAsk::EnsureCopy { .. } | LeaseAsk::WaitUntilEnded, .. }
-            | Self::LeaseReply { answer: LeaseReply::Noted(_), .. }
+            Self::ForwardReply { reply: ForwardResult::UsersChanged, .. }
+            | Self::LeaseRequest { kind: LeaseRequestKind::EnsureCopy { .. } | LeaseRequestKind::WaitUntilEnded, .. }
+            | Self::LeaseReply { reply: LeaseReply::Noted(_), .. }
             | Self::Transaction(_)
             | Self::Quiesce(_)
             | Self::Quiesced { .. } => ClusterVersion::PARTITIONS,
             Self::Oracle { message, .. } => match message {
-                OracleMessage::Ask { .. }
+                OracleMessage::Allocate { .. }
                 | OracleMessage::Time { .. }
                 | OracleMessage::Settle { .. }
                 | OracleMessage::Settled { .. } => ClusterVersion::PARTITIONS,
-                OracleMessage::AskFor { .. } | OracleMessage::Grants { .. } => ClusterVersion::GRANTS,
+                OracleMessage::AllocateFor { .. } | OracleMessage::Grants { .. } => ClusterVersion::GRANTS,
             },
             Self::Batch(BatchMessage::Request { parts, .. }) => {
                 parts.iter().map(|(_, part)| part_since(part)).fold(ClusterVersion::TRANSACTION_BATCHES, Ord::max)

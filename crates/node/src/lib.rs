@@ -59,8 +59,8 @@ pub use lease::lease_ttl_min_s;
 pub use node::Node;
 pub use partitioned::TxnCounts;
 pub use protocol::{
-    BatchMessage, BatchResult, CommittedCommand, Condition, Effect, Event, ForwardAnswer, KeyStatus, LeaseAsk,
-    LeaseReply, LeaseTimes, PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader,
-    TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
+    BatchMessage, BatchResult, CommittedCommand, Condition, Effect, Event, ForwardResult, KeyStatus, LeaseReply,
+    LeaseRequestKind, LeaseTimes, PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact,
+    TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
 };
 pub use snapshot::SnapshotCounts;

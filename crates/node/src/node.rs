@@ -226,8 +226,8 @@ impl Node {
                 self.writes.route(turn, partitioned, group, Queued { reply, payload, deadline });
             }
             (Request::Read { group }, _) => reads::on_request(turn, group, Reader { ticket, deadline }),
-            (Request::Lease { group, lease, ask }, partitioned) => {
-                let request = LeaseRequest { reply, lease, kind: ask, deadline };
+            (Request::Lease { group, lease, kind }, partitioned) => {
+                let request = LeaseRequest { reply, lease, kind, deadline };
                 self.leases.on_request(turn, partitioned.as_deref(), group, request);
             }
             (Request::TransferLeadership { group, to }, _) => membership::transfer_leadership(turn, ticket, group, to),
@@ -272,14 +272,14 @@ impl Node {
                 let write = Queued { reply: ReplyTo::Remote(from, id), payload, deadline: turn.request_deadline() };
                 self.writes.route(turn, partitioned, group, write);
             }
-            (PeerMessage::ForwardReply { id, answer }, _) => self.writes.on_reply(turn, from, id, answer),
-            (PeerMessage::LeaseAsk { id, group, lease, ask }, partitioned) => {
+            (PeerMessage::ForwardReply { id, reply: response }, _) => self.writes.on_reply(turn, from, id, response),
+            (PeerMessage::LeaseRequest { id, group, lease, kind }, partitioned) => {
                 let (reply, deadline) = (ReplyTo::Remote(from, id), turn.request_deadline());
-                let request = LeaseRequest { reply, lease, kind: ask, deadline };
+                let request = LeaseRequest { reply, lease, kind, deadline };
                 self.leases.on_request(turn, partitioned.as_deref(), group, request);
             }
-            (PeerMessage::LeaseReply { id, answer }, partitioned) => {
-                self.leases.on_reply(turn, partitioned, from, id, answer);
+            (PeerMessage::LeaseReply { id, reply: response }, partitioned) => {
+                self.leases.on_reply(turn, partitioned, from, id, response);
             }
             (PeerMessage::Understands(version), _) => self.versions.on_announced(turn.now, from, version),
             (PeerMessage::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last }, _) => {

@@ -5,23 +5,23 @@
 mod harness;
 #[path = "cluster/leases.rs"]
 mod leases;
-#[path = "cluster/levels.rs"]
-mod levels;
 #[path = "cluster/members.rs"]
 mod members;
+#[path = "cluster/versions.rs"]
+mod versions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::{ClusterVersion, GroupId, Index, Instant, LeaseId, NodeId};
 use bytes::Bytes;
-use harness::{Answer, Cluster, Host, Setup, membership};
+use harness::{Cluster, Completion, Host, Setup, membership};
 use kernel::{Mark, Protocol};
 use mvcc::{Command, Engine, Outcome, OutcomeResult, Put, RangeRequest};
 use node::{Effect, Event, PeerMessage, Request, Response, SnapshotId, Ticket, Uncertainty};
 
 const GROUP: GroupId = GroupId(0);
-const SETUP: Setup = Setup { level: ClusterVersion::LATEST, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 0) };
+const SETUP: Setup = Setup { version: ClusterVersion::LATEST, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 0) };
 
 impl Host {
     fn new(id: u64, size: u64, now: Instant) -> Self {
@@ -29,8 +29,8 @@ impl Host {
     }
 
     /// A node of a release that understands this much.
-    fn of_release(level: ClusterVersion, id: u64, size: u64, now: Instant) -> Self {
-        Self::start(Setup { level, ..SETUP }, id, |_| membership(1..=size), now)
+    fn of_release(version: ClusterVersion, id: u64, size: u64, now: Instant) -> Self {
+        Self::start(Setup { version, ..SETUP }, id, |_| membership(1..=size), now)
     }
 }
 
@@ -88,9 +88,9 @@ impl Cluster {
         self.request(on, Request::Propose { group: GROUP, payload })
     }
 
-    fn finished(&mut self, on: NodeId, ticket: Ticket) -> &Answer {
-        self.run_until("an answer", |cluster| cluster.hosts[&on].answers.contains_key(&ticket));
-        &self.hosts[&on].answers[&ticket]
+    fn finished(&mut self, on: NodeId, ticket: Ticket) -> &Completion {
+        self.run_until("an answer", |cluster| cluster.hosts[&on].completions.contains_key(&ticket));
+        &self.hosts[&on].completions[&ticket]
     }
 
     fn get(&self, on: NodeId, key: &str) -> Option<String> {
@@ -100,10 +100,10 @@ impl Cluster {
     }
 }
 
-fn revision(answer: &Answer) -> i64 {
-    let outcome = match answer {
-        Answer::Applied(outcome) => outcome.clone(),
-        Answer::Node(other) => panic!("no outcome: {other:?}"),
+fn revision(completion: &Completion) -> i64 {
+    let outcome = match completion {
+        Completion::Applied(outcome) => outcome.clone(),
+        Completion::Node(other) => panic!("no outcome: {other:?}"),
     };
     assert!(matches!(outcome.result, OutcomeResult::Put(_)), "{outcome:?}");
     outcome.revision.0
@@ -132,7 +132,7 @@ fn a_read_point_on_a_follower_covers_every_acknowledged_write() {
         let put = cluster.put(leader, "k", &value);
         revision(cluster.finished(leader, put));
         let read = cluster.request(follower, Request::Read { group: GROUP });
-        assert_eq!(*cluster.finished(follower, read), Answer::Node(Response::ReadReady));
+        assert_eq!(*cluster.finished(follower, read), Completion::Node(Response::ReadReady));
         assert_eq!(cluster.get(follower, "k"), Some(value));
     }
 }
@@ -152,11 +152,11 @@ fn without_a_quorum_proposed_writes_are_unknown_and_other_requests_time_out() {
     let proposed = cluster.put(leader, "k", "lost");
     let read = cluster.request(leader, Request::Read { group: GROUP });
     // Proposed and then deposed: nobody knows. The read was promised nothing.
-    assert_eq!(*cluster.finished(leader, proposed), Answer::Node(Response::Unknown(Uncertainty::Timeout)));
-    assert_eq!(*cluster.finished(leader, read), Answer::Node(Response::TimedOut));
+    assert_eq!(*cluster.finished(leader, proposed), Completion::Node(Response::Unknown(Uncertainty::Timeout)));
+    assert_eq!(*cluster.finished(leader, read), Completion::Node(Response::TimedOut));
     // Asked after the old leader stepped down: surely not done.
     let parked = cluster.put(leader, "k", "never");
-    assert_eq!(*cluster.finished(leader, parked), Answer::Node(Response::TimedOut));
+    assert_eq!(*cluster.finished(leader, parked), Completion::Node(Response::TimedOut));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_deposed_leader_learns_that_its_proposal_lost_its_slot() {
     let won = cluster.put(new, "k", "new");
     revision(cluster.finished(new, won));
     cluster.heal();
-    assert_eq!(*cluster.finished(old, lost), Answer::Node(Response::Superseded));
+    assert_eq!(*cluster.finished(old, lost), Completion::Node(Response::Superseded));
     cluster.run_until("the old leader catches up", |c| c.get(old, "k") == Some("new".into()));
 }
 
@@ -182,8 +182,8 @@ fn a_forwarded_write_whose_connection_breaks_is_unknown() {
     cluster.cut.insert((leader, follower));
     let ticket = cluster.put(follower, "k", "v");
     cluster.event(follower, Event::PeerLost(leader));
-    let answer = cluster.finished(follower, ticket);
-    assert_eq!(*answer, Answer::Node(Response::Unknown(Uncertainty::ConnectionLost)));
+    let completion = cluster.finished(follower, ticket);
+    assert_eq!(*completion, Completion::Node(Response::Unknown(Uncertainty::ConnectionLost)));
 }
 
 #[test]
@@ -199,11 +199,11 @@ fn applied_notifications_may_be_deferred_until_a_request_waits_for_them() {
     assert!(!heeds(&cluster), "the client has its answer, and nobody else waits");
     let read = cluster.request(leader, Request::Read { group: GROUP });
     cluster.run_for(Duration::from_secs(1));
-    assert!(heeds(&cluster) && !cluster.hosts[&leader].answers.contains_key(&read));
+    assert!(heeds(&cluster) && !cluster.hosts[&leader].completions.contains_key(&read));
     for event in std::mem::take(&mut cluster.hosts.get_mut(&leader).unwrap().word) {
         cluster.event(leader, event);
     }
-    assert_eq!(*cluster.finished(leader, read), Answer::Node(Response::ReadReady));
+    assert_eq!(*cluster.finished(leader, read), Completion::Node(Response::ReadReady));
     assert!(!heeds(&cluster));
     // Much that is applied and not told of fills the room for more.
     let large = "v".repeat(100_000);
@@ -225,8 +225,8 @@ fn a_leader_with_a_stalled_disk_acknowledges_nothing_and_steps_down() {
     let new = cluster.leader().unwrap();
     let after = cluster.put(new, "k2", "v");
     revision(cluster.finished(new, after));
-    if let Some(answer) = cluster.hosts[&leader].answers.get(&ticket) {
-        assert_eq!(revision(answer), 2);
+    if let Some(completion) = cluster.hosts[&leader].completions.get(&ticket) {
+        assert_eq!(revision(completion), 2);
         assert_eq!(cluster.get(new, "k"), Some("v".into()), "acknowledged and lost");
     }
 }
@@ -241,7 +241,7 @@ fn leadership_is_handed_over_on_request() {
     });
     let before = cluster.now;
     let ticket = cluster.request(old, Request::TransferLeadership { group: GROUP, to: None });
-    assert_eq!(*cluster.finished(old, ticket), Answer::Node(Response::Done));
+    assert_eq!(*cluster.finished(old, ticket), Completion::Node(Response::Done));
     assert_ne!(cluster.elect(), old);
     assert!(cluster.now.since(before) < Duration::from_millis(500), "that was an election timeout, not a handover");
 }
@@ -383,7 +383,7 @@ fn a_single_node_is_a_cluster() {
     let ticket = cluster.put(NodeId(1), "k", "v");
     assert_eq!(revision(cluster.finished(NodeId(1), ticket)), 2);
     let read = cluster.request(NodeId(1), Request::Read { group: GROUP });
-    assert_eq!(*cluster.finished(NodeId(1), read), Answer::Node(Response::ReadReady));
+    assert_eq!(*cluster.finished(NodeId(1), read), Completion::Node(Response::ReadReady));
 }
 
 /// Peers are known, but a broken one must not take the others with it.

@@ -77,7 +77,7 @@ pub(crate) fn identify(config: &Arc<Config>, certificates: &Arc<Certificates>) -
         ClusterState::New | ClusterState::Existing => random(),
     };
     if config.initial_cluster_state == ClusterState::Existing {
-        let joined = join::ask(config, certificates, incarnation).map_err(StartError::Config)?;
+        let joined = join::request_admission(config, certificates, incarnation).map_err(StartError::Config)?;
         return identify_from_cluster(config, incarnation, joined);
     }
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;
@@ -245,7 +245,7 @@ pub(crate) fn find_others(
     if has_addresses || recovered.last.0 > 0 || !membership.nodes.is_empty() {
         return Ok(());
     }
-    let joined = join::ask(config, certificates, member.incarnation).map_err(StartError::Config)?;
+    let joined = join::request_admission(config, certificates, member.incarnation).map_err(StartError::Config)?;
     member_list.meet(joined.members);
     Ok(())
 }

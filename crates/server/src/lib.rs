@@ -22,7 +22,7 @@ use member::clock::random;
 use member::config::{Address, Config};
 use member::host::maintenance::Maintenance;
 use member::host_threads::HostThreads;
-use member::peer::call::QUESTIONS_MAX;
+use member::peer::call::INCOMING_CALLS_MAX;
 use member::peer::remote::{Connections, Listener, handover};
 use member::peer::socket::DEAD_PEER_TIMEOUT;
 use member::request::{RequestPath, Shared};
@@ -33,7 +33,7 @@ use member::shared::feed::SharedFeed;
 use member::shared::hot_prefixes::HotPrefixes;
 use member::shared::key_waits::KeyWaits;
 use member::shared::locator::SharedLocator;
-use member::shared::mailbox::{AnswerBatch, Mailbox};
+use member::shared::mailbox::{CompletionBatch, Mailbox};
 use member::shared::node_status::NodeStatus;
 use member::shared::quota::{StorageQuota, quota_bytes};
 use member::shared::readiness::Readiness;
@@ -100,7 +100,7 @@ impl Server {
         let member_list = Arc::clone(&member.member_list);
         let client_addresses = local_addresses(&client_listeners);
         let client_urls = with_ports(&config.advertise_client_urls, &config.listen_client, &client_addresses);
-        member_list.heard_from(member_list.me().id, config.name.clone(), client_urls);
+        member_list.record_handshake(member_list.me().id, config.name.clone(), client_urls);
         let http_addresses = [local_addresses(&http_listeners), local_addresses(&gateway_listeners)].concat();
         let opened = open_data::open(&config, &certificates, &member)?;
         conflicts::refuse_clone(&config, &certificates, &member_list, &opened.data)?;
@@ -117,7 +117,7 @@ impl Server {
         let (node_sender, events) = mpsc::unbounded_channel();
         let (mailboxes, deliveries): (Vec<_>, Vec<_>) = (0..client_threads(config.client_threads))
             .map(|number| {
-                let (sender, batches) = mpsc::unbounded_channel::<AnswerBatch>();
+                let (sender, batches) = mpsc::unbounded_channel::<CompletionBatch>();
                 ((Mailbox::new(number), sender), batches)
             })
             .unzip();
@@ -163,12 +163,12 @@ impl Server {
             state.locator.enable();
             state.publisher.enable_feed();
         }
-        let (questions, calls) = mpsc::channel(QUESTIONS_MAX);
+        let (incoming_calls, calls) = mpsc::channel(INCOMING_CALLS_MAX);
         let mut calls = Some(calls);
         let (node_side, dials, mut accepted) = handover::channels(mailboxes.len());
         let host = HostThreads { failure: &failure, state: &state };
         let host_threads =
-            host.start(opened, node_sender.clone(), events, &senders, peer_listeners, questions, node_side)?;
+            host.start(opened, node_sender.clone(), events, &senders, peer_listeners, incoming_calls, node_side)?;
         let (clients_stop, stop) = watch::channel(false);
         let connections = connection_limit::Permits::new(config.descriptors_max);
         // A holder may need several requests to its node, such as a lease copy before a proposal.
@@ -195,7 +195,7 @@ impl Server {
                     listeners,
                     gateway_listeners: clone_all(&gateway_listeners)?,
                     http_listeners,
-                    questions: calls.take(),
+                    incoming_calls: calls.take(),
                     startup_task: startup_task.take(),
                     remote_calls: RemoteCalls {
                         outbound: Arc::clone(&outbound),

@@ -45,7 +45,7 @@ pub(crate) fn open(
     };
     let mode = if config.unsafe_no_fsync { SyncMode::UnsafeNoFsync } else { SyncMode::Durable };
     wal_dir::check(&config.data_dir)?;
-    ReserveFile::of(&config.data_dir).make_room_for_start()?;
+    ReserveFile::of(&config.data_dir).release_for_start()?;
     let mut data = DataDir::open_or_create(&config.data_dir, &expected, mode)?;
     let identity = data.identity();
     if let Some(path) = &config.wal_dir {
@@ -54,7 +54,7 @@ pub(crate) fn open(
     let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
     let engine = LsmEngine::open(data.engine(), options)?;
     // The state may come from a snapshot with a higher cluster version.
-    let version = mvcc::level(&*engine.view())?;
+    let version = mvcc::cluster_version(&*engine.view())?;
     data.raise_format(version)?;
     engine.raise_format(version);
     member_list.load(mvcc::members(&*engine.view())?);

@@ -136,7 +136,7 @@ pub struct CommitRow {
     /// The number of runs in which the fault hit a transaction.
     pub runs: u64,
     /// The median latency of cross-partition transactions before the fault.
-    pub answer_us: Option<u64>,
+    pub latency_us: Option<u64>,
     /// The longest time for which the fault kept locks in healthy partitions, as the median over the runs.
     pub locked_us: Option<u64>,
     /// Cross-partition transactions that completed during the fault, as the mean over the runs.
@@ -150,7 +150,7 @@ pub struct CommitRow {
 impl CommitRow {
     /// Plays `fault` under `protocol` with each seed.
     pub fn play(fault: CommitFault, protocol: CommitProtocol, seeds: &[u64], mut see: impl FnMut()) -> Self {
-        let (mut answers, mut locked, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut latencies, mut locked, mut failures) = (Vec::new(), Vec::new(), Vec::new());
         let (mut done, mut unknown) = (0, 0);
         for seed in seeds {
             let config = config(fault, protocol, *seed);
@@ -160,9 +160,9 @@ impl CommitRow {
                 failures.push((*seed, failure.to_string()));
             }
             let begin = START_US + FAULT_US;
-            for (called, returned, reply) in answered(&config, &report) {
+            for (called, returned, reply) in completed(&config, &report) {
                 match (reply, returned) {
-                    (ClientReply::Outcome(_), Some(returned)) if returned < begin => answers.push(returned - called),
+                    (ClientReply::Outcome(_), Some(returned)) if returned < begin => latencies.push(returned - called),
                     (ClientReply::Outcome(_), _) => done += u64::from((begin..begin + LASTS_US).contains(&called)),
                     (ClientReply::Unknown, _) => unknown += u64::from((begin..begin + LASTS_US).contains(&called)),
                     _ => {}
@@ -177,7 +177,7 @@ impl CommitRow {
             fault,
             protocol,
             runs: locked.len() as u64,
-            answer_us: median(answers),
+            latency_us: median(latencies),
             locked_us: median(locked),
             done: mean(done),
             unknown: mean(unknown),
@@ -196,7 +196,7 @@ fn config(fault: CommitFault, protocol: CommitProtocol, seed: u64) -> Config {
 }
 
 /// The cross-partition writes, each with its invocation time, return time and reply.
-fn answered<'a>(config: &Config, report: &'a Report) -> impl Iterator<Item = (u64, Option<u64>, &'a ClientReply)> {
+fn completed<'a>(config: &Config, report: &'a Report) -> impl Iterator<Item = (u64, Option<u64>, &'a ClientReply)> {
     let routes = Routes::new(config);
     let is_cross_partition =
         move |request: &ClientRequest| matches!(request, ClientRequest::Write(_)) && routes.group_of(request).is_none();
@@ -211,7 +211,7 @@ mod tests {
     fn locked_us(fault: CommitFault, protocol: CommitProtocol) -> u64 {
         let row = CommitRow::play(fault, protocol, &[7, 8, 9, 10], || {});
         assert_eq!(row.failures, [], "{protocol}, {}", fault.name());
-        assert!(row.answer_us.is_some(), "{row:?}");
+        assert!(row.latency_us.is_some(), "{row:?}");
         row.locked_us.unwrap_or_else(|| panic!("{} hit no transaction", fault.name()))
     }
 

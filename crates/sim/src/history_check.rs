@@ -305,7 +305,7 @@ fn outcome(reply: &ClientReply) -> Outcome {
             Some(response) => Outcome::Done { revision: revision.0, response },
             None => Outcome::Unknown,
         },
-        ClientReply::Range(answer) => done(answer.revision, range_response(&answer.result)),
+        ClientReply::Range(received) => done(received.revision, range_response(&received.result)),
         // The revision in the response header is unrelated to the lease.
         ClientReply::Lease(times) => {
             done(Revision(0), Response::Lease { id: 0, ttl: times.map_or(0, |times| times.ttl_s) })
@@ -336,7 +336,7 @@ fn response(result: &OutcomeResult) -> Option<Response> {
         OutcomeResult::Compact(_) => Response::Compact {},
         OutcomeResult::LeaseGrant(granted) => Response::Lease { id: granted.id.0, ttl: granted.ttl_s },
         OutcomeResult::LeaseRevoke => Response::Lease { id: 0, ttl: 0 },
-        OutcomeResult::AnswerTooLarge => return None,
+        OutcomeResult::ResponseTooLarge => return None,
         other => unreachable!("no client request has the result {other:?}"),
     })
 }

@@ -268,7 +268,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::ClockBeforeEpochStart, By::Raft, On::Members, 40),
         hunt(D::ClockWithoutProof, By::Raft, On::Network, 120),
         hunt(D::OneRevisionPerRound, By::Raft, On::Calm, 20),
-        hunt(D::SettleIgnoresAsks, By::Raft, On::Members, 200),
+        hunt(D::SettleIgnoresRequests, By::Raft, On::Members, 200),
         hunt(D::SettleAtCommit, By::Raft, On::Network, 20),
         hunt(D::ReadInParallel, By::Raft, On::Network, 20),
         hunt(D::RevisionBeforeLocks, By::Raft, On::Network, 20),

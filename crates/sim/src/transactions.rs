@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mvcc::cross_partition::batch::{BatchPart, is_batch, replay};
 use mvcc::cross_partition::{Evaluation, build_response};
 use mvcc::{Command, Outcome, TxnStep};
-use txn::{Answer, Entry, Outcome as End, TxnId};
+use txn::{Entry, Outcome as End, Response, TxnId};
 
 use crate::leases::is_end;
 use crate::timeline::Locked;
@@ -90,7 +90,7 @@ impl Transactions {
     pub(crate) fn step(&mut self, group: GroupId, step: &TxnStep, at: u64) -> Result<(), String> {
         let Some(txn) = step.entry.txn() else { return Ok(()) };
         let state = self.states.entry(txn.id).or_default();
-        if let (Entry::Prepare(part), Some(Answer::Prepared(vote))) = (&step.entry, &step.answer) {
+        if let (Entry::Prepare(part), Some(Response::Prepared(vote))) = (&step.entry, &step.response) {
             let found = (part.operations.clone(), vote.evaluation.clone());
             state.locked.entry(group).or_insert((at, None));
             let first = state.parts.entry(group).or_insert_with(|| found.clone());
@@ -98,7 +98,7 @@ impl Transactions {
                 return Err(format!("{} evaluates to {found:?} in {group}, but to {first:?} on another node", txn.id));
             }
         }
-        if let (Entry::Finish(..), Some(Answer::Closed(Some(end)))) = (&step.entry, &step.answer) {
+        if let (Entry::Finish(..), Some(Response::Closed(Some(end)))) = (&step.entry, &step.response) {
             if let Some((_, until)) = state.locked.get_mut(&group) {
                 until.get_or_insert(at);
             }

@@ -513,10 +513,10 @@ mod tests {
         };
         assert_eq!(flags.name, "one");
         let lookup = |name: &str| if name == "ETCD_CONFIG_FILE" { Some("/nowhere".into()) } else { None };
-        let asked = |args: &[&str]| parse(args.iter().map(OsString::from).collect(), &lookup);
-        let Ok(Invocation::Serve(flags, _)) = asked(&["etcd", "--version"]) else { panic!("not answered") };
+        let requested = |args: &[&str]| parse(args.iter().map(OsString::from).collect(), &lookup);
+        let Ok(Invocation::Serve(flags, _)) = requested(&["etcd", "--version"]) else { panic!("not answered") };
         assert!(flags.version);
-        assert!(asked(&["etcd"]).is_err(), "without its settings it must not start");
+        assert!(requested(&["etcd"]).is_err(), "without its settings it must not start");
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl ReserveFile {
     ///
     /// # Errors
     /// [`Fault::Io`].
-    pub fn make_room_for_start(&self) -> Result<(), Fault> {
+    pub fn release_for_start(&self) -> Result<(), Fault> {
         let left = self.bytes();
         if left == 0 {
             return Ok(());
@@ -108,7 +108,7 @@ impl ReserveFile {
     ///
     /// # Errors
     /// [`Fault::Io`].
-    pub fn make_room_for_engine(&self) -> Result<(), Fault> {
+    pub fn release_for_engine(&self) -> Result<(), Fault> {
         self.shrink_to(LOG_AND_START_BYTES)
     }
 
@@ -116,7 +116,7 @@ impl ReserveFile {
     ///
     /// # Errors
     /// [`Fault::Io`].
-    pub fn make_room_for_log(&self) -> Result<bool, Fault> {
+    pub fn release_for_log(&self) -> Result<bool, Fault> {
         let has_any = self.bytes() > START_BYTES;
         self.shrink_to(START_BYTES)?;
         Ok(has_any)
@@ -161,13 +161,13 @@ mod tests {
         left(32 << 20);
         reserve.keep_last(32 << 20).expect("shrunk");
         left(LAST_BYTES);
-        reserve.make_room_for_start().expect("there is space");
+        reserve.release_for_start().expect("there is space");
         left(LAST_BYTES);
-        reserve.make_room_for_engine().expect("shrunk");
+        reserve.release_for_engine().expect("shrunk");
         left(LOG_AND_START_BYTES);
-        assert_eq!(reserve.make_room_for_log(), Ok(takes));
+        assert_eq!(reserve.release_for_log(), Ok(takes));
         left(START_BYTES);
-        assert_eq!(reserve.make_room_for_log(), Ok(false), "the rest is for the next start");
+        assert_eq!(reserve.release_for_log(), Ok(false), "the rest is for the next start");
         reserve.keep_last(32 << 20).expect("nothing to do");
         left(START_BYTES);
         reserve.take(8 << 20).expect("the disk has a few megabytes free");

@@ -247,16 +247,16 @@ impl DataDir {
         Ok(())
     }
 
-    /// Records that the cluster has reached version `level`. Call it before storing anything in that version's format.
-    /// A lower version changes nothing.
+    /// Records that the cluster has reached version `version`. Call it before storing anything in that version's
+    /// format. A lower version changes nothing.
     ///
     /// # Errors
     /// [`Fault::Io`].
-    pub fn raise_format(&self, level: ClusterVersion) -> Result<(), Fault> {
+    pub fn raise_format(&self, version: ClusterVersion) -> Result<(), Fault> {
         let (identity, format) = &mut *self.stored.lock();
-        if level > *format {
-            self.store(identity, level)?;
-            *format = level;
+        if version > *format {
+            self.store(identity, version)?;
+            *format = version;
         }
         Ok(())
     }

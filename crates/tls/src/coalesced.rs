@@ -98,9 +98,9 @@ mod tests {
     #[tokio::test]
     async fn bytes_are_written_in_order_and_by_the_flush() {
         // A pipe that takes little at a time, so that writes are cut everywhere.
-        for room in [1, 100, 3000, 1 << 20] {
-            let (near, mut far) = tokio::io::duplex(room);
-            let mut random = Prng::new(room as u64);
+        for capacity in [1, 100, 3000, 1 << 20] {
+            let (near, mut far) = tokio::io::duplex(capacity);
+            let mut random = Prng::new(capacity as u64);
             let pieces: Vec<Vec<u8>> = (0..200)
                 .map(|_| {
                     let longest = [10, 300, SMALL_BYTES as u64 + 2, 9000][random.below(4) as usize];
@@ -122,7 +122,7 @@ mod tests {
             });
             let mut found = Vec::new();
             far.read_to_end(&mut found).await.expect("read");
-            assert!(found == expected, "room {room}");
+            assert!(found == expected, "room {capacity}");
             writing.await.expect("no panic");
         }
     }

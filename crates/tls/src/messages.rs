@@ -60,9 +60,9 @@ fn problem(reason: &CertificateError, shown: &CertificateInfo) -> String {
     }
 }
 
-fn wrong_host(asked: &str, shown: &CertificateInfo) -> String {
+fn wrong_host(requested: &str, shown: &CertificateInfo) -> String {
     let hosts = if shown.hosts.is_empty() { "no host".to_owned() } else { printable(&shown.hosts.join(", ")) };
-    format!("it is for {hosts}, not for {asked}")
+    format!("it is for {hosts}, not for {requested}")
 }
 
 fn handshake(error: &Error, side: Side) -> String {

@@ -252,10 +252,10 @@ impl Material {
             kept.extend(first_to_end(file, trusted));
         }
         let revoked = settings.revoked.as_deref().map(files::revoked).transpose()?.unwrap_or_default();
-        let asks = own.is_some() && (settings.asks_for_certificate || trusted.is_some());
-        let needs_roots = asks || !settings.skip_verify;
+        let requires = own.is_some() && (settings.requires_certificate || trusted.is_some());
+        let needs_roots = requires || !settings.skip_verify;
         let authorities = needs_roots.then(|| authorities(settings, trusted.as_deref())).transpose()?.map(Arc::new);
-        let of_clients = authorities.clone().filter(|_| asks);
+        let of_clients = authorities.clone().filter(|_| requires);
         let of_servers = authorities.filter(|_| !settings.skip_verify);
         let rules = Rules { trusted: trusted.unwrap_or_default(), revoked, allowed: settings.allowed.clone() };
         Ok(Self { own, client_certificate, of_clients, of_servers, rules: Arc::new(rules), kept })

@@ -55,7 +55,7 @@ pub struct Settings {
     /// The trusted authorities; without it, the system's trust store.
     pub trusted: Option<PathBuf>,
     /// Whether clients must present a certificate. As in etcd, setting `trusted` implies this.
-    pub asks_for_certificate: bool,
+    pub requires_certificate: bool,
     /// The certificate revocation list.
     pub revoked: Option<PathBuf>,
     /// Which valid certificates may connect.
@@ -72,7 +72,7 @@ impl Default for Settings {
             certificate: Certificate::None,
             client_certificate: None,
             trusted: None,
-            asks_for_certificate: false,
+            requires_certificate: false,
             revoked: None,
             allowed: Allowed::All,
             skip_verify: false,

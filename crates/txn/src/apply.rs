@@ -6,7 +6,7 @@
 use base::planted::{Defect, planted};
 use base::{Fault, Revision};
 
-use crate::entry::{Answer, Entry, Prepare};
+use crate::entry::{Entry, Prepare, Response};
 use crate::record::{Attempt, Decision, Outcome, Progress, Record, Store, Vote};
 use crate::transaction::{Txn, TxnId};
 
@@ -14,7 +14,7 @@ use crate::transaction::{Txn, TxnId};
 ///
 /// # Errors
 /// The state cannot be read, or contradicts the entry.
-pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result<Option<Answer>, Fault> {
+pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result<Option<Response>, Fault> {
     match entry {
         Entry::Prepare(part) => prepare(store, part, revision).map(Some),
         Entry::Finish(txn, outcome) => finish(store, txn, outcome).map(Some),
@@ -30,11 +30,11 @@ pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result
 
 /// The vote that the state already implies, if any. A group that has forgotten transactions of this age refuses,
 /// because it may have forgotten this one too.
-fn known_vote(store: &dyn Store, txn: &Txn) -> Result<Option<Answer>, Fault> {
+fn known_vote(store: &dyn Store, txn: &Txn) -> Result<Option<Response>, Fault> {
     if let Some(record) = store.record(txn.id)? {
-        return Ok(Some(record.vote.clone().map_or(Answer::Refused { is_late: false }, Answer::Prepared)));
+        return Ok(Some(record.vote.clone().map_or(Response::Refused { is_late: false }, Response::Prepared)));
     }
-    Ok(is_late(store.floor(), txn).then_some(Answer::Refused { is_late: true }))
+    Ok(is_late(store.floor(), txn).then_some(Response::Refused { is_late: true }))
 }
 
 /// Whether a group with this floor may have forgotten the transaction.
@@ -42,9 +42,9 @@ pub(crate) fn is_late(floor: Revision, txn: &Txn) -> bool {
     txn.begin <= floor && !planted(Defect::NoFloor)
 }
 
-fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<Answer, Fault> {
-    if let Some(answer) = known_vote(store, &part.txn)? {
-        return Ok(answer);
+fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<Response, Fault> {
+    if let Some(response) = known_vote(store, &part.txn)? {
+        return Ok(response);
     }
     let mut vote = Vote { revision, evaluation: store.evaluate(&part.operations)? };
     if planted(Defect::RetryKeepsReads) {
@@ -53,10 +53,10 @@ fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<
     let progress = Progress::Open { footprint: part.footprint.clone(), operations: part.operations.clone() };
     let record = Record { txn: part.txn.clone(), vote: Some(vote.clone()), progress };
     store.set_record(record);
-    Ok(Answer::Prepared(vote))
+    Ok(Response::Prepared(vote))
 }
 
-fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Answer, Fault> {
+fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Response, Fault> {
     match (store.record(txn.id)?, outcome) {
         (Some(record), _) => match &record.progress {
             Progress::Open { operations, .. } => {
@@ -67,16 +67,16 @@ fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Answer,
                 store.set_record(Record { txn: record.txn.clone(), vote: record.vote.clone(), progress });
             }
             // An outcome that was decided after the decision records were forgotten may be wrong, and is ignored.
-            Progress::Closed(ended) => return Ok(Answer::Closed(Some(ended.clone()))),
+            Progress::Closed(ended) => return Ok(Response::Closed(Some(ended.clone()))),
         },
-        (None, _) if is_late(store.floor(), txn) => return Ok(Answer::Closed(None)),
+        (None, _) if is_late(store.floor(), txn) => return Ok(Response::Closed(None)),
         (None, Outcome::Aborted) => keep_out(store, txn),
         (None, Outcome::Committed { .. }) => {
             let detail = format!("{} is to be committed, and has not prepared here", txn.id);
             return Err(Fault::Corrupt { place: "the records of transactions".into(), detail });
         }
     }
-    Ok(Answer::Closed(Some(outcome.clone())))
+    Ok(Response::Closed(Some(outcome.clone())))
 }
 
 /// Writes an aborted record, so that a late [`Entry::Prepare`] is refused.
@@ -85,14 +85,14 @@ fn keep_out(store: &mut dyn Store, txn: &Txn) {
     store.set_record(record);
 }
 
-fn veto(store: &mut dyn Store, txn: &Txn) -> Result<Answer, Fault> {
-    if let Some(answer) = known_vote(store, txn)? {
-        return Ok(answer);
+fn veto(store: &mut dyn Store, txn: &Txn) -> Result<Response, Fault> {
+    if let Some(response) = known_vote(store, txn)? {
+        return Ok(response);
     }
     if !planted(Defect::VetoWithoutMark) {
         keep_out(store, txn);
     }
-    Ok(Answer::Refused { is_late: false })
+    Ok(Response::Refused { is_late: false })
 }
 
 /// The decision record, or a new one. If an earlier one may have been forgotten, the new one is marked as late and
@@ -106,15 +106,15 @@ fn decision(store: &dyn Store, txn: &Txn) -> Result<Decision, Fault> {
     Ok(Decision { txn: txn.clone(), promised, accepted: None, is_late })
 }
 
-fn promise(store: &mut dyn Store, txn: &Txn, attempt: Attempt) -> Result<Answer, Fault> {
+fn promise(store: &mut dyn Store, txn: &Txn, attempt: Attempt) -> Result<Response, Fault> {
     let mut decision = decision(store, txn)?;
     if attempt < decision.promised {
-        return Ok(Answer::Outbid { attempt, promised: decision.promised });
+        return Ok(Response::Outbid { attempt, promised: decision.promised });
     }
     decision.promised = attempt;
-    let answer = Answer::Promised { attempt, accepted: decision.accepted.clone(), is_late: decision.is_late };
+    let response = Response::Promised { attempt, accepted: decision.accepted.clone(), is_late: decision.is_late };
     store.set_decision(decision);
-    Ok(answer)
+    Ok(response)
 }
 
 fn accept(
@@ -123,16 +123,16 @@ fn accept(
     attempt: Attempt,
     outcome: &Outcome,
     is_late: bool,
-) -> Result<Answer, Fault> {
+) -> Result<Response, Fault> {
     let mut decision = decision(store, txn)?;
     if attempt < decision.promised {
-        return Ok(Answer::Outbid { attempt, promised: decision.promised });
+        return Ok(Response::Outbid { attempt, promised: decision.promised });
     }
     decision.promised = attempt;
     decision.accepted = Some((attempt, outcome.clone()));
     decision.is_late |= is_late;
     store.set_decision(decision);
-    Ok(Answer::Accepted(attempt))
+    Ok(Response::Accepted(attempt))
 }
 
 fn forget(store: &mut dyn Store, ids: &[TxnId]) {

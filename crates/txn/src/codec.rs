@@ -7,7 +7,7 @@ use base::codec::put_slice;
 use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};
 use bytes::Bytes;
 
-use crate::entry::{Answer, Entry, Message, Prepare};
+use crate::entry::{Entry, Message, Prepare, Response};
 use crate::footprint::{Footprint, Span};
 use crate::record::{Attempt, Decision, Outcome, Progress, Record, Vote};
 use crate::transaction::{Age, CommitProtocol, Groups, Txn, TxnId};
@@ -67,9 +67,9 @@ codec!(enum Entry {
 codec!(enum Message {
     1 => Propose(group, entry),
     2 => Inquire(group, txn),
-    3 => Answer(group, id, answer),
+    3 => Response(group, id, response),
 });
-codec!(enum Answer {
+codec!(enum Response {
     1 => Prepared(vote),
     2 => Refused { is_late },
     3 => Promised { attempt, accepted, is_late },
@@ -159,18 +159,18 @@ mod tests {
 
     fn messages() -> Vec<Message> {
         let vote = Vote { revision: Revision(8), evaluation: "found".into() };
-        let promised = Answer::Promised { attempt: ATTEMPT, accepted: Some((ATTEMPT, committed())), is_late: false };
-        let answers = [
-            Answer::Prepared(vote),
-            Answer::Refused { is_late: true },
+        let promised = Response::Promised { attempt: ATTEMPT, accepted: Some((ATTEMPT, committed())), is_late: false };
+        let responses = [
+            Response::Prepared(vote),
+            Response::Refused { is_late: true },
             promised,
-            Answer::Accepted(ATTEMPT),
-            Answer::Outbid { attempt: ATTEMPT, promised: ATTEMPT },
-            Answer::Closed(None),
+            Response::Accepted(ATTEMPT),
+            Response::Outbid { attempt: ATTEMPT, promised: ATTEMPT },
+            Response::Closed(None),
         ];
-        let answers = answers.into_iter().map(|answer| Message::Answer(GroupId(2), TxnId::default(), answer));
+        let responses = responses.into_iter().map(|response| Message::Response(GroupId(2), TxnId::default(), response));
         let entries = entries().into_iter().map(|entry| Message::Propose(GroupId(2), entry));
-        answers.chain(entries).chain([Message::Inquire(GroupId(1), txn(CommitProtocol::Parallel))]).collect()
+        responses.chain(entries).chain([Message::Inquire(GroupId(1), txn(CommitProtocol::Parallel))]).collect()
     }
 
     fn records() -> Vec<Record> {

@@ -22,7 +22,7 @@ use base::GroupId;
 use base::planted::{Defect, planted};
 use bytes::Bytes;
 
-use crate::entry::{Answer, Entry, Message, Prepare, To};
+use crate::entry::{Entry, Message, Prepare, Response, To};
 use crate::record::{Attempt, Outcome, Vote};
 use crate::transaction::{CommitProtocol, Txn, TxnId};
 
@@ -190,21 +190,27 @@ impl Coordinator {
     }
 
     /// Handles a response from a group.
-    pub fn receive(&mut self, group: GroupId, answer: Answer, choose_branch: BranchRule, effects: &mut Vec<Effect>) {
+    pub fn receive(
+        &mut self,
+        group: GroupId,
+        response: Response,
+        choose_branch: BranchRule,
+        effects: &mut Vec<Effect>,
+    ) {
         let txn = &self.txn;
-        match (&mut self.phase, answer) {
-            (Phase::Preparing(_) | Phase::Vetoing, Answer::Prepared(vote)) => {
+        match (&mut self.phase, response) {
+            (Phase::Preparing(_) | Phase::Vetoing, Response::Prepared(vote)) => {
                 self.votes.insert(group, vote);
                 if self.votes.len() == txn.participants().len() {
                     self.on_votes(outcome(&self.votes, choose_branch), false, effects);
                 }
             }
-            (Phase::Preparing(_) | Phase::Vetoing, Answer::Refused { is_late }) => {
+            (Phase::Preparing(_) | Phase::Vetoing, Response::Refused { is_late }) => {
                 self.on_votes(Outcome::Aborted, is_late, effects);
             }
             (
                 Phase::Promising { attempt, accepted, is_late },
-                Answer::Promised { attempt: promised, accepted: before, is_late: may_be_over },
+                Response::Promised { attempt: promised, accepted: before, is_late: may_be_over },
             ) if promised == *attempt => {
                 accepted.insert(group, before);
                 *is_late |= may_be_over;
@@ -216,7 +222,7 @@ impl Coordinator {
                     self.send(effects);
                 }
             }
-            (Phase::Accepting { attempt, outcome, accepted, is_late }, Answer::Accepted(of)) if of == *attempt => {
+            (Phase::Accepting { attempt, outcome, accepted, is_late }, Response::Accepted(of)) if of == *attempt => {
                 accepted.insert(group);
                 if accepted.len() >= txn.quorum() {
                     let (outcome, is_late) = (outcome.clone(), *is_late);
@@ -225,9 +231,9 @@ impl Coordinator {
             }
             (
                 Phase::Promising { attempt, .. } | Phase::Accepting { attempt, .. },
-                Answer::Outbid { attempt: of, promised },
+                Response::Outbid { attempt: of, promised },
             ) if of == *attempt => self.phase = Phase::Outbid(promised),
-            (Phase::Finishing { outcome, open }, Answer::Closed(ended)) => {
+            (Phase::Finishing { outcome, open }, Response::Closed(ended)) => {
                 open.remove(&group);
                 let learns = outcome.is_none() && ended.is_some();
                 *outcome = outcome.take().or(ended);

@@ -52,7 +52,7 @@ impl Entry {
 
 /// A group's response about a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Answer {
+pub enum Response {
     /// It has prepared.
     Prepared(Vote),
     /// It will never prepare, or the transaction has ended and been forgotten.
@@ -90,7 +90,7 @@ pub enum Message {
     /// Asks a group's leader for the outcome, if the transaction has finished there.
     Inquire(GroupId, Txn),
     /// A group's response.
-    Answer(GroupId, TxnId, Answer),
+    Response(GroupId, TxnId, Response),
 }
 
 /// Where a message goes. It may be this node itself.

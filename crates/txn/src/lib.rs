@@ -41,7 +41,7 @@ mod visibility;
 pub use apply::apply;
 pub use block::Block;
 pub use coordinator::{BranchRule, Coordinator, Verdict};
-pub use entry::{Answer, Entry, Message, Prepare, To};
+pub use entry::{Entry, Message, Prepare, Response, To};
 pub use footprint::{Footprint, Span};
 pub use id_map::IdMap;
 pub use memory::{Data, Memory};

@@ -25,7 +25,7 @@ use base::planted::{Defect, DefectState, planted};
 use base::{Ballot, Fault, GroupId, NodeId, Revision};
 
 use crate::apply::is_late;
-use crate::entry::{Answer, Entry, Message, Prepare, To};
+use crate::entry::{Entry, Message, Prepare, Response, To};
 use crate::footprint::Footprint;
 use crate::locks::Locks;
 use crate::record::{Attempt, Lookup, Progress, Record, Status, Store};
@@ -89,7 +89,7 @@ pub enum Effect<W> {
 
 /// The kind of response that a node is waiting for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-enum Question {
+enum Query {
     Vote,
     Promise(Attempt),
     Accept(Attempt),
@@ -158,7 +158,7 @@ pub struct Participant<W> {
     due: BTreeSet<QueuePosition>,
     /// Ends of transactions, held back while a revision request is in flight.
     ends: Vec<Entry>,
-    asked: BTreeSet<(TxnId, Question, NodeId)>,
+    requesters: BTreeSet<(TxnId, Query, NodeId)>,
 }
 
 impl<W> Participant<W> {
@@ -175,7 +175,7 @@ impl<W> Participant<W> {
             queue: Locks::new(),
             due: BTreeSet::new(),
             ends: Vec::new(),
-            asked: BTreeSet::new(),
+            requesters: BTreeSet::new(),
         };
         open.into_iter().for_each(|record| participant.on_prepared(&record));
         participant
@@ -197,7 +197,7 @@ impl<W> Participant<W> {
             self.prepared.clone().into_iter().for_each(|(_, id)| self.lock_prepared(id));
         }
         self.ends.clear();
-        self.asked.clear();
+        self.requesters.clear();
         self.queue = Locks::new();
         self.due.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values();
@@ -218,30 +218,30 @@ impl<W> Participant<W> {
         if !matches!(self.role, Role::Leader(_)) {
             return;
         }
-        let (txn, question) = match &message {
+        let (txn, query) = match &message {
             Message::Propose(_, entry) => {
-                let Some(asked) = question(entry) else { return };
-                asked
+                let Some(requesters) = query(entry) else { return };
+                requesters
             }
-            Message::Inquire(_, txn) => (txn, Question::End),
-            Message::Answer(..) => return,
+            Message::Inquire(_, txn) => (txn, Query::End),
+            Message::Response(..) => return,
         };
         let (id, status) = (txn.id, known.status(txn.id));
-        let answer = match question {
-            Question::Vote => known_vote(known, status, txn).filter(|_| !planted(Defect::SilentAboutKnown)),
-            Question::End => known_end(known, status, txn),
-            Question::Promise(_) | Question::Accept(_) => None,
+        let response = match query {
+            Query::Vote => known_vote(known, status, txn).filter(|_| !planted(Defect::SilentAboutKnown)),
+            Query::End => known_end(known, status, txn),
+            Query::Promise(_) | Query::Accept(_) => None,
         };
-        if let Some(answer) = answer {
-            effects.push(Effect::Send(To::Node(from), Message::Answer(self.group, id, answer)));
-        } else if question == Question::Vote && matches!(status, Status::Closed { .. }) {
+        if let Some(response) = response {
+            effects.push(Effect::Send(To::Node(from), Message::Response(self.group, id, response)));
+        } else if query == Query::Vote && matches!(status, Status::Closed { .. }) {
             // Only the state machine still has the vote. A veto returns it, changes nothing, and needs no locks.
-            self.asked.insert((id, question, from));
+            self.requesters.insert((id, query, from));
             effects.push(Effect::Append(Entry::Veto(txn.clone())));
         } else if let Message::Propose(_, entry) = message
-            && (question != Question::Vote || self.waiting.len() < WAITING_MAX)
+            && (query != Query::Vote || self.waiting.len() < WAITING_MAX)
         {
-            self.asked.insert((id, question, from));
+            self.requesters.insert((id, query, from));
             self.take(entry, effects);
         }
     }
@@ -304,11 +304,11 @@ impl<W> Participant<W> {
     pub fn applied(
         &mut self,
         entry: &Entry,
-        answer: Option<&Answer>,
+        response: Option<&Response>,
         known: &dyn Lookup,
         effects: &mut Vec<Effect<W>>,
     ) {
-        let (Some((txn, question)), Some(answer)) = (question(entry), answer) else { return };
+        let (Some((txn, query)), Some(response)) = (query(entry), response) else { return };
         let status = known.status(txn.id);
         match status {
             Status::Open(record) => self.on_prepared(record),
@@ -316,20 +316,20 @@ impl<W> Participant<W> {
             Status::Absent if matches!(entry, Entry::Prepare(_)) => self.release(txn.id),
             Status::Absent => {}
         }
-        self.answer(txn.id, question, answer, effects);
-        if question != Question::Vote
+        self.respond(txn.id, query, response, effects);
+        if query != Query::Vote
             && let Some(vote) = known_vote(known, status, txn)
         {
             // It was ended while it waited here.
-            self.answer(txn.id, Question::Vote, &vote, effects);
+            self.respond(txn.id, Query::Vote, &vote, effects);
         }
     }
 
     /// Sends a response to every node that is waiting for it.
-    fn answer(&mut self, id: TxnId, question: Question, answer: &Answer, effects: &mut Vec<Effect<W>>) {
-        let all = (id, question, NodeId(0))..=(id, question, NodeId(u64::MAX));
-        for asker in self.asked.extract_if(all, |_| true) {
-            effects.push(Effect::Send(To::Node(asker.2), Message::Answer(self.group, id, answer.clone())));
+    fn respond(&mut self, id: TxnId, query: Query, response: &Response, effects: &mut Vec<Effect<W>>) {
+        let all = (id, query, NodeId(0))..=(id, query, NodeId(u64::MAX));
+        for requester in self.requesters.extract_if(all, |_| true) {
+            effects.push(Effect::Send(To::Node(requester.2), Message::Response(self.group, id, response.clone())));
         }
     }
 
@@ -534,7 +534,7 @@ impl<W> Participant<W> {
     /// Whether there is no pending work or response.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
-        self.is_idle() && self.ends.is_empty() && self.asked.is_empty()
+        self.is_idle() && self.ends.is_empty() && self.requesters.is_empty()
     }
 
     /// The lowest prepare revision of any open transaction.
@@ -575,32 +575,32 @@ impl<W> Participant<W> {
 }
 
 /// The response to a request for a vote, if the state implies one and it is in memory.
-fn known_vote(known: &dyn Lookup, status: Status<'_>, txn: &Txn) -> Option<Answer> {
+fn known_vote(known: &dyn Lookup, status: Status<'_>, txn: &Txn) -> Option<Response> {
     match status {
-        Status::Open(record) => record.vote.clone().map(Answer::Prepared),
+        Status::Open(record) => record.vote.clone().map(Response::Prepared),
         Status::Closed { has_voted: true } if !planted(Defect::FinishedVoteRefused) => None,
-        Status::Closed { .. } => Some(Answer::Refused { is_late: false }),
-        Status::Absent => is_late(known.forgotten_to(), txn).then_some(Answer::Refused { is_late: true }),
+        Status::Closed { .. } => Some(Response::Refused { is_late: false }),
+        Status::Absent => is_late(known.forgotten_to(), txn).then_some(Response::Refused { is_late: true }),
     }
 }
 
 /// The response to a request about the outcome, if the transaction has ended.
-fn known_end(known: &dyn Lookup, status: Status<'_>, txn: &Txn) -> Option<Answer> {
+fn known_end(known: &dyn Lookup, status: Status<'_>, txn: &Txn) -> Option<Response> {
     match status {
         Status::Open(_) => None,
-        Status::Closed { .. } => Some(Answer::Closed(known.outcome(txn.id))),
-        Status::Absent => is_late(known.forgotten_to(), txn).then_some(Answer::Closed(None)),
+        Status::Closed { .. } => Some(Response::Closed(known.outcome(txn.id))),
+        Status::Absent => is_late(known.forgotten_to(), txn).then_some(Response::Closed(None)),
     }
 }
 
 /// Which transaction an entry is about, and which question it answers.
-const fn question(entry: &Entry) -> Option<(&Txn, Question)> {
+const fn query(entry: &Entry) -> Option<(&Txn, Query)> {
     Some(match entry {
-        Entry::Prepare(part) => (&part.txn, Question::Vote),
-        Entry::Veto(txn) => (txn, Question::Vote),
-        Entry::Finish(txn, _) => (txn, Question::End),
-        Entry::Promise(txn, attempt) => (txn, Question::Promise(*attempt)),
-        Entry::Accept(txn, attempt, ..) => (txn, Question::Accept(*attempt)),
+        Entry::Prepare(part) => (&part.txn, Query::Vote),
+        Entry::Veto(txn) => (txn, Query::Vote),
+        Entry::Finish(txn, _) => (txn, Query::End),
+        Entry::Promise(txn, attempt) => (txn, Query::Promise(*attempt)),
+        Entry::Accept(txn, attempt, ..) => (txn, Query::Accept(*attempt)),
         Entry::Forget(_) => return None,
     })
 }

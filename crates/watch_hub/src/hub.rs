@@ -14,7 +14,7 @@ use bytes::Bytes;
 use mvcc::{Change, Span, State};
 
 use super::feed::{Feeds, Source};
-use super::questions::Questions;
+use super::queries::Queries;
 use super::stream::Stream;
 use super::watcher::{Mode, Watcher};
 use super::{Config, Create, Interest, NO_REVISION, NO_WATCH, Refused, Response, ResponseKind, StreamId, WatcherId};
@@ -31,9 +31,9 @@ pub struct Hub {
     pub(crate) seen: Revision,
     pub(crate) woken: BTreeSet<StreamId>,
     /// Streams that wait for a progress response.
-    pub(crate) asking: BTreeSet<StreamId>,
+    pub(crate) awaiting_progress: BTreeSet<StreamId>,
     /// With several partitions: the pending queries about them.
-    pub(crate) questions: Questions,
+    pub(crate) queries: Queries,
     /// Streams whose watches wait for each other, and until when they do.
     pub(crate) held: BTreeSet<(Instant, StreamId)>,
     pub(crate) due: BTreeSet<(Instant, StreamId)>,
@@ -72,8 +72,8 @@ impl Hub {
             next_watcher: 0,
             seen: Revision(0),
             woken: BTreeSet::new(),
-            asking: BTreeSet::new(),
-            questions: Questions::default(),
+            awaiting_progress: BTreeSet::new(),
+            queries: Queries::default(),
             held: BTreeSet::new(),
             due: BTreeSet::new(),
             jitter: Prng::new(config.seed),
@@ -108,8 +108,8 @@ impl Hub {
         let Some(closed) = self.streams.remove(&stream) else { return };
         self.due.remove(&(closed.due, stream));
         self.woken.remove(&stream);
-        self.asking.remove(&stream);
-        self.questions.forget(stream);
+        self.awaiting_progress.remove(&stream);
+        self.queries.forget(stream);
         if let Some(until) = closed.held_until {
             self.held.remove(&(until, stream));
         }
@@ -120,8 +120,8 @@ impl Hub {
 
     /// Whether another request may be read from the client. If not, it must first receive responses.
     #[must_use]
-    pub fn has_room(&self, stream: StreamId) -> bool {
-        self.streams.get(&stream).is_some_and(Stream::has_room)
+    pub fn has_capacity(&self, stream: StreamId) -> bool {
+        self.streams.get(&stream).is_some_and(Stream::has_capacity)
     }
 
     /// Creates a watch. `state` is the store's current state; a caller without watches must start forwarding changes
@@ -267,7 +267,7 @@ impl Hub {
             }
         }
         self.feeds.of_mut(source).recent.advance(after);
-        self.woken.extend(&self.asking);
+        self.woken.extend(&self.awaiting_progress);
     }
 
     /// The streams for which there may be something new since the last call.

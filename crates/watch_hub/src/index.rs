@@ -241,13 +241,14 @@ mod tests {
                     let (span, watcher) = naive.swap_remove(prng.below(naive.len() as u64) as usize);
                     index.remove(&span, watcher);
                 }
-                let asked = key(prng.below(30));
+                let requested = key(prng.below(30));
                 let mut found = Vec::new();
-                index.matching(&asked, &mut found);
+                index.matching(&requested, &mut found);
                 found.sort();
-                let mut wanted: Vec<_> = naive.iter().filter(|(s, _)| s.contains(&asked)).map(|(_, w)| *w).collect();
+                let mut wanted: Vec<_> =
+                    naive.iter().filter(|(s, _)| s.contains(&requested)).map(|(_, w)| *w).collect();
                 wanted.sort();
-                assert_eq!(found, wanted, "seed {seed}, step {step}, key {asked:?}");
+                assert_eq!(found, wanted, "seed {seed}, step {step}, key {requested:?}");
             }
             for (span, watcher) in naive {
                 index.remove(&span, watcher);

@@ -30,7 +30,7 @@ mod interests;
 mod merge;
 mod partitions;
 mod progress;
-mod questions;
+mod queries;
 mod recent;
 mod splits;
 mod steps;
@@ -46,7 +46,7 @@ use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject,
 pub use feed::Source;
 pub use held_steps::HeldSteps;
 pub use hub::{Counts, Hub};
-pub use questions::Question;
+pub use queries::Query;
 pub use splits::{KeyMap, sealed_step_end};
 pub use steps::{Step, StepQueue};
 

@@ -35,7 +35,7 @@ pub(crate) struct Merge {
     /// Everything up to here was released. `None` at first, when what preceded the first change is unknown.
     settled: Option<Revision>,
     /// Whether a query was sent since buffering started. After the result of an earlier query, changes may be missing.
-    is_asked: bool,
+    is_queried: bool,
     /// The last change that a watch waits for.
     awaited: Revision,
 }
@@ -44,7 +44,7 @@ impl Merge {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let (waiting, reached) = (BTreeMap::new(), BTreeMap::new());
         let (gap_to, awaited) = (Revision(0), Revision(0));
-        Self { waiting, bytes: 0, bytes_max, reached, gap_to, settled: None, is_asked: false, awaited }
+        Self { waiting, bytes: 0, bytes_max, reached, gap_to, settled: None, is_queried: false, awaited }
     }
 
     /// A buffer that continues after `settled`, with the steps of each partition from where it has `reached`.
@@ -107,8 +107,8 @@ impl Merge {
     }
 
     /// Notes that all partitions are being queried.
-    pub(crate) fn asked(&mut self) {
-        self.is_asked = true;
+    pub(crate) fn mark_queried(&mut self) {
+        self.is_queried = true;
     }
 
     /// Settles everything up to `revision`. Returns the released changes, and the revision after which they have no
@@ -116,7 +116,7 @@ impl Merge {
     pub(crate) fn settle(&mut self, revision: Revision, order: Order) -> Option<(Revision, Vec<Arc<Change>>)> {
         let last = self.waiting.last_key_value().map(|(last, _)| *last);
         let revision = last.filter(|_| planted(Defect::WatchUnsettled)).unwrap_or(revision);
-        if !self.is_asked || self.settled.is_some_and(|settled| settled >= revision) {
+        if !self.is_queried || self.settled.is_some_and(|settled| settled >= revision) {
             return None;
         }
         let known_from = self.settled.map_or(revision, |settled| self.gap_to.clamp(settled, revision));

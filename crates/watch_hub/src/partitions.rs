@@ -21,7 +21,7 @@ use mvcc::{Change, Span, State};
 use super::feed::Source;
 use super::hub::Hub;
 use super::merge::Order;
-use super::questions::{Purpose, Question};
+use super::queries::{Purpose, Query};
 use super::watcher::Watcher;
 use super::{Config, StreamId, WatcherId};
 
@@ -84,62 +84,62 @@ impl Hub {
         }
     }
 
-    /// The next query for the cluster, if any. The host passes the result to [`Hub::answered`].
-    pub fn next_question(&mut self) -> Option<Question> {
+    /// The next query for the cluster, if any. The host passes the result to [`Hub::complete_query`].
+    pub fn next_query(&mut self) -> Option<Query> {
         let is_merge_waiting = self.feeds.merge().is_some_and(|(merge, _)| merge.is_waiting());
-        let question = self.questions.next(is_merge_waiting)?;
-        if let Some((merge, _)) = self.feeds.merge().filter(|_| question.covers(Source::All)) {
-            merge.asked();
+        let query = self.queries.next(is_merge_waiting)?;
+        if let Some((merge, _)) = self.feeds.merge().filter(|_| query.covers(Source::All)) {
+            merge.mark_queried();
         }
-        Some(question)
+        Some(query)
     }
 
     /// Handles the result of a query: its partitions will produce nothing more at or below `settled`, and all that they
     /// applied was passed to [`Hub::applied_in`]. `None` means that the query failed and will be retried.
-    pub fn answered(&mut self, question: &Question, settled: Option<Revision>, now: Instant) {
+    pub fn complete_query(&mut self, query: &Query, settled: Option<Revision>, now: Instant) {
         if let Some(settled) = settled {
-            self.settle(question, settled);
+            self.settle(query, settled);
         }
-        for (stream, purpose) in self.questions.answered(question) {
+        for (stream, purpose) in self.queries.complete(query) {
             self.woken.insert(stream);
             match purpose {
-                Purpose::Progress => self.aim_or_ask_again(question, stream, settled, now),
-                Purpose::Notices => self.release_notices(question, stream),
+                Purpose::Progress => self.aim_or_query_again(query, stream, settled, now),
+                Purpose::Notices => self.release_notices(query, stream),
                 Purpose::Level => {
                     let Some(on) = self.streams.get_mut(&stream) else { continue };
                     on.is_levelling = false;
                     if settled.is_none() && on.progress.is_some() {
-                        self.ask_progress(stream);
+                        self.request_progress(stream);
                     }
                 }
             }
         }
     }
 
-    fn settle(&mut self, question: &Question, settled: Revision) {
+    fn settle(&mut self, query: &Query, settled: Revision) {
         let partitions: Vec<_> = self.feeds.sources().filter(|source| *source != Source::All).collect();
-        for partition in partitions.into_iter().filter(|partition| question.covers(*partition)) {
+        for partition in partitions.into_iter().filter(|partition| query.covers(*partition)) {
             self.advance(partition, Revision(0), settled, Some(&[]));
         }
         let order = if self.interests.is_some() { Order::ByPartition } else { Order::Interleaved };
-        let merge = self.feeds.merge().filter(|_| question.covers(Source::All));
+        let merge = self.feeds.merge().filter(|_| query.covers(Source::All));
         if let Some((known_from, changes)) = merge.and_then(|(merge, _)| merge.settle(settled, order)) {
             self.advance(Source::All, known_from, settled, Some(&changes));
         }
     }
 
     /// Handles a progress request, which needs the current revision and a confirmation from every partition.
-    pub(crate) fn ask_progress(&mut self, stream: StreamId) {
+    pub(crate) fn request_progress(&mut self, stream: StreamId) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         on.progress = None;
-        self.asking.remove(&stream);
-        self.questions.want(on.sources.keys().copied(), stream, Purpose::Progress);
+        self.awaiting_progress.remove(&stream);
+        self.queries.want(on.sources.keys().copied(), stream, Purpose::Progress);
     }
 
-    fn aim_or_ask_again(&mut self, question: &Question, stream: StreamId, settled: Option<Revision>, now: Instant) {
+    fn aim_or_query_again(&mut self, query: &Query, stream: StreamId, settled: Option<Revision>, now: Instant) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
-        let is_about_all = on.sources.keys().all(|source| question.covers(*source));
-        let Some(settled) = settled.filter(|_| is_about_all) else { return self.ask_progress(stream) };
+        let is_about_all = on.sources.keys().all(|source| query.covers(*source));
+        let Some(settled) = settled.filter(|_| is_about_all) else { return self.request_progress(stream) };
         if on.held_until.is_none() {
             let until = now + LEVEL_WAIT_MAX;
             on.held_until = Some(until);
@@ -156,7 +156,7 @@ impl Hub {
         let behind: Vec<_> = on.sources.keys().copied().filter(is_behind).collect();
         if !on.is_levelling && !behind.is_empty() {
             on.is_levelling = true;
-            self.questions.want(behind, stream, Purpose::Level);
+            self.queries.want(behind, stream, Purpose::Level);
         }
     }
 
@@ -168,7 +168,7 @@ impl Hub {
             on.held_until = None;
             let Some(due) = on.progress_due() else { continue };
             if self.feeds.reached(on.sources.keys().copied()) < due {
-                self.ask_progress(stream);
+                self.request_progress(stream);
                 self.woken.insert(stream);
             } else {
                 let until = now + LEVEL_WAIT_MAX;
@@ -179,10 +179,10 @@ impl Hub {
     }
 
     /// Releases the periodic progress of watches whose partitions are now settled.
-    fn release_notices(&mut self, question: &Question, stream: StreamId) {
+    fn release_notices(&mut self, query: &Query, stream: StreamId) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let watchers = &self.watchers;
-        let is_known = |id: &mut WatcherId| watchers.get(id).is_none_or(|watcher| question.covers(watcher.source));
+        let is_known = |id: &mut WatcherId| watchers.get(id).is_none_or(|watcher| query.covers(watcher.source));
         on.notices.extend(on.overdue.extract_if(.., is_known));
     }
 }

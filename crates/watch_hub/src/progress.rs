@@ -6,7 +6,7 @@ use base::planted::{Defect, planted};
 use base::{Instant, Revision};
 
 use super::hub::Hub;
-use super::questions::Purpose;
+use super::queries::Purpose;
 use super::watcher::{Mode, Watcher};
 use super::{NO_WATCH, Response, ResponseKind, StreamId};
 
@@ -18,7 +18,7 @@ impl Hub {
         if self.feeds.is_one() || planted(Defect::WatchProgressUnsettled) {
             self.aim(stream, self.seen);
         } else {
-            self.ask_progress(stream);
+            self.request_progress(stream);
         }
     }
 
@@ -28,32 +28,33 @@ impl Hub {
         let mut watchers = on.watches.values().filter_map(|watcher| self.watchers.get(watcher));
         if !on.watches.is_empty() && watchers.all(|watcher| watcher.start <= revision) {
             on.progress = Some(revision);
-            self.asking.insert(stream);
+            self.awaiting_progress.insert(stream);
         } else {
             on.progress = None;
-            self.asking.remove(&stream);
+            self.awaiting_progress.remove(&stream);
         }
     }
 
     /// The response to a progress request, once everything that it covers has been sent.
     pub(crate) fn progress_made(&mut self, stream: StreamId) -> Option<Response> {
         let on = self.streams.get_mut(&stream)?;
-        let asked = on.progress_due()?;
-        let is_here = self.feeds.reached(on.sources.keys().copied()) >= asked;
+        let requested = on.progress_due()?;
+        let is_here = self.feeds.reached(on.sources.keys().copied()) >= requested;
         // Only these watchers can have unsent events, unless changes are still in flight to all.
         let outstanding = on.ready.iter().chain(&on.readers).chain(&on.reading);
         let mut watchers = outstanding.filter_map(|watcher| self.watchers.get(watcher));
-        let is_sent = |watcher: &Watcher| watcher.sent_through(self.feeds.of(watcher.source).recent.current()) >= asked;
+        let is_sent =
+            |watcher: &Watcher| watcher.sent_through(self.feeds.of(watcher.source).recent.current()) >= requested;
         let is_sent = (is_here || planted(Defect::WatchProgressUnsettled)) && watchers.all(is_sent);
         if is_sent || planted(Defect::WatchEarlyProgress) {
             on.progress = None;
             // An older query may still complete.
-            on.sent = on.sent.max(asked);
-            self.asking.remove(&stream);
-            return Some(Response { id: NO_WATCH, revision: asked, kind: ResponseKind::Progress });
+            on.sent = on.sent.max(requested);
+            self.awaiting_progress.remove(&stream);
+            return Some(Response { id: NO_WATCH, revision: requested, kind: ResponseKind::Progress });
         }
         if !is_here && !self.feeds.is_one() {
-            self.level(stream, asked);
+            self.level(stream, requested);
         }
         None
     }
@@ -88,7 +89,7 @@ impl Hub {
                     self.woken.insert(stream);
                 } else {
                     on.overdue.push(*watcher);
-                    self.questions.want([state.source], stream, Purpose::Notices);
+                    self.queries.want([state.source], stream, Purpose::Notices);
                 }
             }
         }

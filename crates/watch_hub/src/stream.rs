@@ -110,7 +110,7 @@ impl Stream {
     }
 
     /// Whether another request may be taken from the client.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.control.len() < CONTROL_MAX
     }
 }

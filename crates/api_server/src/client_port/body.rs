@@ -48,7 +48,7 @@ impl Body for RequestBody {
 }
 
 /// The body of a response.
-pub enum AnswerBody {
+pub enum ResponseBody {
     /// The single message of a unary call.
     Unary(UnaryBody),
     /// Any other body, such as a stream.
@@ -56,19 +56,19 @@ pub enum AnswerBody {
 }
 
 /// An empty body: the status is in the headers.
-impl Default for AnswerBody {
+impl Default for ResponseBody {
     fn default() -> Self {
         Self::Unary(UnaryBody::default())
     }
 }
 
-impl From<tonic::body::Body> for AnswerBody {
+impl From<tonic::body::Body> for ResponseBody {
     fn from(body: tonic::body::Body) -> Self {
         Self::Other(body)
     }
 }
 
-impl Body for AnswerBody {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 

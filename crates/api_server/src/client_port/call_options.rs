@@ -19,7 +19,7 @@ use member::state::MemberState;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Status;
 
-use crate::client_port::body::AnswerBody;
+use crate::client_port::body::ResponseBody;
 use crate::client_port::streaming;
 
 // These are looked up in every request, which is faster with a `HeaderName` than with a string.
@@ -32,7 +32,7 @@ pub static API_VERSION: HeaderName = HeaderName::from_static("client-api-version
 const DIGITS_MAX: usize = 8;
 
 /// The future that produces a response.
-pub(crate) type Serving<'a> = Pin<Box<dyn Future<Output = Response<AnswerBody>> + Send + 'a>>;
+pub(crate) type Serving<'a> = Pin<Box<dyn Future<Output = Response<ResponseBody>> + Send + 'a>>;
 
 /// The conditions of one call.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl CallOptions {
 
     /// Serves a call under its conditions, or responds with the error of the condition that fails. Without
     /// `leader`, the call itself checks for one.
-    pub async fn serve(self, leader: Option<&LeaderWait>, is_unary: bool, call: Serving<'_>) -> Response<AnswerBody> {
+    pub async fn serve(self, leader: Option<&LeaderWait>, is_unary: bool, call: Serving<'_>) -> Response<ResponseBody> {
         self.try_serve(leader, is_unary, call).await.unwrap_or_else(Status::into_http)
     }
 
@@ -75,7 +75,7 @@ impl CallOptions {
         leader: Option<&LeaderWait>,
         is_unary: bool,
         call: Serving<'_>,
-    ) -> Result<Response<AnswerBody>, Status> {
+    ) -> Result<Response<ResponseBody>, Status> {
         let timeout = self.timeout.as_ref().map(parse_timeout).transpose()?;
         // A timeout beyond the range of the clock is treated as no timeout.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
@@ -107,7 +107,8 @@ impl CallOptions {
                 () = if_any(missed) => Status::from(errors::no_leader()),
             }
         });
-        Ok(response.map(|inner| AnswerBody::from(tonic::body::Body::new(ConditionalBody { inner: Some(inner), end }))))
+        Ok(response
+            .map(|inner| ResponseBody::from(tonic::body::Body::new(ConditionalBody { inner: Some(inner), end }))))
     }
 }
 
@@ -150,7 +151,7 @@ fn parse_timeout(timeout: &HeaderValue) -> Result<Duration, Status> {
 /// A streamed response that is terminated early if a condition of its call fails.
 struct ConditionalBody<E> {
     /// `None` once the response has ended; dropping the body cancels everything that waits in it.
-    inner: Option<AnswerBody>,
+    inner: Option<ResponseBody>,
     end: Pin<Box<E>>,
 }
 
@@ -169,11 +170,11 @@ impl<E: Future<Output = Status>> Body for ConditionalBody<E> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.inner.as_ref().is_none_or(AnswerBody::is_end_stream)
+        self.inner.as_ref().is_none_or(ResponseBody::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.inner.as_ref().map_or_else(SizeHint::default, AnswerBody::size_hint)
+        self.inner.as_ref().map_or_else(SizeHint::default, ResponseBody::size_hint)
     }
 }
 

@@ -9,7 +9,7 @@ use member::errors;
 use member::shared::clients::Connection;
 use tonic::body::Body;
 
-use crate::client_port::body::AnswerBody;
+use crate::client_port::body::ResponseBody;
 use crate::client_port::json_calls;
 use crate::client_port::open_calls::OpenBody;
 use crate::client_port::service::Service;
@@ -24,8 +24,8 @@ pub(super) async fn respond(
     services: Arc<dyn Service>,
     connection: Arc<Connection>,
     mut request: Request<Incoming>,
-) -> Result<Response<OpenBody<AnswerBody>>, Infallible> {
-    let uncounted = |response: Response<Body>| response.map(|body| OpenBody::uncounted(AnswerBody::from(body)));
+) -> Result<Response<OpenBody<ResponseBody>>, Infallible> {
+    let uncounted = |response: Response<Body>| response.map(|body| OpenBody::uncounted(ResponseBody::from(body)));
     let mut response = match (services.console(), console::gateway_path(&request)) {
         (None, _) => uncounted(text(StatusCode::NOT_FOUND, ON_EDGE).map(Body::new)),
         (Some(_), Some(path)) => {
@@ -33,7 +33,7 @@ pub(super) async fn respond(
             json_calls::respond(Arc::clone(&services), connection, request).await?
         }
         (Some(console), None) => match services.common().open.begin(&request) {
-            Some(open) => open.hold(console.serve(request).await.map(AnswerBody::from), None),
+            Some(open) => open.hold(console.serve(request).await.map(ResponseBody::from), None),
             None => uncounted(gateway::refusal(&errors::overloaded().into())),
         },
     };

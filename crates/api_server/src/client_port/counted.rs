@@ -9,7 +9,7 @@ use http_body::{Body, Frame, SizeHint};
 use member::metrics::calls::{Call, Incoming};
 use tonic::Code;
 
-use crate::client_port::body::AnswerBody;
+use crate::client_port::body::ResponseBody;
 use crate::client_port::messages::{Found, Messages};
 
 /// The gRPC status code in a response's headers or trailers, if any.
@@ -58,23 +58,24 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
 }
 
 /// Counts the response, if its call is counted. A streamed response is counted until it ends.
-pub fn response(call: Option<Call>, response: Response<AnswerBody>) -> Response<AnswerBody> {
+pub fn response(call: Option<Call>, response: Response<ResponseBody>) -> Response<ResponseBody> {
     let Some(mut call) = call else { return response };
     if let Some(code) = code_of(response.headers()) {
         call.ends_with(code);
         return response;
     }
-    if let AnswerBody::Unary(body) = response.body() {
+    if let ResponseBody::Unary(body) = response.body() {
         call.ends_with(Code::Ok);
         call.sent(1, body.message_bytes());
         return response;
     }
-    response.map(|inner| AnswerBody::Other(tonic::body::Body::new(Sent { inner, messages: Messages::default(), call })))
+    response
+        .map(|inner| ResponseBody::Other(tonic::body::Body::new(Sent { inner, messages: Messages::default(), call })))
 }
 
 /// A response body whose messages are counted; the call is handled when it ends.
 struct Sent {
-    inner: AnswerBody,
+    inner: ResponseBody,
     messages: Messages,
     call: Call,
 }
@@ -132,7 +133,7 @@ mod tests {
         let (one, two) = (all.for_thread(), all.for_thread());
         let respond = |headers: &[(&'static str, &'static str)]| {
             let mut response =
-                Response::new(AnswerBody::Unary(UnaryBody::new(Bytes::from_static(&[0, 0, 0, 0, 1, 9]))));
+                Response::new(ResponseBody::Unary(UnaryBody::new(Bytes::from_static(&[0, 0, 0, 0, 1, 9]))));
             for (name, value) in headers {
                 response.headers_mut().insert(*name, http::HeaderValue::from_static(value));
             }

@@ -32,7 +32,7 @@ use tonic::codec::{BufferSettings, CompressionEncoding};
 use tonic_prost::ProstCodec;
 use tower::Service as _;
 
-use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::body::{RequestBody, ResponseBody};
 use crate::client_port::call_options::{CallOptions, LeaderWait};
 use crate::client_port::counted::{self, Received};
 use crate::client_port::open_calls;
@@ -66,7 +66,7 @@ const JOBS: &str = "/sinew.v1.Jobs/";
 const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 
 /// The future that produces a response. It is boxed, since it is moved several times before it is polled.
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<AnswerBody>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ResponseBody>, Infallible>> + Send>>;
 /// What a handler of one of the generated traits returns.
 type HandlerFuture<'a, R> = Pin<Box<dyn Future<Output = Result<tonic::Response<R>, tonic::Status>> + Send + 'a>>;
 type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> HandlerFuture<'a, R>;
@@ -247,9 +247,9 @@ impl Services {
             let request = request.map(|body| counted::request(call.as_ref(), body));
             let serving = unary::serve(request, self.receive_max, |input| handler(&self, input));
             let response = match options {
-                None => serving.await.map(AnswerBody::Unary),
+                None => serving.await.map(ResponseBody::Unary),
                 Some(options) => {
-                    let serving = async { serving.await.map(AnswerBody::Unary) };
+                    let serving = async { serving.await.map(ResponseBody::Unary) };
                     Box::pin(options.serve(Some(&self.leader_wait), true, Box::pin(serving))).await
                 }
             };
@@ -275,7 +275,7 @@ impl Services {
                 let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
                 Ok(streaming::response(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?))
             };
-            let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(AnswerBody::from) };
+            let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(ResponseBody::from) };
             let response = match options {
                 None => opening.await,
                 Some(options) => options.serve(Some(&self.leader_wait), false, Box::pin(opening)).await,
@@ -322,7 +322,7 @@ impl Services {
         &self,
         request: Request<Received<RequestBody>>,
         grpc: bool,
-    ) -> Result<Response<AnswerBody>, Infallible> {
+    ) -> Result<Response<ResponseBody>, Infallible> {
         let path = request.uri().path();
         let response = if grpc && path.starts_with(KV) {
             self.kv.clone().call(request).await?
@@ -355,7 +355,7 @@ impl Services {
         } else {
             self.endpoints.serve(&request.map(drop)).await.map(Body::new)
         };
-        Ok(response.map(AnswerBody::from))
+        Ok(response.map(ResponseBody::from))
     }
 }
 

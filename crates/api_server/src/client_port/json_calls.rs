@@ -12,7 +12,7 @@ use member::errors;
 use member::shared::clients::Connection;
 use tonic::body::Body;
 
-use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::body::{RequestBody, ResponseBody};
 use crate::client_port::open_calls::{OpenBody, OpenCall};
 use crate::client_port::presence::Presence;
 use crate::client_port::service::Service;
@@ -23,7 +23,7 @@ pub(super) async fn respond(
     services: Arc<dyn Service>,
     connection: Arc<Connection>,
     mut request: Request<Incoming>,
-) -> Result<Response<OpenBody<AnswerBody>>, Infallible> {
+) -> Result<Response<OpenBody<ResponseBody>>, Infallible> {
     let (common, path) = (services.common(), request.uri().path());
     let is_open_ended = common.gateway.is_open_ended(path);
     let presence = request.extensions_mut().remove::<Presence>();

@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use member::errors;
 use tonic::Status;
 
-use crate::client_port::body::AnswerBody;
+use crate::client_port::body::ResponseBody;
 use crate::client_port::presence::Required;
 use crate::client_port::slow_calls::TimedCall;
 use crate::client_port::status_limit;
@@ -53,7 +53,7 @@ impl Drop for OpenCall {
 }
 
 /// The response to a call that exceeds the limit.
-pub fn refusal() -> Response<OpenBody<AnswerBody>> {
+pub fn refusal() -> Response<OpenBody<ResponseBody>> {
     Status::from(errors::overloaded()).into_http().map(OpenBody::uncounted)
 }
 

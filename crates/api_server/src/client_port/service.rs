@@ -12,13 +12,13 @@ use member::config::ClientPing;
 use member::metrics::Metrics;
 use member::shared::clients::{Clients, Connection};
 
-use crate::client_port::body::{AnswerBody, RequestBody};
+use crate::client_port::body::{RequestBody, ResponseBody};
 use crate::client_port::open_calls::{OpenBody, OpenCalls};
 use crate::console::Console;
 use crate::gateway::Gateway;
 
 /// The future that produces the response to a call.
-pub type Responding = BoxFuture<'static, Result<Response<OpenBody<AnswerBody>>, Infallible>>;
+pub type Responding = BoxFuture<'static, Result<Response<OpenBody<ResponseBody>>, Infallible>>;
 
 /// Serves the calls of one client thread. It is used as a trait object, so that the HTTP server is compiled only once.
 pub trait Service: Send + Sync + 'static {

@@ -21,7 +21,7 @@ use prost::Message as _;
 use tonic::Code;
 use tracing::warn;
 
-use crate::client_port::body::AnswerBody;
+use crate::client_port::body::ResponseBody;
 use crate::client_port::counted;
 
 /// The maximum number of keys in a line, and the maximum length of each.
@@ -48,7 +48,7 @@ pub struct TimedCall {
     method: (&'static str, &'static str),
     /// The status code of the response; `None` until there is one.
     code: Option<Code>,
-    answer_bytes: u64,
+    response_bytes: u64,
 }
 
 impl TimedCall {
@@ -60,16 +60,16 @@ impl TimedCall {
             timing: CallTiming::new(call.begun()),
             method: call.method(),
             code: None,
-            answer_bytes: 0,
+            response_bytes: 0,
         })
     }
 
     /// Records the code and size of the response.
-    pub(crate) fn on_response(&mut self, response: &Response<AnswerBody>) {
+    pub(crate) fn on_response(&mut self, response: &Response<ResponseBody>) {
         self.timing.passed(Stage::Reading);
         self.code = Some(counted::code_of(response.headers()).unwrap_or(Code::Ok));
-        if let AnswerBody::Unary(body) = response.body() {
-            self.answer_bytes = body.message_bytes();
+        if let ResponseBody::Unary(body) = response.body() {
+            self.response_bytes = body.message_bytes();
         }
     }
 
@@ -90,7 +90,7 @@ impl TimedCall {
             read_ms = ms(Stage::Reading),
             send_ms = ms(Stage::Sending),
             request_bytes = request.map_or(0, Bytes::len),
-            answer_bytes = self.answer_bytes,
+            answer_bytes = self.response_bytes,
             left_out,
             "slow request"
         );

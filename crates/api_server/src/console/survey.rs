@@ -214,7 +214,8 @@ impl Surveyor {
         let status = connection.call::<_, StatusResponse>("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
         let status = status.map_err(|error| error.to_string())?;
         let report =
-            fetch_report(&mut connection, id, self.state.member_list.level() < ClusterVersion::TOPOLOGY).await?;
+            fetch_report(&mut connection, id, self.state.member_list.cluster_version() < ClusterVersion::TOPOLOGY)
+                .await?;
         let calls = match connection.call::<_, KvCalls>(CALLS, ()).await {
             Ok(calls) => Some((Instant::now(), calls)),
             Err(Error::Foreign(status)) if status.code() == Code::Unimplemented => None,

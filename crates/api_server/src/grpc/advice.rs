@@ -41,8 +41,8 @@ impl Advisor {
 
     pub(crate) async fn advise(&self) -> Option<Advice> {
         let routing = self.state.stores.routing.get();
-        let can_grow =
-            self.state.member_list.level() >= base::ClusterVersion::SPLITS && !self.state.stores.is_importing();
+        let can_grow = self.state.member_list.cluster_version() >= base::ClusterVersion::SPLITS
+            && !self.state.stores.is_importing();
         if !can_grow || !self.editor.cluster(Reports::new()).may_need_advice(routing.map()) {
             return None;
         }

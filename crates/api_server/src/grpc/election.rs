@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use api::v3electionpb as pb;
-use base::limits::ANSWER_BYTES_MAX;
+use base::limits::RESPONSE_BYTES_MAX;
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use member::convert;
@@ -48,7 +48,7 @@ impl ElectionService {
 /// The number of responses buffered for an observer.
 const OBSERVED_AHEAD: usize = 4;
 /// How much history an observer reads at once.
-const PAGE: EventBudget = EventBudget { events_max: 1000, bytes_max: ANSWER_BYTES_MAX / 64 };
+const PAGE: EventBudget = EventBudget { events_max: 1000, bytes_max: RESPONSE_BYTES_MAX / 64 };
 
 // Messages and codes are etcd's. It sends Unknown by accident, because its server has no code for these errors.
 

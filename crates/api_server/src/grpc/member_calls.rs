@@ -11,7 +11,7 @@ use base::Revision;
 use bytes::Bytes;
 use member::access::caller::FromMember;
 use member::clock;
-use member::peer::call::{ADMIT, Asked};
+use member::peer::call::{ADMIT, Incoming};
 use member::request::{Acks, CATCH_UP, Enrolment, REPORT, RequestPath, own_report};
 use member::state::MemberState;
 use prost::Message;
@@ -50,13 +50,13 @@ impl MemberCalls {
     }
 
     /// Serves calls until the channel is closed.
-    pub(crate) async fn serve(self, mut calls: mpsc::Receiver<Asked>) {
+    pub(crate) async fn serve(self, mut calls: mpsc::Receiver<Incoming>) {
         let services = Arc::new(self);
-        while let Some(Asked { method, message, has_certificate, answer }) = calls.recv().await {
+        while let Some(Incoming { method, message, has_certificate, response }) = calls.recv().await {
             let services = Arc::clone(&services);
             tokio::spawn(async move {
                 // A member that has disconnected needs no response.
-                drop(answer.send(services.dispatch(&method, message, has_certificate).await));
+                drop(response.send(services.dispatch(&method, message, has_certificate).await));
             });
         }
     }

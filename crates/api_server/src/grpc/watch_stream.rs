@@ -111,7 +111,7 @@ impl WatchStream {
         if self.is_input_closed
             || self.verdict.is_some()
             || !self.input.may_have_input(task.waker())
-            || !self.hub.has_room(self.stream)
+            || !self.hub.has_capacity(self.stream)
         {
             return Ok(false);
         }

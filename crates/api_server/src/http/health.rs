@@ -67,8 +67,8 @@ impl Health {
     /// Serves `/health`, and counts the result.
     pub(super) async fn serve_health(&self, query: &Query<'_>) -> Response<Full<Bytes>> {
         let response = self.health(query).await;
-        let Metrics { healthy_answers, unhealthy_answers, .. } = &*self.state.metrics;
-        (if response.status().is_success() { healthy_answers } else { unhealthy_answers }).add(1);
+        let Metrics { healthy_responses, unhealthy_responses, .. } = &*self.state.metrics;
+        (if response.status().is_success() { healthy_responses } else { unhealthy_responses }).add(1);
         response
     }
 

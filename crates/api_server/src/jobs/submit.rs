@@ -165,7 +165,7 @@ impl<'a> Submission<'a> {
             if loaded.changed == Revision(0) {
                 break;
             }
-            self.earlier = (loaded.next, loaded.fingerprint);
+            self.earlier = (loaded.next, loaded.hash);
             self.changed = loaded.changed;
         }
         Ok(())
@@ -200,7 +200,7 @@ impl<'a> Submission<'a> {
             return Err(Error::invalid("a job whose tasks have keys must use a single lane"));
         }
         if !self.is_loading() {
-            return if self.record.job.list == self.list.fingerprint() { Ok(count) } else { Err(self.other_tasks()) };
+            return if self.record.job.list == self.list.hash() { Ok(count) } else { Err(self.other_tasks()) };
         }
         if count < self.earlier.0 {
             return Err(self.other_tasks());
@@ -226,13 +226,13 @@ impl<'a> Submission<'a> {
                 return Err(Error::invalid(format!("a job has at most {TASKS_MAX} tasks: split it into several jobs")));
             }
             self.list.add(&task);
-            let (earlier, fingerprint) = &self.earlier;
+            let (earlier, hash) = &self.earlier;
             if self.list.count() > *earlier {
                 self.waiting.push(task);
                 continue;
             }
             self.written.add(&task);
-            if self.list.count() == *earlier && *fingerprint != Some(self.list.fingerprint()) {
+            if self.list.count() == *earlier && *hash != Some(self.list.hash()) {
                 return Err(self.other_tasks());
             }
         }
@@ -263,9 +263,9 @@ impl<'a> Submission<'a> {
         let rest = self.waiting.split_off(chunk);
         let tasks = std::mem::replace(&mut self.waiting, rest);
         tasks.iter().for_each(|task| self.written.add(task));
-        let loaded = Loaded { next, changed: self.changed, fingerprint: None };
-        let fingerprint = self.written.fingerprint();
-        let load = job::load(&lane, &loaded, &tasks, Some(&fingerprint));
+        let loaded = Loaded { next, changed: self.changed, hash: None };
+        let hash = self.written.hash();
+        let load = job::load(&lane, &loaded, &tasks, Some(&hash));
         self.changed = self.apply(load, "the tasks may not have been written: repeat the call to resume").await?;
         Ok(())
     }

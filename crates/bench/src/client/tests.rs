@@ -133,9 +133,9 @@ fn each_method_has_its_path() {
 fn a_request_larger_than_the_window_is_sent_completely() {
     run(async {
         let server = start(|_, _| Reply::Echo).await;
-        let question: Vec<u8> = (0..700_000_u32).map(|number| number.to_le_bytes()[1]).collect();
-        let response = caller(&[server]).await.call(Call::Txn, frame(&question)).await.unwrap();
-        assert!(response == question, "{} bytes of {}", response.len(), question.len());
+        let request: Vec<u8> = (0..700_000_u32).map(|number| number.to_le_bytes()[1]).collect();
+        let response = caller(&[server]).await.call(Call::Txn, frame(&request)).await.unwrap();
+        assert!(response == request, "{} bytes of {}", response.len(), request.len());
     });
 }
 

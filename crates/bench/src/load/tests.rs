@@ -96,8 +96,8 @@ fn failures_are_counted_by_text_and_not_as_throughput() {
 #[test]
 fn silence_times_out_and_does_not_hold_the_phase() {
     let started = Instant::now();
-    let impatient = Drive { timeout: Duration::from_millis(100), ..closed(4, 250) };
-    let outcome = drive(&impatient, None, |_, _| Reply::Silence);
+    let with_short_timeout = Drive { timeout: Duration::from_millis(100), ..closed(4, 250) };
+    let outcome = drive(&with_short_timeout, None, |_, _| Reply::Silence);
     assert_eq!(outcome.succeeded, 0);
     assert_eq!(outcome.errors.keys().collect::<Vec<_>>(), ["no answer in time"]);
     assert!(outcome.failed >= 4 && started.elapsed() < Duration::from_secs(10));

@@ -184,8 +184,8 @@ fn a_swap_expects_what_it_saw_last() {
 fn a_swap_expects_the_revision_of_the_last_write() {
     let mut generator = generator(Workload::Put);
     let put = generator.next_operation();
-    let answer = PutResponse { header: header(77), ..PutResponse::default() };
-    assert_eq!(generator.settle(&put, encoded(&answer)), Ok(Effect::Done));
+    let response = PutResponse { header: header(77), ..PutResponse::default() };
+    assert_eq!(generator.settle(&put, encoded(&response)), Ok(Effect::Done));
     generator.select(Workload::Cas);
     assert_eq!(expected_revision(&mut generator).1, 77);
 }
@@ -196,8 +196,8 @@ fn reads_with_too_few_results_count_as_misses() {
     let range = generator.next_operation();
     for (found, effect) in [(3, Effect::Done), (2, Effect::Missed), (0, Effect::Missed)] {
         let pair = KeyValue { key: key(0).into(), value: vec![1; 300].into(), ..KeyValue::default() };
-        let answer = RangeResponse { header: header(5), kvs: vec![pair; found], more: true, count: 9 };
-        assert_eq!(generator.settle(&range, encoded(&answer)), Ok(effect));
+        let response = RangeResponse { header: header(5), kvs: vec![pair; found], more: true, count: 9 };
+        assert_eq!(generator.settle(&range, encoded(&response)), Ok(effect));
     }
 }
 
@@ -222,8 +222,8 @@ fn a_lease_is_granted_before_the_key_that_is_attached_to_it() {
         assert_eq!((call, operation.call), (Call::LeaseGrant, Call::Put));
         assert_eq!((put.lease, put.key.to_vec(), put.value.len()), (grant.id, key(number % KEYS), 64));
         assert!(grant.id > 0 && leases.insert(grant.id));
-        let answer = PutResponse { header: header(7), ..PutResponse::default() };
-        assert_eq!(generator.settle(&operation, encoded(&answer)), Ok(Effect::Done));
+        let response = PutResponse { header: header(7), ..PutResponse::default() };
+        assert_eq!(generator.settle(&operation, encoded(&response)), Ok(Effect::Done));
     }
 }
 

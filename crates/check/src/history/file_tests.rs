@@ -67,7 +67,7 @@ fn golden() -> Vec<(Operation, &'static str)> {
         success: vec![Op::Range(get.clone()), Op::Txn(Txn::default())],
         failure: vec![Op::DeleteRange(DeleteRange { key: key(), ..DeleteRange::default() })],
     };
-    let txn_answer = Response::Txn {
+    let txn_response = Response::Txn {
         succeeded: true,
         responses: vec![
             Response::Range { kvs: vec![pair()], more: false, count: 1 },
@@ -99,7 +99,7 @@ fn golden() -> Vec<(Operation, &'static str)> {
             r#"{"id":3,"client":3,"node":1,"invoked":10,"request":{"put":{"key":"k","value":{"base64":"/wA="},"lease":7,"prev_kv":true}},"outcome":"unknown"}"#,
         ),
         (
-            operation(4, Request::Txn(txn), done(4, txn_answer)),
+            operation(4, Request::Txn(txn), done(4, txn_response)),
             r#"{"id":4,"client":3,"node":1,"invoked":10,"returned":20,"request":{"txn":{"compares":[{"key":"k","result":"not_equal","target":{"mod":4}}],"success":[{"range":{"key":"k"}},{"txn":{}}],"failure":[{"delete_range":{"key":"k"}}]}},"outcome":{"done":{"revision":4,"response":{"txn":{"succeeded":true,"responses":[{"range":{"kvs":[{"key":"k","value":"v","create":2,"mod":4,"version":3}],"count":1}},{"txn":{"succeeded":true}}]}}}}}"#,
         ),
         (

@@ -185,7 +185,7 @@ impl Operation {
             Outcome::Failed { .. } if self.returned.is_none() => Err("failed, but `returned` is missing".to_owned()),
             Outcome::Failed { .. } => Ok(()),
             Outcome::Done { .. } if self.returned.is_none() => Err("done, but `returned` is missing".to_owned()),
-            Outcome::Done { response, .. } => response.answers(&self.request),
+            Outcome::Done { response, .. } => response.matches_request(&self.request),
         }
     }
 }

@@ -201,7 +201,7 @@ impl Response {
     ///
     /// # Errors
     /// A description of the mismatch.
-    pub fn answers(&self, request: &Request) -> Result<(), String> {
+    pub fn matches_request(&self, request: &Request) -> Result<(), String> {
         match (request, self) {
             (Request::Range(_), Self::Range { .. })
             | (Request::Put(_), Self::Put { .. })
@@ -210,13 +210,13 @@ impl Response {
             | (Request::Watch(_), Self::Watch { .. })
             | (Request::Lease(_), Self::Lease { .. })
             | (Request::Lock(_), Self::Lock { .. }) => Ok(()),
-            (Request::Txn(txn), Self::Txn { succeeded, responses }) => answers_txn(txn, *succeeded, responses),
+            (Request::Txn(txn), Self::Txn { succeeded, responses }) => matches_txn(txn, *succeeded, responses),
             _ => Err("the response is of a different kind from the request".to_owned()),
         }
     }
 }
 
-fn answers_txn(txn: &Txn, succeeded: bool, responses: &[Response]) -> Result<(), String> {
+fn matches_txn(txn: &Txn, succeeded: bool, responses: &[Response]) -> Result<(), String> {
     let ops = if succeeded { &txn.success } else { &txn.failure };
     if ops.len() != responses.len() {
         return Err(format!("{} responses to {} operations of the transaction", responses.len(), ops.len()));
@@ -226,7 +226,7 @@ fn answers_txn(txn: &Txn, succeeded: bool, responses: &[Response]) -> Result<(),
             (Op::Range(_), Response::Range { .. })
             | (Op::Put(_), Response::Put { .. })
             | (Op::DeleteRange(_), Response::DeleteRange { .. }) => {}
-            (Op::Txn(nested), Response::Txn { succeeded, responses }) => answers_txn(nested, *succeeded, responses)?,
+            (Op::Txn(nested), Response::Txn { succeeded, responses }) => matches_txn(nested, *succeeded, responses)?,
             _ => return Err("a response in the transaction is of a different kind from its operation".to_owned()),
         }
     }

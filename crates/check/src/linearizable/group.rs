@@ -32,7 +32,7 @@ pub(super) struct Group<'a> {
     /// Whether there is no other key.
     is_whole: bool,
     /// Answered operations by invocation.
-    pub(super) answered: Vec<Call<'a>>,
+    pub(super) completed: Vec<Call<'a>>,
     /// Writes of unknown outcome by invocation.
     pub(super) unknown: Vec<Call<'a>>,
 }
@@ -65,8 +65,8 @@ pub(super) fn split(history: &History, whole_max: usize) -> Vec<Group<'_>> {
     }
     let mut groups: BTreeMap<usize, Group<'_>> = BTreeMap::new();
     for (at, key) in keys.iter().enumerate() {
-        let (ephemeral, answered, unknown) = (Rc::clone(&ephemeral), Vec::new(), Vec::new());
-        let group = Group { keys: BTreeSet::new(), ephemeral, is_whole: false, answered, unknown };
+        let (ephemeral, completed, unknown) = (Rc::clone(&ephemeral), Vec::new(), Vec::new());
+        let group = Group { keys: BTreeSet::new(), ephemeral, is_whole: false, completed, unknown };
         groups.entry(find(&mut leader, at)).or_insert(group).keys.insert(key);
     }
     for operation in &history.operations {
@@ -79,7 +79,7 @@ pub(super) fn split(history: &History, whole_max: usize) -> Vec<Group<'_>> {
     let is_whole = groups.len() == 1 && ephemeral.is_empty();
     for group in &mut groups {
         group.is_whole = is_whole;
-        group.answered.sort_by_key(|step| (step.invoked, step.id));
+        group.completed.sort_by_key(|step| (step.invoked, step.id));
         group.unknown.sort_by_key(|step| (step.invoked, step.id));
     }
     groups
@@ -127,25 +127,25 @@ impl<'a> Group<'a> {
                 Outcome::Done { revision, .. } if *revision > 0 => Some(*revision),
                 _ => None,
             };
-            self.answered.push(Call { id, invoked, returned, hint, operation });
+            self.completed.push(Call { id, invoked, returned, hint, operation });
         }
     }
 
     /// Executes a call and returns whether its response is possible. Compares on fields that the state does not track
     /// hold if the response says so or, without a response, if `assumed`. After `false` the caller must undo the state.
     pub(super) fn step(&self, state: &mut State, call: &Call<'_>, assumed: bool) -> bool {
-        let answer = call.operation.response();
+        let response = call.operation.response();
         match &call.operation.request {
             Request::Txn(txn) => {
                 let mut path = Vec::new();
-                if !self.choose(state, txn, answer, assumed, &mut path) {
+                if !self.choose(state, txn, response, assumed, &mut path) {
                     return false;
                 }
-                self.run_branch(state, txn, &mut path.into_iter(), answer)
+                self.run_branch(state, txn, &mut path.into_iter(), response)
             }
-            Request::Range(range) => self.run_range(state, range, answer),
-            Request::Put(put) => self.run_put(state, put, answer),
-            Request::DeleteRange(delete) => self.run_delete(state, delete, answer),
+            Request::Range(range) => self.run_range(state, range, response),
+            Request::Put(put) => self.run_put(state, put, response),
+            Request::DeleteRange(delete) => self.run_delete(state, delete, response),
             Request::Compact(_) | Request::Watch(_) | Request::Lease(_) | Request::Lock(_) => true,
         }
     }
@@ -157,9 +157,16 @@ impl<'a> Group<'a> {
 
     /// Checks the compares of a transaction and of the nested ones on its path; `false` if the response contradicts
     /// them.
-    fn choose(&self, state: &State, txn: &Txn, answer: Option<&Response>, assumed: bool, path: &mut Vec<bool>) -> bool {
+    fn choose(
+        &self,
+        state: &State,
+        txn: &Txn,
+        response: Option<&Response>,
+        assumed: bool,
+        path: &mut Vec<bool>,
+    ) -> bool {
         let holds = self.compares(state, txn);
-        let (branch, responses) = match answer {
+        let (branch, responses) = match response {
             Some(Response::Txn { succeeded, responses }) => (*succeeded, Some(responses)),
             _ => (holds.unwrap_or(assumed), None),
         };
@@ -212,21 +219,21 @@ impl<'a> Group<'a> {
         state: &mut State,
         txn: &Txn,
         path: &mut impl Iterator<Item = bool>,
-        answer: Option<&Response>,
+        response: Option<&Response>,
     ) -> bool {
-        let responses = match answer {
+        let responses = match response {
             Some(Response::Txn { responses, .. }) => Some(responses),
             _ => None,
         };
         let branch = path.next().expect("one choice for each transaction");
         let ops = if branch { &txn.success } else { &txn.failure };
         for (at, op) in ops.iter().enumerate() {
-            let answer = responses.map(|responses| &responses[at]);
+            let response = responses.map(|responses| &responses[at]);
             let is_possible = match op {
-                Op::Range(range) => self.run_range(state, range, answer),
-                Op::Put(put) => self.run_put(state, put, answer),
-                Op::DeleteRange(delete) => self.run_delete(state, delete, answer),
-                Op::Txn(nested) => self.run_branch(state, nested, path, answer),
+                Op::Range(range) => self.run_range(state, range, response),
+                Op::Put(put) => self.run_put(state, put, response),
+                Op::DeleteRange(delete) => self.run_delete(state, delete, response),
+                Op::Txn(nested) => self.run_branch(state, nested, path, response),
             };
             if !is_possible {
                 return false;
@@ -235,13 +242,13 @@ impl<'a> Group<'a> {
         true
     }
 
-    fn run_range(&self, state: &State, range: &Range, answer: Option<&Response>) -> bool {
-        answer.is_none_or(|answer| self.shows(state, range, answer))
+    fn run_range(&self, state: &State, range: &Range, response: Option<&Response>) -> bool {
+        response.is_none_or(|response| self.shows(state, range, response))
     }
 
     /// Whether a read could show this. Only keys of the group count.
-    fn shows(&self, state: &State, range: &Range, answer: &Response) -> bool {
-        let Response::Range { kvs, more, count } = answer else { return true };
+    fn shows(&self, state: &State, range: &Range, response: &Response) -> bool {
+        let Response::Range { kvs, more, count } = response else { return true };
         if range.revision > 0 {
             return true;
         }
@@ -270,19 +277,19 @@ impl<'a> Group<'a> {
         matches!(span, Span::Key(_)) || (self.is_whole && kvs.iter().all(|pair| self.keys.contains(&pair.key)))
     }
 
-    fn run_put(&self, state: &mut State, put: &Put, answer: Option<&Response>) -> bool {
+    fn run_put(&self, state: &mut State, put: &Put, response: Option<&Response>) -> bool {
         if self.ephemeral.contains(&put.key) {
             return true;
         }
         let old = state.get(&put.key).cloned();
         if (put.ignore_value || put.ignore_lease) && old.is_none() {
             // Refused: an unknown one did nothing, an acknowledged one cannot be.
-            return answer.is_none();
+            return response.is_none();
         }
         let (old_value, old_version) = old.clone().unwrap_or_default();
         let value = if put.ignore_value { old_value } else { put.value.clone() };
         state.set(&put.key, Some((value, old_version + 1)));
-        match answer {
+        match response {
             Some(Response::Put { prev_kv }) if put.prev_kv => {
                 prev_kv.as_ref().map(|pair| (pair.value.clone(), pair.version)) == old
             }
@@ -290,11 +297,11 @@ impl<'a> Group<'a> {
         }
     }
 
-    fn run_delete(&self, state: &mut State, delete: &DeleteRange, answer: Option<&Response>) -> bool {
+    fn run_delete(&self, state: &mut State, delete: &DeleteRange, response: Option<&Response>) -> bool {
         let span = Span::new(&delete.key, &delete.range_end);
         let gone = state.keys(&span);
         let is_all_ours = !self.ephemeral.meets(&span);
-        let prev_kvs: &[KeyValue] = match answer {
+        let prev_kvs: &[KeyValue] = match response {
             Some(Response::DeleteRange { deleted, prev_kvs }) if !is_all_ours || *deleted == gone.len() as i64 => {
                 prev_kvs
             }

@@ -40,7 +40,7 @@ pub(super) fn search(group: &Group<'_>, options: &Options) -> Result<usize, Verd
     let mut search = Search {
         group,
         state: State::default(),
-        done: vec![false; group.answered.len() + group.unknown.len()],
+        done: vec![false; group.completed.len() + group.unknown.len()],
         first: 0,
         count: 0,
         seen: HashSet::new(),
@@ -49,8 +49,8 @@ pub(super) fn search(group: &Group<'_>, options: &Options) -> Result<usize, Verd
     let mut frames = vec![search.frame(None, 0)];
     let mut furthest: Attempt = (0, search.waiting(), search.state.describe());
     loop {
-        if search.first == group.answered.len() {
-            return Ok(group.answered.len());
+        if search.first == group.completed.len() {
+            return Ok(group.completed.len());
         }
         let Some(frame) = frames.last_mut() else { return Err(refuted(&furthest).into()) };
         let Some((step, assumed)) = frame.next.pop() else {
@@ -62,7 +62,7 @@ pub(super) fn search(group: &Group<'_>, options: &Options) -> Result<usize, Verd
         };
         steps += 1;
         if steps > options.search_steps_max || search.seen.len() > options.search_memory_max {
-            let why = format!("no order of {} operations found in {steps} steps", group.answered.len());
+            let why = format!("no order of {} operations found in {steps} steps", group.completed.len());
             return Err(Verdict::Undecided { why });
         }
         let mark = search.state.mark();
@@ -83,9 +83,9 @@ fn refuted((count, waiting, state): &Attempt) -> Impossible {
 
 impl Search<'_, '_> {
     fn step(&self, at: usize) -> &Call<'_> {
-        match self.group.answered.get(at) {
+        match self.group.completed.get(at) {
             Some(step) => step,
-            None => &self.group.unknown[at - self.group.answered.len()],
+            None => &self.group.unknown[at - self.group.completed.len()],
         }
     }
 
@@ -93,17 +93,17 @@ impl Search<'_, '_> {
     fn take(&mut self, step: usize, assumed: bool) -> bool {
         let (mark, hash) = (self.state.mark(), self.state.hash());
         let group = self.group;
-        let is_answered = step < group.answered.len();
-        let taken = if is_answered { &group.answered[step] } else { &group.unknown[step - group.answered.len()] };
+        let is_completed = step < group.completed.len();
+        let taken = if is_completed { &group.completed[step] } else { &group.unknown[step - group.completed.len()] };
         let is_possible = group.step(&mut self.state, taken, assumed);
         // An unknown write that changes nothing need not have happened.
-        if !is_possible || (!is_answered && self.state.hash() == hash) {
+        if !is_possible || (!is_completed && self.state.hash() == hash) {
             self.state.undo(mark);
             return false;
         }
         self.done[step] = true;
-        self.count += usize::from(is_answered);
-        while self.first < group.answered.len() && self.done[self.first] {
+        self.count += usize::from(is_completed);
+        while self.first < group.completed.len() && self.done[self.first] {
             self.first += 1;
         }
         if self.is_new() {
@@ -118,7 +118,7 @@ impl Search<'_, '_> {
         let Some(Frame { taken: Some(step), mark, .. }) = frame else { return };
         self.state.undo(*mark);
         self.done[*step] = false;
-        if *step < self.group.answered.len() {
+        if *step < self.group.completed.len() {
             self.count -= 1;
             self.first = self.first.min(*step);
         }
@@ -127,27 +127,27 @@ impl Search<'_, '_> {
     /// The steps that real time allows next: those invoked before any other pending step returned.
     fn candidates(&self) -> Vec<usize> {
         let mut deadline = u64::MAX;
-        let mut answered = Vec::new();
-        for (at, step) in self.group.answered.iter().enumerate().skip(self.first) {
+        let mut completed = Vec::new();
+        for (at, step) in self.group.completed.iter().enumerate().skip(self.first) {
             if step.invoked > deadline {
                 break;
             }
             if !self.done[at] {
                 deadline = deadline.min(step.returned.unwrap_or(u64::MAX));
-                answered.push(at);
+                completed.push(at);
             }
         }
-        answered.retain(|at| self.step(*at).invoked <= deadline);
-        let base = self.group.answered.len();
+        completed.retain(|at| self.step(*at).invoked <= deadline);
+        let base = self.group.completed.len();
         let unknown = self.group.unknown.iter().take_while(|step| step.invoked <= deadline).enumerate();
         let mut candidates: Vec<usize> = unknown.map(|(at, _)| base + at).filter(|at| !self.done[*at]).collect();
         candidates.reverse();
         // The last is tried first: answered ones by revision and deadline, unknown ones when nothing else is left.
-        answered.sort_by_key(|at| {
+        completed.sort_by_key(|at| {
             let step = self.step(*at);
             std::cmp::Reverse((step.hint.unwrap_or(i64::MAX), step.returned, *at))
         });
-        candidates.append(&mut answered);
+        candidates.append(&mut completed);
         candidates
     }
 
@@ -171,19 +171,19 @@ impl Search<'_, '_> {
 
     /// Remembers the configuration; returns whether it was not there.
     fn is_new(&mut self) -> bool {
-        if self.first == self.group.answered.len() {
+        if self.first == self.group.completed.len() {
             return true;
         }
-        let answered = self.group.answered.len();
-        let last = (self.first..answered).take_while(|at| {
+        let completed = self.group.completed.len();
+        let last = (self.first..completed).take_while(|at| {
             // No call far behind the first open one is done, because calls invoked after the response of an open call
             // must wait for it.
-            self.group.answered[*at].invoked <= self.group.answered[self.first].returned.unwrap_or(u64::MAX)
+            self.group.completed[*at].invoked <= self.group.completed[self.first].returned.unwrap_or(u64::MAX)
         });
         let mut bits = vec![self.first as u64];
         push_bits(&mut bits, last.map(|at| self.done[at]));
         bits.push(u64::MAX);
-        push_bits(&mut bits, self.done[answered..].iter().copied());
+        push_bits(&mut bits, self.done[completed..].iter().copied());
         self.seen.insert((bits, self.state.hash()))
     }
 }

@@ -68,14 +68,14 @@ impl Graph {
         let operation = |number: usize| &history.operations[lists.transactions[number].at];
         let strict = (0..lists.transactions.len()).filter(|number| operation(*number).request.level() == Level::Strict);
         let strict: Vec<usize> = strict.collect();
-        let mut answers: Vec<(u64, usize)> = strict
+        let mut responses: Vec<(u64, usize)> = strict
             .iter()
             .filter(|number| !operation(**number).is_unknown())
             .filter_map(|number| Some((operation(*number).returned?, *number)))
             .collect();
-        answers.sort_unstable();
+        responses.sort_unstable();
         let base = self.edges.len();
-        for (moment, (_, number)) in answers.iter().enumerate() {
+        for (moment, (_, number)) in responses.iter().enumerate() {
             self.edges.push(Vec::new());
             self.edges[*number].push((base + moment, Kind::Time));
             if moment > 0 {
@@ -83,7 +83,7 @@ impl Graph {
             }
         }
         for number in strict {
-            let earlier = answers.partition_point(|(returned, _)| *returned < operation(number).invoked);
+            let earlier = responses.partition_point(|(returned, _)| *returned < operation(number).invoked);
             if earlier > 0 {
                 self.edges[base + earlier - 1].push((number, Kind::Time));
             }

@@ -170,6 +170,6 @@ impl<'a> Ends<'a> {
         let leases = self.leases.get(&lease).into_iter().flatten();
         let given_up = self.given_up.get(&(name, lease)).into_iter().flatten();
         let mut ends = spans.chain(keys).chain(leases).chain(given_up);
-        ends.any(|(asked, done)| *asked <= by && done.is_none_or(|done| done > token))
+        ends.any(|(requested, done)| *requested <= by && done.is_none_or(|done| done > token))
     }
 }

@@ -22,7 +22,7 @@ impl Search<'_> {
                 let is_free = |unknown: &&usize| !self.unknowns[**unknown].is_placed;
                 self.candidates[&item.revision].iter().filter(is_free).map(|unknown| Some(*unknown)).collect()
             }
-            Event::Unacknowledged | Event::Write(_) | Event::Ended(_) | Event::Answer(_) | Event::Past(..) => {
+            Event::Unacknowledged | Event::Write(_) | Event::Ended(_) | Event::Response(_) | Event::Past(..) => {
                 vec![None]
             }
         };
@@ -133,7 +133,7 @@ impl Search<'_> {
                 let facts = self.timeline.facts.get(&item.revision).into_iter().flatten();
                 facts.filter_map(missing).max().unwrap_or(0)
             }
-            Event::Ended(_) | Event::Answer(_) | Event::Past(..) => 0,
+            Event::Ended(_) | Event::Response(_) | Event::Past(..) => 0,
         }
     }
 

@@ -47,8 +47,8 @@ impl<'a> Search<'a> {
                      can have happened there unobserved"
                 );
                 // The operation that observed this revision or a later one.
-                let told = self.history.operations.iter().filter(|operation| operation.revision() >= Some(gap));
-                let next = told.min_by_key(|operation| operation.revision()).map(|operation| operation.id);
+                let reported = self.history.operations.iter().filter(|operation| operation.revision() >= Some(gap));
+                let next = reported.min_by_key(|operation| operation.revision()).map(|operation| operation.id);
                 Err(Impossible::new(reason, next))
             }
             Err(job) => {
@@ -123,7 +123,7 @@ impl<'a> Search<'a> {
                 // The key may have been deleted with its lease.
                 Event::Ended(_) => return true,
                 // Whatever the response shows came after a put that hides what was before it.
-                Event::Answer(operation) => return is_hidden || !self.shows(operation, key),
+                Event::Response(operation) => return is_hidden || !self.shows(operation, key),
                 Event::Past(_, range, _) => return is_hidden || range.key != *key || !range.range_end.is_empty(),
             }
         }

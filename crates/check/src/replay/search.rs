@@ -58,7 +58,7 @@ pub(super) struct Search<'a> {
     /// Unknown writes that are executed before an item.
     pub(super) inserted: BTreeMap<usize, Vec<(usize, Revision)>>,
     /// Revisions of keys that unknown writes compare against: each may belong to another unknown write.
-    pub(super) asked: BTreeMap<&'a Bytes, BTreeSet<Revision>>,
+    pub(super) compared: BTreeMap<&'a Bytes, BTreeSet<Revision>>,
     /// The authors chosen for the writes that were observed.
     pub(super) made: BTreeMap<Revision, usize>,
     pub(super) decisions: Vec<Decision>,
@@ -93,7 +93,7 @@ impl<'a> Search<'a> {
             store: Store::default(),
             marks: Vec::new(),
             inserted: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            compared: BTreeMap::new(),
             made: BTreeMap::new(),
             decisions: Vec::new(),
             choices: Vec::new(),
@@ -103,7 +103,7 @@ impl<'a> Search<'a> {
         };
         for unknown in &search.unknowns {
             if let Request::Txn(txn) = &unknown.operation.request {
-                add_asked(txn, &mut search.asked);
+                add_compared(txn, &mut search.compared);
             }
         }
         search.find_candidates()?;
@@ -219,8 +219,8 @@ impl<'a> Search<'a> {
             !self.timeline.writers.contains_key(revision) && !self.candidates.contains_key(revision)
         };
         let spans = &self.unknowns[unknown].spans;
-        let asked = self.asked.iter().filter(|(key, _)| spans.iter().any(|span| span.contains(key)));
-        let inside = asked.flat_map(|(_, revisions)| revisions.range(job.after + 1..=job.until));
+        let compared = self.compared.iter().filter(|(key, _)| spans.iter().any(|span| span.contains(key)));
+        let inside = compared.flat_map(|(_, revisions)| revisions.range(job.after + 1..=job.until));
         inside.filter(is_free).max().copied().unwrap_or(job.until)
     }
 
@@ -278,8 +278,8 @@ impl<'a> Search<'a> {
     fn carry_out_inserted(&mut self, at: usize) -> Result<(), Impossible> {
         for (unknown, revision) in self.inserted.get(&at).into_iter().flatten() {
             let operation = self.unknowns[*unknown].operation;
-            let answer = self.store.apply(&operation.request, *revision);
-            if !answer.is_ok_and(|answer| answer.modified) {
+            let response = self.store.apply(&operation.request, *revision);
+            if !response.is_ok_and(|response| response.modified) {
                 return Err(Impossible::new("a write that must have happened changes nothing", [operation.id]));
             }
         }
@@ -290,13 +290,13 @@ impl<'a> Search<'a> {
         match item.event {
             Event::Write(operation) => self.check_response(operation, item.revision, true),
             Event::Ended(operation) => self.check_end(operation, item.revision),
-            Event::Answer(operation) => self.check_response(operation, item.revision, false),
+            Event::Response(operation) => self.check_response(operation, item.revision, false),
             Event::Past(operation, range, response) => self.check_past(operation, item.revision, range, response),
             Event::Unacknowledged => {
                 let Some(maker) = self.made.get(&item.revision) else { return Err(self.unexplained(item)) };
                 let request = &self.unknowns[*maker].operation.request;
-                let answer = self.store.apply(request, item.revision);
-                if !answer.is_ok_and(|answer| answer.modified) {
+                let reply = self.store.apply(request, item.revision);
+                if !reply.is_ok_and(|reply| reply.modified) {
                     return Err(self.unexplained(item));
                 }
                 self.check_facts(item.revision)
@@ -310,12 +310,12 @@ impl<'a> Search<'a> {
         if let Request::Range(range) = &operation.request {
             return self.check_past(at, revision, range, got);
         }
-        let Ok(answer) = self.store.apply(&operation.request, revision) else {
+        let Ok(response) = self.store.apply(&operation.request, revision) else {
             let reason = format!("at revision {revision} a correct store refuses: the key does not exist");
             return Err(Impossible::new(reason, [operation.id]));
         };
-        if !self.store.matches(&operation.request, &answer.response, got) || answer.modified != modifies {
-            return Err(self.wrong(operation, revision, &answer.response, got));
+        if !self.store.matches(&operation.request, &response.response, got) || response.modified != modifies {
+            return Err(self.wrong(operation, revision, &response.response, got));
         }
         if modifies { self.check_facts(revision) } else { Ok(()) }
     }
@@ -328,7 +328,7 @@ impl<'a> Search<'a> {
         let is_write = |writer: &&usize| modifies(&self.history.operations[**writer]);
         let other = self.timeline.writers.get(&revision).filter(is_write);
         match other {
-            Some(other) if ended.is_ok_and(|answer| answer.modified) => {
+            Some(other) if ended.is_ok_and(|response| response.modified) => {
                 let reason = format!("a lease ended with its keys at revision {revision}, which another write has");
                 Err(Impossible::new(reason, [operation.id, self.history.operations[*other].id]))
             }
@@ -343,7 +343,7 @@ impl<'a> Search<'a> {
         let operation = &self.history.operations[at];
         let mut store = self.store.clone();
         let now = Request::Range(Range { revision: 0, ..range.clone() });
-        let expected = store.apply(&now, revision).map(|answer| answer.response);
+        let expected = store.apply(&now, revision).map(|response| response.response);
         Err(self.wrong(operation, revision, &expected.expect("a read is not refused"), got))
     }
 
@@ -373,7 +373,7 @@ impl<'a> Search<'a> {
             Event::Past(_, range, _) => vec![Span::new(&range.key, &range.range_end)],
             // Which keys are attached to a lease is not known before the replay.
             Event::Ended(_) => Vec::new(),
-            Event::Write(operation) | Event::Answer(operation) => self.history.operations[operation].request.spans(),
+            Event::Write(operation) | Event::Response(operation) => self.history.operations[operation].request.spans(),
         }
     }
 
@@ -390,7 +390,7 @@ impl<'a> Search<'a> {
                 is_plain_put(&self.history.operations[operation].request)
                     && !facts.into_iter().flatten().any(|fact| fact.version.is_some())
             }
-            Event::Unacknowledged | Event::Ended(_) | Event::Answer(_) | Event::Past(..) => false,
+            Event::Unacknowledged | Event::Ended(_) | Event::Response(_) | Event::Past(..) => false,
         }
     }
 
@@ -422,15 +422,15 @@ impl<'a> Search<'a> {
     }
 }
 
-fn add_asked<'a>(txn: &'a Txn, asked: &mut BTreeMap<&'a Bytes, BTreeSet<Revision>>) {
+fn add_compared<'a>(txn: &'a Txn, compared: &mut BTreeMap<&'a Bytes, BTreeSet<Revision>>) {
     for compare in &txn.compares {
         if let CompareTarget::Mod(revision) | CompareTarget::Create(revision) = compare.target {
-            asked.entry(&compare.key).or_default().insert(revision);
+            compared.entry(&compare.key).or_default().insert(revision);
         }
     }
     for op in txn.success.iter().chain(&txn.failure) {
         if let Op::Txn(nested) = op {
-            add_asked(nested, asked);
+            add_compared(nested, compared);
         }
     }
 }
@@ -445,7 +445,7 @@ pub(super) fn only_key<'a>(spans: &[Span<'a>]) -> Option<&'a Bytes> {
 pub(super) fn until(item: &Item<'_>) -> Revision {
     match item.event {
         Event::Write(_) | Event::Unacknowledged => item.revision - 1,
-        Event::Ended(_) | Event::Answer(_) | Event::Past(..) => item.revision,
+        Event::Ended(_) | Event::Response(_) | Event::Past(..) => item.revision,
     }
 }
 

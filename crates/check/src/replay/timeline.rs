@@ -22,7 +22,7 @@ pub(super) enum Event<'a> {
     /// Leases that ended, with keys or without.
     Ended(usize),
     /// A response that changed nothing.
-    Answer(usize),
+    Response(usize),
     /// A historical read, on its own or in a transaction.
     Past(usize, &'a Range, &'a Response),
 }
@@ -114,15 +114,15 @@ impl<'a> Timeline<'a> {
                 if range.revision > 0 {
                     return Ok(());
                 }
-                Event::Answer(at)
+                Event::Response(at)
             }
             Request::Put(_) | Request::DeleteRange(_) => {
                 self.add_previous(at, response);
-                if modifies(operation) { Event::Write(at) } else { Event::Answer(at) }
+                if modifies(operation) { Event::Write(at) } else { Event::Response(at) }
             }
             Request::Txn(txn) => {
                 self.add_txn(at, txn, response);
-                if modifies(operation) { Event::Write(at) } else { Event::Answer(at) }
+                if modifies(operation) { Event::Write(at) } else { Event::Response(at) }
             }
         };
         self.items.push(Item { revision, event });
@@ -255,7 +255,7 @@ impl Event<'_> {
         match self {
             Self::Write(_) | Self::Unacknowledged => 0,
             Self::Ended(_) => 1,
-            Self::Answer(_) | Self::Past(..) => 2,
+            Self::Response(_) | Self::Past(..) => 2,
         }
     }
 }

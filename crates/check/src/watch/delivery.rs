@@ -19,7 +19,7 @@ pub(super) struct Delivery<'a> {
     /// The revision of the last event.
     last: Revision,
     /// The revision of the last progress notification.
-    told: Revision,
+    reported: Revision,
     has_ended: bool,
 }
 
@@ -32,7 +32,7 @@ impl<'a> Delivery<'a> {
     ) -> Result<Self, Impossible> {
         let start = (watch.start_revision > 0).then_some(watch.start_revision);
         let (events, seen) = (Vec::new(), BTreeSet::new());
-        let mut delivery = Self { operation, watch, events, seen, start, last: 0, told: 0, has_ended: false };
+        let mut delivery = Self { operation, watch, events, seen, start, last: 0, reported: 0, has_ended: false };
         for (at, batch) in batches.iter().enumerate() {
             if delivery.has_ended {
                 return Err(delivery.wrong("cancel", format!("a batch of revision {} follows the end", batch.revision)));
@@ -69,7 +69,7 @@ impl<'a> Delivery<'a> {
     /// The revisions that it must have delivered completely; `None` if that is unknown.
     pub(super) fn covered(&self) -> Option<std::ops::RangeInclusive<Revision>> {
         let first = self.start.or_else(|| self.events.first().map(|(_, event)| event.revision()))?;
-        let until = self.last.max(self.told);
+        let until = self.last.max(self.reported);
         (first <= until).then_some(first..=until)
     }
 
@@ -107,8 +107,8 @@ impl<'a> Delivery<'a> {
             if revision == before {
                 return Err(self.wrong("atomic", format!("revision {revision} came in two batches")));
             }
-            if revision <= self.told {
-                let what = format!("{key} at revision {revision} comes after progress {}", self.told);
+            if revision <= self.reported {
+                let what = format!("{key} at revision {revision} comes after progress {}", self.reported);
                 return Err(self.wrong("bookmarkable", what));
             }
             if revision > batch.revision {
@@ -122,10 +122,10 @@ impl<'a> Delivery<'a> {
     }
 
     fn progress(&mut self, revision: Revision) -> Result<(), Impossible> {
-        if revision < self.told {
-            return Err(self.wrong("bookmarkable", format!("progress goes back from {} to {revision}", self.told)));
+        if revision < self.reported {
+            return Err(self.wrong("bookmarkable", format!("progress goes back from {} to {revision}", self.reported)));
         }
-        self.told = revision;
+        self.reported = revision;
         Ok(())
     }
 
@@ -137,19 +137,19 @@ impl<'a> Delivery<'a> {
             let is_said = batch.cancelled.as_ref().is_some_and(|reason| !reason.is_empty());
             return if is_said { Ok(()) } else { Err(self.wrong("cancel", "it ended without a reason".to_owned())) };
         }
-        let next = self.start.unwrap_or(0).max(self.last + 1).max(self.told + 1);
+        let next = self.start.unwrap_or(0).max(self.last + 1).max(self.reported + 1);
         if floor <= next {
             let what = format!("it ended for compaction {floor}, and needed nothing below revision {next}");
             return Err(self.wrong("cancel", what));
         }
-        if history.header.numbering.has_all_writes() && !was_asked(history, floor, batch.at) {
+        if history.header.numbering.has_all_writes() && !was_requested(history, floor, batch.at) {
             return Err(self.wrong("cancel", format!("it ended for compaction {floor}, which was never requested")));
         }
         Ok(())
     }
 }
 
-fn was_asked(history: &History, floor: Revision, at: u64) -> bool {
+fn was_requested(history: &History, floor: Revision, at: u64) -> bool {
     compactions(history, at).any(|revision| revision == floor)
 }
 

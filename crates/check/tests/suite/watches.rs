@@ -1,20 +1,20 @@
 //! Histories of watches: one with each predicate broken, and odd ones that every watch may give.
 
 use check::Property::{self, Watch};
-use check::history::{DeleteRange, Event, KeyValue, Op, Outcome, Request, Response, Watch as Asked, WatchBatch};
+use check::history::{DeleteRange, Event, KeyValue, Op, Outcome, Request, Response, Watch as Spec, WatchBatch};
 
 use crate::broken::broken;
 use crate::build::{Build, PUT, delete_prefix, kv};
 use crate::generate::{prefix, put};
 use crate::legal::legal;
 
-pub(crate) fn on(key: &str) -> Asked {
-    Asked { key: key.into(), start_revision: 2, ..Asked::default() }
+pub(crate) fn on(key: &str) -> Spec {
+    Spec { key: key.into(), start_revision: 2, ..Spec::default() }
 }
 
-fn on_all() -> Asked {
+fn on_all() -> Spec {
     let range = prefix("a/");
-    Asked { key: range.key, range_end: range.range_end, start_revision: 2, ..Asked::default() }
+    Spec { key: range.key, range_end: range.range_end, start_revision: 2, ..Spec::default() }
 }
 
 pub(crate) fn was_put(kv: KeyValue) -> Event {
@@ -42,8 +42,8 @@ fn compacted(at: u64, floor: i64) -> WatchBatch {
 }
 
 /// A watch that lives for the whole history.
-pub(crate) fn watch(h: &mut Build, asked: Asked, batches: Vec<WatchBatch>) {
-    h.done(0..100, 1, Request::Watch(asked), Response::Watch { batches });
+pub(crate) fn watch(h: &mut Build, spec: Spec, batches: Vec<WatchBatch>) {
+    h.done(0..100, 1, Request::Watch(spec), Response::Watch { batches });
 }
 
 /// Two puts of one key, at revisions 2 and 3, with what a watch delivers of them.
@@ -67,7 +67,7 @@ broken! {
     a_watch_of_puts_delivers_a_delete: Watch, "not filter", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.delete(2..3, 3, "a", 1);
-        watch(h, Asked { no_delete: true, start_revision: 3, ..on("a") }, vec![batch(5, 3, vec![was_deleted("a", 3)])]);
+        watch(h, Spec { no_delete: true, start_revision: 3, ..on("a") }, vec![batch(5, 3, vec![was_deleted("a", 3)])]);
     }
     events_come_in_the_wrong_order: Watch, "not ordered", Build::dense(), |h| {
         let (one, two) = two_puts(h);
@@ -119,41 +119,41 @@ broken! {
         h.put(4..5, 4, "a", "3");
         watch(h, on("a"), vec![batch(6, 2, vec![one])]);
         let third = was_put(kv("a", "3", 2, 4, 3));
-        watch(h, Asked { start_revision: 3, ..on("a") }, vec![batch(7, 4, vec![third])]);
+        watch(h, Spec { start_revision: 3, ..on("a") }, vec![batch(7, 4, vec![third])]);
     }
     a_watch_from_now_on_loses_what_came_after: Watch, "not reliable", Build::dense(), |h| {
         two_puts(h);
-        watch(h, Asked { start_revision: 0, ..on("a") }, vec![created(1, 2), batch(5, 3, vec![])]);
+        watch(h, Spec { start_revision: 0, ..on("a") }, vec![created(1, 2), batch(5, 3, vec![])]);
     }
     a_lease_s_end_is_delivered_in_part: Watch, "not atomic", Build::dense(), |h| {
         leased_pair(h);
         h.expired(8..8, 4, &[7]);
-        watch(h, Asked { start_revision: 4, ..on_all() }, vec![batch(9, 4, vec![was_deleted("a/1", 4)])]);
+        watch(h, Spec { start_revision: 4, ..on_all() }, vec![batch(9, 4, vec![was_deleted("a/1", 4)])]);
     }
     a_later_put_claims_to_be_the_first: Watch, "not is-create", Build::rising(), |h| {
         two_puts(h);
-        watch(h, Asked { start_revision: 3, ..on("a") }, vec![batch(5, 3, vec![was_put(kv("a", "2", 3, 3, 2))])]);
+        watch(h, Spec { start_revision: 3, ..on("a") }, vec![batch(5, 3, vec![was_put(kv("a", "2", 3, 3, 2))])]);
     }
     a_put_continues_the_versions_of_a_deleted_key: Watch, "not is-create", Build::rising(), |h| {
         h.put(0..1, 2, "a", "1");
         h.delete(2..3, 3, "a", 1);
         h.put(4..5, 4, "a", "2");
-        watch(h, Asked { start_revision: 4, ..on("a") }, vec![batch(6, 4, vec![was_put(kv("a", "2", 2, 4, 2))])]);
+        watch(h, Spec { start_revision: 4, ..on("a") }, vec![batch(6, 4, vec![was_put(kv("a", "2", 2, 4, 2))])]);
     }
     prev_kv_is_missing: Watch, "not prev-kv", Build::dense(), |h| {
         let (one, two) = two_puts(h);
-        watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(5, 3, vec![one, two])]);
+        watch(h, Spec { prev_kv: true, ..on("a") }, vec![batch(5, 3, vec![one, two])]);
     }
     prev_kv_is_wrong: Watch, "not prev-kv", Build::dense(), |h| {
         let (one, _) = two_puts(h);
         let two = was_replaced(kv("a", "2", 2, 3, 2), kv("a", "x", 2, 2, 1));
-        watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(5, 3, vec![one, two])]);
+        watch(h, Spec { prev_kv: true, ..on("a") }, vec![batch(5, 3, vec![one, two])]);
     }
     prev_kv_is_an_older_version: Watch, "not prev-kv", Build::rising(), |h| {
         two_puts(h);
         h.delete(4..5, 4, "a", 1);
         let gone = Event::Delete { key: "a".into(), mod_revision: 4, prev_kv: Some(kv("a", "1", 2, 2, 1)) };
-        watch(h, Asked { prev_kv: true, start_revision: 4, ..on("a") }, vec![batch(6, 4, vec![gone])]);
+        watch(h, Spec { prev_kv: true, start_revision: 4, ..on("a") }, vec![batch(6, 4, vec![gone])]);
     }
     an_unrequested_prev_kv: Watch, "not prev-kv", Build::dense(), |h| {
         let (one, _) = two_puts(h);
@@ -163,15 +163,15 @@ broken! {
     a_new_key_has_a_prev_kv: Watch, "not prev-kv", Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         let one = was_replaced(kv("a", "1", 2, 2, 1), kv("a", "0", 1, 1, 1));
-        watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(5, 2, vec![one])]);
+        watch(h, Spec { prev_kv: true, ..on("a") }, vec![batch(5, 2, vec![one])]);
     }
     an_event_precedes_the_start: Watch, "not start", Build::dense(), |h| {
         let (_, two) = two_puts(h);
-        watch(h, Asked { start_revision: 4, ..on("a") }, vec![batch(5, 3, vec![two])]);
+        watch(h, Spec { start_revision: 4, ..on("a") }, vec![batch(5, 3, vec![two])]);
     }
     a_watch_from_now_on_shows_the_past: Watch, "not start", Build::dense(), |h| {
         let (one, _) = two_puts(h);
-        watch(h, Asked { start_revision: 0, ..on("a") }, vec![created(4, 3), batch(5, 3, vec![one])]);
+        watch(h, Spec { start_revision: 0, ..on("a") }, vec![created(4, 3), batch(5, 3, vec![one])]);
     }
     a_watch_delivers_another_value: Watch, "differs from the acknowledged write", Build::dense(), |h| {
         two_puts(h);
@@ -210,7 +210,7 @@ broken! {
     a_watch_at_the_floor_is_refused: Watch, "not cancel", Build::dense(), |h| {
         two_puts(h);
         h.compact(4..5, 3, 3);
-        watch(h, Asked { start_revision: 3, ..on("a") }, vec![created(6, 3), compacted(7, 3)]);
+        watch(h, Spec { start_revision: 3, ..on("a") }, vec![created(6, 3), compacted(7, 3)]);
     }
     a_watch_ends_for_an_unrequested_compaction: Watch, "was never requested", Build::dense(), |h| {
         two_puts(h);
@@ -250,18 +250,18 @@ legal! {
     }
     a_watch_from_now_on_at_a_node_that_lags: Build::dense(), |h| {
         let (_, two) = two_puts(h);
-        watch(h, Asked { start_revision: 0, ..on("a") }, vec![created(50, 2), batch(51, 3, vec![two])]);
+        watch(h, Spec { start_revision: 0, ..on("a") }, vec![created(50, 2), batch(51, 3, vec![two])]);
     }
     a_watch_of_the_future_waits: Build::dense(), |h| {
         two_puts(h);
         h.put(4..5, 4, "a", "3");
         let third = was_put(kv("a", "3", 2, 4, 3));
-        watch(h, Asked { start_revision: 4, ..on("a") }, vec![created(1, 2), batch(6, 4, vec![third])]);
+        watch(h, Spec { start_revision: 4, ..on("a") }, vec![created(1, 2), batch(6, 4, vec![third])]);
     }
     two_halves_on_two_members: Build::dense(), |h| {
         let (one, two) = two_puts(h);
         watch(h, on("a"), vec![created(1, 1), batch(2, 2, vec![one])]);
-        watch(h, Asked { start_revision: 3, ..on("a") }, vec![created(7, 1), batch(8, 3, vec![two])]);
+        watch(h, Spec { start_revision: 3, ..on("a") }, vec![created(7, 1), batch(8, 3, vec![two])]);
     }
     progress_is_older_than_the_last_event: Build::dense(), |h| {
         let (one, two) = two_puts(h);
@@ -274,7 +274,7 @@ legal! {
     puts_are_left_out: Build::dense(), |h| {
         two_puts(h);
         h.delete(4..5, 4, "a", 1);
-        watch(h, Asked { no_put: true, ..on("a") }, vec![batch(6, 4, vec![was_deleted("a", 4)])]);
+        watch(h, Spec { no_put: true, ..on("a") }, vec![batch(6, 4, vec![was_deleted("a", 4)])]);
     }
     a_revision_of_many_keys: Build::dense(), |h| {
         let (one, two) = both(h);
@@ -288,18 +288,18 @@ legal! {
         h.delete(4..5, 4, "a", 1);
         let two = was_replaced(kv("a", "2", 2, 3, 2), kv("a", "1", 2, 2, 1));
         let gone = Event::Delete { key: "a".into(), mod_revision: 4, prev_kv: Some(kv("a", "2", 2, 3, 2)) };
-        watch(h, Asked { prev_kv: true, ..on("a") }, vec![batch(6, 4, vec![one, two, gone])]);
+        watch(h, Spec { prev_kv: true, ..on("a") }, vec![batch(6, 4, vec![one, two, gone])]);
     }
     a_prev_kv_is_compacted: Build::dense(), |h| {
         let (_, two) = two_puts(h);
         h.compact(4..5, 3, 3);
-        watch(h, Asked { prev_kv: true, start_revision: 3, ..on("a") }, vec![batch(6, 3, vec![two])]);
+        watch(h, Spec { prev_kv: true, start_revision: 3, ..on("a") }, vec![batch(6, 3, vec![two])]);
     }
     a_watch_at_the_floor_gets_its_events: Build::dense(), |h| {
         h.put(0..1, 2, "a", "1");
         h.delete(2..3, 3, "a", 1);
         h.compact(4..5, 3, 3);
-        watch(h, Asked { start_revision: 3, ..on("a") }, vec![created(6, 3), batch(7, 3, vec![was_deleted("a", 3)])]);
+        watch(h, Spec { start_revision: 3, ..on("a") }, vec![created(6, 3), batch(7, 3, vec![was_deleted("a", 3)])]);
     }
     a_watch_below_the_floor_ends: Build::dense(), |h| {
         two_puts(h);

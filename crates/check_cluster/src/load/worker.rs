@@ -94,19 +94,19 @@ impl Worker {
             }
         };
         let invoked = self.shared.recorder.now();
-        let answer = match &request {
+        let reply = match &request {
             Request::Txn(txn) if is_fenced => connection.call_fenced(&request, txn).await,
             _ => connection.call(&request).await,
         };
-        self.shared.recorder.add(self.caller, invoked, request, answer.outcome.clone());
-        if answer.is_broken {
+        self.shared.recorder.add(self.caller, invoked, request, reply.outcome.clone());
+        if reply.is_broken {
             drop(connection);
             self.next_endpoint();
             sleep(RETRY_BACKOFF).await;
         } else {
             self.connection = Some(connection);
         }
-        match answer.outcome {
+        match reply.outcome {
             Outcome::Done { revision, response } => {
                 self.seen = self.seen.max(revision);
                 self.shared.newest.set(self.shared.newest.get().max(revision));

@@ -289,7 +289,7 @@ impl State {
         }
         for step in steps {
             self.records.records.extend(step.record.map(|record| (record.txn.id, record)));
-            self.participant.applied(&step.entry, step.answer.as_ref(), &*self.records, &mut Vec::new());
+            self.participant.applied(&step.entry, step.response.as_ref(), &*self.records, &mut Vec::new());
             let (txn::Entry::Finish(_, outcome), Some(vote)) = (&step.entry, &vote) else { continue };
             self.see(cross_partition::decide([vote].into_iter()).is_none(), Situation::Rejected);
             if let Outcome::Committed { revision, .. } = outcome {

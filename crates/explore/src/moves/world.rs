@@ -14,7 +14,7 @@ use placement::{Factor, Replica, Row, Table, Topology};
 use super::Config;
 use super::planner::{Order, PARTITION};
 use crate::breadth::{Model, situations};
-use crate::fingerprint::Interner;
+use crate::hashing::Interner;
 use crate::history::History;
 use crate::host::{Event, Host, Input, NOW, Packet, Transition};
 use crate::shared::Shared;

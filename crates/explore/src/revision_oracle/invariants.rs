@@ -20,7 +20,7 @@ pub(super) struct Ledger {
     /// The allocated revisions, one bit each.
     given: u128,
     /// The number of revisions in each request.
-    asked: Vec<(u64, u64)>,
+    requested: Vec<(u64, u64)>,
     /// The highest revision of a write or read that is complete.
     complete: i64,
     /// That revision when each write began.
@@ -49,13 +49,14 @@ impl Ledger {
     }
 
     /// Records a request for revisions.
-    pub(super) fn ask(&mut self, number: u64, count: u64) {
-        self.asked.push((number, count));
+    pub(super) fn request_revisions(&mut self, number: u64, count: u64) {
+        self.requested.push((number, count));
     }
 
     /// Records an allocation of revisions.
     pub(super) fn give(&mut self, number: u64, before: Revision) -> Result<(), String> {
-        let (_, count) = self.asked.iter().find(|(asked, _)| *asked == number).expect("a response follows its request");
+        let (_, count) =
+            self.requested.iter().find(|(requested, _)| *requested == number).expect("a response follows its request");
         self.allocate(before, *count)
     }
 

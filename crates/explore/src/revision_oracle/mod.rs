@@ -31,7 +31,7 @@ pub struct Config {
     window: u64,
     /// Whether a request by itself confirms its receiver's leadership, as it does with three voters that include the
     /// sender.
-    questions_confirm: bool,
+    requests_confirm: bool,
     /// How many nodes, from the first on, use grants. They begin with a completed read, so their replicas are settled.
     nodes_with_grants: u64,
     /// Whether partition 1 is split into partition 2. Readers keep the old map, and writers use the new one.

@@ -25,7 +25,7 @@ const BASE: Config = Config {
     nodes: 2,
     partitions: 1,
     window: 2,
-    questions_confirm: false,
+    requests_confirm: false,
     nodes_with_grants: 0,
     has_split: false,
     budget: NOTHING,
@@ -85,7 +85,7 @@ pub fn small() -> Vec<Config> {
         Config {
             name: "reservations",
             window: 1,
-            questions_confirm: true,
+            requests_confirm: true,
             budget: Budget { clock_elections: 1, writes: 2, upgrades: 1, ..NOTHING },
             goals: &[Written, NewOracle, OldOracle, Inherited],
             ..BASE
@@ -117,7 +117,7 @@ pub fn small() -> Vec<Config> {
     ];
     // In the largest search, no request's confirmation matters.
     let confirming = all[..4].iter().filter(|config| config.name != "partition");
-    let confirming = confirming.map(|config| Config { questions_confirm: true, ..config.clone() });
+    let confirming = confirming.map(|config| Config { requests_confirm: true, ..config.clone() });
     all.iter().cloned().chain(confirming).collect()
 }
 
@@ -131,7 +131,7 @@ pub fn with_grants() -> Vec<Config> {
         budget,
         goals,
         window: 8,
-        questions_confirm: true,
+        requests_confirm: true,
         nodes_with_grants: 2,
         ..BASE
     };
@@ -161,9 +161,11 @@ pub fn for_defect(defect: Defect) -> Option<Config> {
         Defect::ClockBeforeEpochStart | Defect::WindowNotDurable | Defect::WindowOfAnother => {
             Budget { clock_elections: 1, writes: 2, duplicates: 1, ..NOTHING }
         }
-        Defect::RevisionsKept | Defect::AskBeforeEpochStart => Budget { partition_elections: 2, writes: 2, ..NOTHING },
+        Defect::RevisionsKept | Defect::RequestBeforeEpochStart => {
+            Budget { partition_elections: 2, writes: 2, ..NOTHING }
+        }
         Defect::SettleWithoutProof => Budget { partition_elections: 1, writes: 1, reads: 1, ..NOTHING },
-        Defect::SettleIgnoresAsks | Defect::SettleAtCommit | Defect::ReadInParallel => {
+        Defect::SettleIgnoresRequests | Defect::SettleAtCommit | Defect::ReadInParallel => {
             Budget { writes: 1, reads: 1, ..NOTHING }
         }
         Defect::RevisionsWhileImporting => Budget { imports: 1, writes: 1, ..NOTHING },
@@ -184,12 +186,12 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
             &[
                 "a client writes to g1 at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Ask",
+                "n1 receives from n2: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "n2 receives from n1: Time",
                 "a client writes to g1 at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Ask",
+                "n1 receives from n2: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "n2 receives from n1: Time",
                 "n1 leads g1 and finds []",
@@ -197,7 +199,7 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n1 applies",
                 "a client reads at n1",
                 "n1 requests revisions",
-                "n1 receives from n1: Ask",
+                "n1 receives from n1: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "n1 receives from n1: Time",
                 "n1 receives from n1: Settle",
@@ -206,7 +208,7 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "a client writes to g1 at n1",
                 "a client writes to g1 at n1",
                 "n1 requests revisions",
-                "n1 receives from n1: Ask",
+                "n1 receives from n1: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "n1 receives from n1: Time",
                 "n2 leads g1 and finds [2.n1:EpochStart, 1.n2:Write(1, 2), 2.n1:Write(3, 0)]",
@@ -221,7 +223,7 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
             &[
                 "a client reads at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Ask",
+                "n1 receives from n2: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "n2 receives from n1: Time",
                 "n2 receives from n2: Settle",
@@ -230,13 +232,13 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n1 applies",
                 "a client writes to g1 at n1",
                 "n1 requests revisions",
-                "n1 receives from n1: Ask",
+                "n1 receives from n1: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "n1 receives from n1: Time",
                 "g1 decides",
                 "a client reads at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Ask",
+                "n1 receives from n2: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "n2 receives from n1: Time",
                 "n2 receives from n2: Settle",
@@ -253,7 +255,7 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "a client writes to g1 at n2",
                 "a client writes to g1 at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Ask",
+                "n1 receives from n2: Allocate",
                 "a quorum has confirmed that n1 leads g0",
                 "g0 decides",
                 "n2 leads g0",
@@ -262,7 +264,7 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n2 applies",
                 "n2 times out its requests",
                 "n2 requests revisions",
-                "n2 receives from n2: Ask",
+                "n2 receives from n2: Allocate",
                 "a quorum has confirmed that n2 leads g0",
                 "g0 decides",
                 "n2 applies",
@@ -290,7 +292,7 @@ impl FromStr for Config {
                 "nodes" => config.nodes = number.clamp(1, 5).into(),
                 "partitions" => config.partitions = number.clamp(1, 5).into(),
                 "window" => config.window = number.clamp(1, 9).into(),
-                "questions_confirm" => config.questions_confirm = number > 0,
+                "questions_confirm" => config.requests_confirm = number > 0,
                 "nodes_with_grants" => config.nodes_with_grants = number.into(),
                 "clock_elections" => budget.clock_elections = number,
                 "partition_elections" => budget.partition_elections = number,

@@ -106,9 +106,9 @@ pub(super) enum Step {
     /// A client reads all partitions, at a node.
     Read(usize),
     /// A node requests revisions for its pending operations.
-    Ask(usize),
+    RequestRevisions(usize),
     /// A node requests the current revision for its reads alone.
-    AskCurrent(usize),
+    RequestCurrent(usize),
     /// A node proposes a step of the split in a group.
     Split(usize, usize, Command),
     /// A node's requests time out.
@@ -224,7 +224,8 @@ impl State {
     /// Completes a read on a node, outside the budget.
     fn settle(&mut self, config: &Config, at: usize) {
         self.left.reads += 1;
-        let is_of_read = |step: &Step| matches!(step, Step::Ask(_) | Step::Confirm(..) | Step::Deliver(_, _, false));
+        let is_of_read =
+            |step: &Step| matches!(step, Step::RequestRevisions(_) | Step::Confirm(..) | Step::Deliver(_, _, false));
         let mut next = Some(Step::Read(at));
         while let Some(step) = next {
             self.take(config, &step).expect("nothing has been written");
@@ -278,8 +279,8 @@ impl State {
             let may = |left: u8, step: Step| (left > 0).then_some(step);
             steps.extend(may(self.left.reads, Step::Read(at)));
             let (has_commands, has_reads) = (node.clock.wants_revisions(), node.clock.waiting_reads() > 0);
-            steps.extend((has_commands || has_reads).then_some(Step::Ask(at)));
-            steps.extend((has_commands && has_reads).then_some(Step::AskCurrent(at)));
+            steps.extend((has_commands || has_reads).then_some(Step::RequestRevisions(at)));
+            steps.extend((has_commands && has_reads).then_some(Step::RequestCurrent(at)));
             let split = self.has_split.then(|| splitter::next(&self.groups, id)).flatten();
             steps.extend(split.map(|(group, command)| Step::Split(at, group, command)));
             steps.extend(may(self.left.repeats, Step::Repeat(at)).filter(|_| !node.clock.is_idle()));
@@ -341,11 +342,11 @@ impl State {
                 state.nodes[node].clock.read(read, partitions);
                 node
             }
-            Step::Ask(node) => {
+            Step::RequestRevisions(node) => {
                 state.nodes[node].clock.request_revisions(&mut actions);
                 node
             }
-            Step::AskCurrent(node) => {
+            Step::RequestCurrent(node) => {
                 state.nodes[node].clock.request_current(&mut actions);
                 node
             }
@@ -404,7 +405,7 @@ impl State {
         let group = packet.message.group();
         let leader = self.groups[usize::try_from(group.0).expect("few groups")].led_on_by(id_of(at));
         // Had the sender or this node promised a higher ballot by then, there would have been a later election.
-        let confirms = config.questions_confirm
+        let confirms = config.requests_confirm
             && packet.from != id_of(at)
             && leader.is_some_and(|leader| leader.ballot == packet.ballot);
         let clock = &mut self.nodes[at].clock;
@@ -436,8 +437,8 @@ impl State {
             }
             Step::Write(node, group) => format!("a client writes to {} at {}", group_id(*group), id_of(*node)),
             Step::Read(node) => format!("a client reads at {}", id_of(*node)),
-            Step::Ask(node) => format!("{} requests revisions", id_of(*node)),
-            Step::AskCurrent(node) => format!("{} requests the current revision", id_of(*node)),
+            Step::RequestRevisions(node) => format!("{} requests revisions", id_of(*node)),
+            Step::RequestCurrent(node) => format!("{} requests the current revision", id_of(*node)),
             Step::Split(node, _, command) => format!("{} proposes {command:?}", id_of(*node)),
             Step::Repeat(node) => format!("{} times out its requests", id_of(*node)),
             Step::Crash(node) => format!("{} restarts", id_of(*node)),
@@ -582,9 +583,9 @@ impl State {
 
     fn send(&mut self, at: usize, to: To, message: Message) -> Result<(), String> {
         match message {
-            Message::Ask { number, count } => self.ledger.ask(number, count),
-            Message::AskFor { number, ref shares, .. } => {
-                self.ledger.ask(number, shares.iter().map(|(_, count)| count).sum())
+            Message::Allocate { number, count } => self.ledger.request_revisions(number, count),
+            Message::AllocateFor { number, ref shares, .. } => {
+                self.ledger.request_revisions(number, shares.iter().map(|(_, count)| count).sum())
             }
             Message::Time { number, before } | Message::Grants { number, before, .. } => {
                 self.ledger.give(number, before)?;

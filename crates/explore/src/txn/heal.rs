@@ -65,7 +65,10 @@ impl State {
             self.deliver(node, &packet)?;
         }
         let makes_progress = |step: &Step| {
-            matches!(step, Step::Ask(..) | Step::Stamp(..) | Step::Settle(..) | Step::Serve(_) | Step::Begin)
+            matches!(
+                step,
+                Step::RequestRevisions(..) | Step::Stamp(..) | Step::Settle(..) | Step::Serve(_) | Step::Begin
+            )
         };
         while let Some(step) = self.steps_without_elections(config).into_iter().find(makes_progress) {
             self.take(config, &step)?;

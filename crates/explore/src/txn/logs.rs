@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ::txn::{Answer, Entry as TxnEntry, Outcome, Progress, Role, Store, apply};
+use ::txn::{Entry as TxnEntry, Outcome, Progress, Response, Role, Store, apply};
 use base::Revision;
 
 use super::Config;
@@ -16,7 +16,7 @@ impl State {
     pub(super) fn decide(&mut self, config: &Config, group: usize) -> Result<(), String> {
         let entry = self.groups[group].next_to_decide().expect("an undecided entry").clone();
         let Applied { partition_state, top, .. } = self.history[group].0.last().expect("the epoch start").clone();
-        let mut applied = Applied { partition_state, answer: None, top: top.max(entry.origin) };
+        let mut applied = Applied { partition_state, response: None, top: top.max(entry.origin) };
         match &entry.what {
             What::Command(_) if !has_effect(&entry, top) => self.see(Situation::Void),
             What::Command(command) => {
@@ -26,7 +26,7 @@ impl State {
                         self.write(config, group, *request, revision.0, partition_state)?
                     }
                     Command::Txn(entry, revision) => {
-                        applied.answer = self.advance(config, group, entry, *revision, partition_state)?;
+                        applied.response = self.advance(config, group, entry, *revision, partition_state)?;
                     }
                 }
                 self.ledger.check(group, partition_state)?;
@@ -66,7 +66,7 @@ impl State {
         entry: &TxnEntry,
         revision: Revision,
         partition_state: &mut PartitionState,
-    ) -> Result<Option<Answer>, String> {
+    ) -> Result<Option<Response>, String> {
         if matches!(entry, TxnEntry::Prepare(_)) {
             partition_state.data.stamp(revision.0)?;
         }
@@ -78,8 +78,8 @@ impl State {
             closed.collect::<BTreeMap<_, _>>()
         };
         let before = ends(partition_state);
-        let answer = apply(partition_state, entry, revision).map_err(|fault| format!("A1: {fault}"))?;
-        if matches!(answer, Some(Answer::Refused { is_late: true } | Answer::Promised { is_late: true, .. })) {
+        let response = apply(partition_state, entry, revision).map_err(|fault| format!("A1: {fault}"))?;
+        if matches!(response, Some(Response::Refused { is_late: true } | Response::Promised { is_late: true, .. })) {
             self.see(Situation::Late);
         }
         let after = ends(partition_state);
@@ -99,7 +99,7 @@ impl State {
             let seen = part.keys().map(|key| (key, found.get(&key).copied())).collect();
             self.ledger.saw(group, request, revision.0, seen);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     pub(super) fn apply(&mut self, node: usize, group: usize) -> Result<(), String> {
@@ -109,12 +109,12 @@ impl State {
         let entry = self.groups[group].decided[nth].clone();
         let before = &self.history[group].0[nth - 1];
         let (top, partition_state) = (before.top, Arc::clone(&before.partition_state));
-        let Applied { partition_state: after, answer, .. } = self.history[group].0[nth].clone();
+        let Applied { partition_state: after, response, .. } = self.history[group].0[nth].clone();
         let mut effects = Vec::new();
         match &entry.what {
             What::Command(command) if has_effect(&entry, top) => {
                 if let Command::Txn(entry, _) = &**command {
-                    replica.participant.applied(entry, answer.as_ref(), &*after, &mut effects);
+                    replica.participant.applied(entry, response.as_ref(), &*after, &mut effects);
                 }
                 check_watch(group, replica.watched, &partition_state, &after)?;
             }

@@ -57,7 +57,7 @@ pub struct Config {
     /// Whether revisions take time to arrive.
     revisions_lag: bool,
     /// Whether responses from groups can be delayed. Messages to groups always can.
-    answers_lag: bool,
+    responses_lag: bool,
     budget: Budget,
     goals: &'static [Situation],
     states_max: usize,

@@ -11,7 +11,7 @@ use base::Revision;
 
 use super::store::{Part, judge};
 use super::world::{Command, Job, Log, Packet, Situation, State, group_id, id_of, index_of};
-use crate::fingerprint::fingerprint;
+use crate::hashing::hash128;
 use crate::shared::Shared;
 
 impl State {
@@ -109,7 +109,7 @@ impl State {
     fn send(&mut self, from: usize, to: To, message: Message) {
         let packet = Packet { from, to, message: Shared::new(message) };
         // A second copy adds no behaviour that duplicate delivery does not already cover.
-        if !self.net.iter().any(|known| fingerprint(known) == fingerprint(&packet)) {
+        if !self.net.iter().any(|known| hash128(known) == hash128(&packet)) {
             self.net.push(packet);
         }
     }
@@ -123,7 +123,7 @@ impl State {
     /// Advances a participant and executes its effects.
     pub(super) fn react(&mut self, node: usize, group: usize, mut effects: Vec<Participating<u8>>) {
         let replica = &mut *self.nodes[node].replicas[group];
-        replica.participant.advance(replica.asked.is_some(), &mut effects);
+        replica.participant.advance(replica.requested.is_some(), &mut effects);
         if self.has_log_matching {
             for effect in &effects {
                 if let Participating::Append(TxnEntry::Finish(txn, _)) = effect {
@@ -131,7 +131,7 @@ impl State {
                 }
             }
             let before = effects.len();
-            replica.participant.advance(replica.asked.is_some(), &mut effects);
+            replica.participant.advance(replica.requested.is_some(), &mut effects);
             if effects.len() > before {
                 self.see(Situation::AdmittedEarly);
             }
@@ -152,27 +152,27 @@ impl State {
     }
 
     /// Requests revisions. If the last is for a batch that is next in another partition too, they share its padding.
-    pub(super) fn ask(&mut self, node: usize, group: usize) {
+    pub(super) fn request_revisions(&mut self, node: usize, group: usize) {
         let replica = &mut *self.nodes[node].replicas[group];
         let works = std::mem::take(&mut replica.to_stamp);
         let first = self.clock + 1;
         self.clock += works.iter().map(revisions).sum::<i64>();
         let last = works.last().and_then(block);
-        replica.asked = Some((works, first));
+        replica.requested = Some((works, first));
         let Some(last) = last else { return };
         let mut replicas = self.nodes[node].replicas.iter();
         if let Some(next) =
-            replicas.position(|it| it.asked.is_none() && it.to_stamp.first().and_then(block) == Some(last))
+            replicas.position(|it| it.requested.is_none() && it.to_stamp.first().and_then(block) == Some(last))
         {
             self.clock -= i64::from(last.padding());
-            self.ask(node, next);
+            self.request_revisions(node, next);
         }
     }
 
     pub(super) fn stamp(&mut self, node: usize, group: usize) -> Result<(), String> {
         let partition_state = Arc::clone(self.partition_state(node, group));
         let replica = &mut *self.nodes[node].replicas[group];
-        let (works, mut next) = replica.asked.take().expect("a revision request is in flight");
+        let (works, mut next) = replica.requested.take().expect("a revision request is in flight");
         let mut effects = Vec::new();
         for work in works {
             let revision = next;
@@ -185,12 +185,12 @@ impl State {
     }
 
     pub(super) fn deliver(&mut self, node: usize, packet: &Packet) -> Result<(), String> {
-        if let Message::Answer(group, id, answer) = &*packet.message {
+        if let Message::Response(group, id, response) = &*packet.message {
             let jobs = self.nodes[node].jobs.iter().filter(|(_, job)| job.coordinator.txn().id == *id);
             for name in jobs.map(|(name, _)| *name).collect::<Vec<_>>() {
                 let mut effects = Vec::new();
                 let job = self.nodes[node].jobs.get_mut(&name).expect("the job was not removed");
-                job.coordinator.receive(*group, answer.clone(), judge, &mut effects);
+                job.coordinator.receive(*group, response.clone(), judge, &mut effects);
                 self.carry_out(node, name, effects)?;
             }
             return Ok(());
@@ -210,8 +210,8 @@ impl State {
         let replica = &mut *self.nodes[node].replicas[group];
         let mut lost = replica.participant.lead(role);
         if !matches!(role, Role::Leader(_)) {
-            let asked = replica.asked.take().into_iter().flat_map(|(works, _)| works);
-            lost.extend(asked.chain(replica.to_stamp.drain(..)).filter_map(|work| match work {
+            let requested = replica.requested.take().into_iter().flat_map(|(works, _)| works);
+            lost.extend(requested.chain(replica.to_stamp.drain(..)).filter_map(|work| match work {
                 Work::Write(_, request) => Some(request),
                 Work::Prepare(_) => None,
             }));

@@ -46,7 +46,7 @@ fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Bu
         logs_lag: false,
         has_log_matching: false,
         revisions_lag: false,
-        answers_lag: true,
+        responses_lag: true,
         budget,
         goals: &[Situation::Committed],
         states_max: usize::MAX,
@@ -61,7 +61,7 @@ pub fn small(protocol: CommitProtocol) -> Vec<Config> {
     let search = |name, requests, budget, goals| Config { goals, ..base(name, protocol, requests, budget) };
     let recovered = &[Committed, RecoveredAbort, RecoveredCommit];
     if protocol == CommitProtocol::ThreePhase {
-        let prompt = |config| Config { answers_lag: false, nodes: 1, ..config };
+        let prompt = |config| Config { responses_lag: false, nodes: 1, ..config };
         let timeout = Budget { timeouts: 1, ..NOTHING };
         let recovered = &[Committed, RecoveredAbort, RecoveredCommit, AbortedAlone];
         let forgotten = &[Committed, Forgotten, AbortedAlone];
@@ -102,7 +102,7 @@ pub fn early_release(protocol: CommitProtocol) -> Config {
     let requests = vec![both(0), request(0, &[(0, part(&[(0, 1)], &[0]))])];
     let config = base("early-release", protocol, requests, Budget { elections: 1, ..NOTHING });
     let goals = &[Situation::AdmittedEarly, Situation::Written];
-    Config { nodes: 1, logs_lag: true, has_log_matching: true, answers_lag: false, goals, ..config }
+    Config { nodes: 1, logs_lag: true, has_log_matching: true, responses_lag: false, goals, ..config }
 }
 
 /// A configuration for scripted scenarios, with a budget for every kind of fault: a transaction over two partitions,

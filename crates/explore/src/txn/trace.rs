@@ -20,7 +20,7 @@ pub(super) fn describe(state: &State, step: &Step) -> String {
             format!("{} leads {} and finds {:?}", id_of(*node), group_id(*group), &log[1..])
         }
         Step::Demote(node, group) => format!("{} learns that it no longer leads {}", id_of(*node), group_id(*group)),
-        Step::Ask(node, group) => format!("{} requests revisions for {}", id_of(*node), group_id(*group)),
+        Step::RequestRevisions(node, group) => format!("{} requests revisions for {}", id_of(*node), group_id(*group)),
         Step::Stamp(node, group) => format!("{} gets its revisions for {}", id_of(*node), group_id(*group)),
         Step::GiveUp(node, group) => {
             format!("{} times out its revision request for {}", id_of(*node), group_id(*group))
@@ -72,6 +72,6 @@ fn describe_message(message: &Message) -> String {
     match message {
         Message::Propose(group, entry) => format!("{} to {group}", describe_entry(entry)),
         Message::Inquire(group, txn) => format!("Inquire {} of {group}", txn.id),
-        Message::Answer(group, id, answer) => format!("{group} responds about {id}: {answer:?}"),
+        Message::Response(group, id, response) => format!("{group} responds about {id}: {response:?}"),
     }
 }

@@ -86,7 +86,7 @@ fn run_walk(
 /// How often a step is chosen among those that can happen.
 const fn weight(step: &Step) -> u64 {
     match step {
-        Step::Decide(_) | Step::Apply(..) | Step::Ask(..) | Step::Stamp(..) => 200,
+        Step::Decide(_) | Step::Apply(..) | Step::RequestRevisions(..) | Step::Stamp(..) => 200,
         Step::Settle(..) | Step::Serve(_) | Step::Demote(..) => 100,
         Step::Begin | Step::Deliver(_, _, false) => 60,
         Step::Repeat(..) | Step::Deliver(_, _, true) => 4,
@@ -129,7 +129,7 @@ fn config(protocol: CommitProtocol, has_log_matching: bool, random: &mut Prng) -
         requests,
         logs_lag: true,
         has_log_matching,
-        answers_lag: true,
+        responses_lag: true,
         revisions_lag: true,
         budget: UNBOUNDED,
         goals: &[],

@@ -9,7 +9,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use ::txn::{
-    Age, Answer, Coordinator, Entry as TxnEntry, Message, Participant, Prepare, Progress, Role, To, Txn, TxnId, Work,
+    Age, Coordinator, Entry as TxnEntry, Message, Participant, Prepare, Progress, Response, Role, To, Txn, TxnId, Work,
 };
 use base::{Ballot, GroupId, NodeId, Revision};
 
@@ -18,8 +18,8 @@ use super::invariants::Ledger;
 use super::store::{Keys, Part, PartitionState};
 use super::trace::{self, describe_entry};
 use crate::breadth::{Model, situations};
-use crate::fingerprint::fingerprint;
 use crate::groups::{Entry, Group};
+use crate::hashing::hash128;
 use crate::shared::Shared;
 
 /// A new store is at this revision, so every request starts with a known revision.
@@ -50,7 +50,7 @@ pub(super) type Log = Vec<Entry<Shared<Command>>>;
 #[derive(Clone, Debug)]
 pub(super) struct Applied {
     pub(super) partition_state: Arc<PartitionState>,
-    pub(super) answer: Option<Answer>,
+    pub(super) response: Option<Response>,
     /// The highest origin up to there.
     pub(super) top: Ballot,
 }
@@ -72,7 +72,7 @@ pub(super) struct Replica {
     /// What waits until revisions are asked for.
     pub(super) to_stamp: Vec<Work<u8>>,
     /// What a revision request is in flight for, and the first of them.
-    pub(super) asked: Option<(Vec<Work<u8>>, i64)>,
+    pub(super) requested: Option<(Vec<Work<u8>>, i64)>,
     /// The revision up to which a watch has received all events.
     pub(super) watched: i64,
 }
@@ -165,7 +165,7 @@ pub(super) enum Step {
     /// A leader learns that it was replaced.
     Demote(usize, usize),
     /// A leader requests revisions.
-    Ask(usize, usize),
+    RequestRevisions(usize, usize),
     /// The requested revisions arrive.
     Stamp(usize, usize),
     /// The request for revisions times out and is retried.
@@ -226,13 +226,13 @@ impl Model for State {
         let ballot = Ballot::new(1, leader);
         let keys = Keys { last: FIRST_REVISION, ..Keys::default() };
         let partition_state = PartitionState { data: keys, ..PartitionState::default() };
-        let start = Applied { partition_state: Arc::new(partition_state), answer: None, top: ballot };
+        let start = Applied { partition_state: Arc::new(partition_state), response: None, top: ballot };
         let replica = |node: usize, group: usize| {
             let mut participant = Participant::new(group_id(group), []);
             if id_of(node) == leader {
                 participant.lead(Role::Leader(ballot));
             }
-            Replica { applied: 1, participant, to_stamp: Vec::new(), asked: None, watched: 0 }
+            Replica { applied: 1, participant, to_stamp: Vec::new(), requested: None, watched: 0 }
         };
         let node = |node: usize| Node {
             replicas: (0..config.partitions).map(|group| Shared::new(replica(node, group))).collect(),
@@ -348,8 +348,11 @@ impl State {
         steps.extend(
             leader.filter(|leader| leader.ballot < self.groups[group].ballot()).map(|_| Step::Demote(node, group)),
         );
-        steps.extend((replica.asked.is_none() && !replica.to_stamp.is_empty()).then_some(Step::Ask(node, group)));
-        if replica.asked.is_some() {
+        steps.extend(
+            (replica.requested.is_none() && !replica.to_stamp.is_empty())
+                .then_some(Step::RequestRevisions(node, group)),
+        );
+        if replica.requested.is_some() {
             steps.push(Step::Stamp(node, group));
             steps.extend((self.left.repeats > 0).then_some(Step::GiveUp(node, group)));
         }
@@ -389,12 +392,12 @@ impl State {
                 self.elect(group, node, log.clone());
             }
             Step::Demote(node, group) => self.step_down(node, group),
-            Step::Ask(node, group) => self.ask(node, group),
+            Step::RequestRevisions(node, group) => self.request_revisions(node, group),
             Step::Stamp(node, group) => self.stamp(node, group)?,
             Step::GiveUp(node, group) => {
                 self.left.repeats = self.left.repeats.saturating_sub(1);
                 let replica = &mut *self.nodes[node].replicas[group];
-                let (works, _) = replica.asked.take().expect("a revision request is in flight");
+                let (works, _) = replica.requested.take().expect("a revision request is in flight");
                 replica.to_stamp.splice(0..0, works);
                 self.react(node, group, Vec::new());
             }
@@ -427,7 +430,7 @@ impl State {
             Step::Serve(read) => self.serve(config, read)?,
         }
         self.keep_up(config)?;
-        self.net.sort_by_cached_key(fingerprint);
+        self.net.sort_by_cached_key(hash128);
         Ok(())
     }
 
@@ -448,9 +451,9 @@ impl State {
             } else if !config.revisions_lag
                 && let Some((node, group)) = all.clone().find(|(node, group)| !lag(*node, *group).to_stamp.is_empty())
             {
-                self.ask(node, group);
+                self.request_revisions(node, group);
                 self.stamp(node, group)?;
-            } else if !config.answers_lag
+            } else if !config.responses_lag
                 && let Some(nth) = self.net.iter().position(|packet| matches!(packet.to, To::Node(_)))
                 && let To::Node(node) = self.net[nth].to
             {
@@ -474,13 +477,13 @@ impl State {
             return Ok(());
         }
         let id = self.number(*node);
-        let heard = self.nodes[*node]
+        let received = self.nodes[*node]
             .replicas
             .iter()
             .enumerate()
             .map(|(group, _)| self.partition_state(*node, group).data.last)
             .max();
-        let begin = Revision(heard.unwrap_or(0));
+        let begin = Revision(received.unwrap_or(0));
         if let [(group, part)] = &parts[..] {
             self.ledger.begin(request, None);
             // It goes to the leader, once.
@@ -507,7 +510,7 @@ impl State {
         let leader = self.groups[group].leaders.last().filter(|leader| leader.leads_on)?;
         let replica = &self.nodes[index_of_node(leader.ballot.node)].replicas[group];
         let is_active = self.history[group].0[replica.applied - 1].top == leader.ballot;
-        let has_all = replica.asked.as_ref().is_none_or(|(_, first)| *first > read.revision);
+        let has_all = replica.requested.as_ref().is_none_or(|(_, first)| *first > read.revision);
         (is_active && has_all).then_some((leader.ballot, leader.log.len()))
     }
 

@@ -143,8 +143,8 @@ fn a_silent_worker_is_stopped_and_another_gets_its_task() {
     stage.submit("a", Rules { timeout_ms: 1000, ..Rules::default() }, &[0]);
     let mut pool = stage.pool("a");
     let run = stage.start(&mut pool);
-    let told: Vec<_> = (0..5).flat_map(|_| stage.turn(&mut pool)).collect();
-    assert!(told.contains(&Effect::Stop(0, run.token, StopReason::Late)), "{told:?}");
+    let reported: Vec<_> = (0..5).flat_map(|_| stage.turn(&mut pool)).collect();
+    assert!(reported.contains(&Effect::Stop(0, run.token, StopReason::Late)), "{reported:?}");
     assert_eq!(stage.start(&mut pool).holder.past.error, "no result within 1s");
 }
 

@@ -100,8 +100,8 @@ impl Planner {
         let others = (0..MEMBERS).filter(|member| *member != leader);
         let ahead: Vec<i64> = others.map(|other| self.ahead_ms[other] - self.ahead_ms[leader]).collect();
         // One member may not respond. That leaves two clocks, of which the later one may be wrong.
-        let heard = MEMBERS - 1 - self.prng.below(2) as usize;
-        Clock::agree(own, Instant(0), &ahead[..heard], MEMBERS).map(|clock| clock.now_ms(Instant(0)))
+        let received = MEMBERS - 1 - self.prng.below(2) as usize;
+        Clock::agree(own, Instant(0), &ahead[..received], MEMBERS).map(|clock| clock.now_ms(Instant(0)))
     }
 
     fn fire(&mut self, leader: usize) -> Result<(), String> {

@@ -26,14 +26,14 @@ const END_MS: u64 = 3 * 3600 * 1000;
 const STEPS_MAX: u64 = 500_000;
 
 /// Identifies a request: a process, one of its pools, and the number of the write, or `None` for a scan.
-type Asking = (u64, usize, Option<u64>);
+type RequestId = (u64, usize, Option<u64>);
 
 #[derive(Debug)]
 enum Event {
     /// A request arrives at the store; the response may get lost.
-    Arrive(Asking, Txn, bool),
+    Arrive(RequestId, Txn, bool),
     /// A response arrives at a process.
-    Response(Asking, StoreResponse),
+    Response(RequestId, StoreResponse),
     /// A process polls its pools.
     Poll(u64),
     /// A worker has done its task.
@@ -141,20 +141,20 @@ impl World {
     }
 
     /// Sends a request. It or its response may be lost, or it may arrive long after its timeout.
-    fn send(&mut self, asking: Asking, txn: Txn) {
+    fn send(&mut self, request_id: RequestId, txn: Txn) {
         let delay = 1 + self.prng.below(5);
         match self.prng.below(60) {
-            0 => self.at(200, Event::Response(asking, StoreResponse::Unknown)),
+            0 => self.at(200, Event::Response(request_id, StoreResponse::Unknown)),
             1 => {
-                self.at(delay, Event::Arrive(asking, txn, true));
-                self.at(200, Event::Response(asking, StoreResponse::Unknown));
+                self.at(delay, Event::Arrive(request_id, txn, true));
+                self.at(200, Event::Response(request_id, StoreResponse::Unknown));
             }
             2 => {
                 let late = 200 + self.prng.below(20_000);
-                self.at(late, Event::Arrive(asking, txn, true));
-                self.at(200, Event::Response(asking, StoreResponse::Unknown));
+                self.at(late, Event::Arrive(request_id, txn, true));
+                self.at(200, Event::Response(request_id, StoreResponse::Unknown));
             }
-            _ => self.at(delay, Event::Arrive(asking, txn, false)),
+            _ => self.at(delay, Event::Arrive(request_id, txn, false)),
         }
     }
 
@@ -184,11 +184,11 @@ impl World {
 
     fn step(&mut self, event: Event) {
         match event {
-            Event::Arrive(asking, txn, is_mute) => {
+            Event::Arrive(request_id, txn, is_mute) => {
                 let (revision, result) = self.store.apply(txn);
                 if !is_mute {
                     let delay = 1 + self.prng.below(5);
-                    self.at(delay, Event::Response(asking, StoreResponse::Done(revision, result)));
+                    self.at(delay, Event::Response(request_id, StoreResponse::Done(revision, result)));
                 }
             }
             Event::Poll(id) => self.poll(id),

@@ -65,7 +65,7 @@ impl Counts {
 }
 
 impl Invariants {
-    pub(crate) fn read_asked(&mut self, host: u64, id: ReadId) {
+    pub(crate) fn read_requested(&mut self, host: u64, id: ReadId) {
         let decided = self.chosen.last_key_value().map_or(Index(0), |(index, _)| *index);
         self.reads.insert((host, id), decided);
     }
@@ -77,7 +77,7 @@ impl Invariants {
 
     /// The host crashed: nobody waits for its reads any more.
     pub(crate) fn forget_reads(&mut self, host: u64) {
-        self.reads.retain(|(asked, _), _| *asked != host);
+        self.reads.retain(|(requested, _), _| *requested != host);
     }
 
     pub(crate) fn reads_open(&self) -> usize {
@@ -101,13 +101,13 @@ impl Invariants {
                 Event::Role(..) => {}
                 Event::Committed(host, entry, effective) => self.on_committed(world, host, entry, effective),
                 Event::Read(host, done) => {
-                    let asked = self.reads.remove(&(host, done.id));
-                    let asked =
-                        asked.unwrap_or_else(|| panic!("I9: {:?} of {host} answered twice or unasked", done.id));
+                    let requested = self.reads.remove(&(host, done.id));
+                    let requested =
+                        requested.unwrap_or_else(|| panic!("I9: {:?} of {host} answered twice or unasked", done.id));
                     match done.at {
                         Ok(at) => {
                             self.counts.reads += 1;
-                            assert!(at >= asked, "I9: stale read at {at}, {asked} was decided before it began");
+                            assert!(at >= requested, "I9: stale read at {at}, {requested} was decided before it began");
                         }
                         Err(_) => self.counts.refused_reads += 1,
                     }
@@ -232,10 +232,10 @@ pub(crate) fn assert_durable(world: &World, message: &Message) {
             assert!(durable.promised >= ballot, "I10: {ballot} not durable: {what:?}");
             let known =
                 |entry: &Entry| entry.index <= durable.base.index || durable.log.get(&entry.index) == Some(entry);
-            let told = suffix.entries.iter().all(known) && durable.accepted == *accepted;
+            let reported = suffix.entries.iter().all(known) && durable.accepted == *accepted;
             // While it waited for the disk others may have elected the candidate, and its entries replaced these.
             let replaced = durable.accepted == ballot || durable.log.values().any(|entry| entry.stamp == ballot);
-            assert!(durable.promised > ballot || replaced || told, "I10: not durable: {what:?}");
+            assert!(durable.promised > ballot || replaced || reported, "I10: not durable: {what:?}");
         }
         Body::AppendReply { ok: true, matched, .. } => {
             assert!(durable.promised >= ballot, "I10: {ballot} not durable: {what:?}");

@@ -197,7 +197,7 @@ impl Script {
             }
             ["read", one, id] => {
                 let id = ReadId(number(id));
-                self.invariants.read_asked(host(one), id);
+                self.invariants.read_requested(host(one), id);
                 let result = self.world.input(host(one), |replica, now| replica.read(now, id));
                 if result.is_err() {
                     self.invariants.read_refused(host(one), id);

@@ -272,7 +272,7 @@ impl Walk {
         self.next_read += 1;
         let id = ReadId(self.next_read);
         self.invariants.observe(&mut self.world);
-        self.invariants.read_asked(host, id);
+        self.invariants.read_requested(host, id);
         if self.world.input(host, |replica, now| replica.read(now, id)).is_err() {
             self.invariants.read_refused(host, id);
         }

@@ -247,8 +247,8 @@ mod tests {
             ("certified", "", false),
             ("nobody", "right", false),
         ] {
-            let answer = passwords.check(&auth, user.to_owned(), password.to_owned(), None, drop).await;
-            assert_eq!(answer.is_ok(), is_correct, "{user} {password}: {answer:?}");
+            let response = passwords.check(&auth, user.to_owned(), password.to_owned(), None, drop).await;
+            assert_eq!(response.is_ok(), is_correct, "{user} {password}: {response:?}");
         }
         assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await.is_err(), "bcrypt would ignore the rest");
         assert!(passwords.turns.lock().len() <= 2, "empty queues are removed");

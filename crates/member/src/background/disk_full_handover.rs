@@ -43,7 +43,7 @@ impl LeaderTransfer {
                 _ = stop.changed() => return,
             }
             let is_full = !self.state.disk.log_has_space();
-            let refuses_writes = is_full || self.state.disk.room() == SpaceLevel::Short;
+            let refuses_writes = is_full || self.state.disk.space_level() == SpaceLevel::Short;
             let condition = if refuses_writes { Condition::DiskFull } else { Condition::Healthy };
             if std::mem::replace(&mut reported, condition) != condition {
                 self.mailbox.notify(Event::ConditionChanged(condition));

@@ -115,7 +115,7 @@ impl QuotaAlarm {
                 true => quota,
                 false => state.is_size_known(storage, &self.state.node_status).then(|| storage.sizes.taken()),
             };
-            let disk = self.state.disk.room();
+            let disk = self.state.disk.space_level();
             match step(disk, taken, quota, is_raised, state.warned) {
                 AlarmAction::Nothing => {}
                 AlarmAction::Warn => {
@@ -124,7 +124,7 @@ impl QuotaAlarm {
                         quota, "quota nearly used up: compact history and delete keys, or raise --quota-backend-bytes"
                     );
                     state.warned = true;
-                    maintenance.make_room();
+                    maintenance.reclaim_space();
                 }
                 AlarmAction::Raise => self.change(own_alarm, true, disk).await,
                 AlarmAction::Clear => {
@@ -174,7 +174,7 @@ fn maybe_reclaim_space(maintenance: &Maintenance, is_raised: bool, state: &mut C
     let swept = maintenance.swept_to();
     if is_raised && state.reclaimed_at != Some(swept) {
         state.reclaimed_at = Some(swept);
-        maintenance.make_room();
+        maintenance.reclaim_space();
     }
     if !is_raised {
         state.reclaimed_at = None;

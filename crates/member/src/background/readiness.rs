@@ -15,7 +15,7 @@ use placement::{Intent, NodeRecord};
 use tokio::sync::watch;
 
 use super::revision_gaps;
-use crate::shared::mailbox::{Answer, Mailbox};
+use crate::shared::mailbox::{Completion, Mailbox};
 use crate::shared::node_status::{learns, votes};
 use crate::shared::readiness::{Readiness, depends_on_partitions};
 use crate::state::MemberState;
@@ -78,8 +78,8 @@ impl Startup {
     /// Waits until the member has applied everything committed before the call. It bypasses the node client, which
     /// rejects a learner's reads: a learner must have the data before it may vote.
     async fn has_caught_up(&self) -> bool {
-        let answer = self.mailbox.ask(Request::Read { group: GroupId::META }).answer().await;
-        matches!(answer, Some(Answer::Node(Response::ReadReady)))
+        let completion = self.mailbox.submit(Request::Read { group: GroupId::META }).completion().await;
+        matches!(completion, Some(Completion::Node(Response::ReadReady)))
             && (!self.state.stores.routing.has_several() || self.have_partitions_caught_up().await)
     }
 

@@ -26,7 +26,7 @@ use crate::host::topology_follower::TopologyFollower;
 use crate::host::usage::ReceivedBytes;
 use crate::metrics::Metrics;
 use crate::shared::key_waits::KeyWaits;
-use crate::shared::mailbox::{Answer, Outbox};
+use crate::shared::mailbox::{Completion, Outbox};
 use crate::shared::member_list::MemberList;
 use crate::shared::quota::StorageQuota;
 use crate::store::{Stores, topology_in};
@@ -277,7 +277,7 @@ impl Applier {
         self.dependencies.stores.freshness.report_applied();
         // The sweep resumes, and the new mark is a checkpoint.
         self.dependencies.maintenance.wake();
-        let (view, version) = (store.view(), machine.level());
+        let (view, version) = (store.view(), machine.cluster_version());
         let mut events = Vec::new();
         if group == GroupId::META {
             self.dependencies.quota.alarmed(machine.alarms());
@@ -337,7 +337,7 @@ impl Applier {
         let index = mark.position.index;
         let mut encoded = Vec::with_capacity(MARK_BYTES);
         kernel::wire::encode_mark(&mark, &mut encoded);
-        let (before, version_before) = (machine.state().revision, machine.level());
+        let (before, version_before) = (machine.state().revision, machine.cluster_version());
         let keys_before = KeyStatus::of(&machine.state());
         let is_standby = group == GroupId::META && machine.import().is_some();
         let rules_before = Arc::clone(machine.rules());
@@ -358,7 +358,7 @@ impl Applier {
         let is_stamped = apply.stamped() == count;
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
         let (members_changed, topology_changed) = (apply.members_changed(), apply.topology_changed());
-        let version = apply.level();
+        let version = apply.cluster_version();
         if version > version_before && group == GroupId::META {
             self.dependencies.data.raise_format(version)?;
             self.dependencies.stores.engine().raise_format(version);
@@ -410,7 +410,7 @@ impl Applier {
 
         let waited = if replies.is_empty() { Duration::ZERO } else { since.elapsed() };
         for (ticket, outcome) in replies {
-            outbox.push(ticket, Answer::Applied(outcome, waited));
+            outbox.push(ticket, Completion::Applied(outcome, waited));
         }
         let changed = (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases });
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
@@ -492,7 +492,7 @@ pub(crate) fn loaded_events(group: GroupId, view: &dyn View) -> Result<[Event; 4
         Event::LeasesLoaded { group, leases: mvcc::leases(view)? },
         Event::TransactionsLoaded { group, kept: mvcc::txn_records(view)? },
         Event::reservation_of(group, view)?,
-        Event::ClusterVersionReached { group, version: mvcc::level(view)? },
+        Event::ClusterVersionReached { group, version: mvcc::cluster_version(view)? },
     ])
 }
 

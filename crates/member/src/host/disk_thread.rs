@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use crate::host::log::Log;
 use crate::host::usage::UsageMeter;
-use crate::shared::disk_space::{DiskSpace, SpaceLevel, fits_reserve, low_bytes, reserve_bytes, room};
+use crate::shared::disk_space::{DiskSpace, SpaceLevel, fits_reserve, low_bytes, reserve_bytes, space_level};
 
 /// The interval between checks of the disks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -72,7 +72,7 @@ impl DiskThread {
 
     /// Measures free space and logs changes. Returns how long to wait for the next measurement.
     fn check_space(&mut self) -> Result<Duration, Fault> {
-        let before = self.space.room();
+        let before = self.space.space_level();
         let reserved = if self.has_no_reserve { u64::MAX } else { self.reserve.bytes() };
         let (mut now, mut pause) = (SpaceLevel::Ample, POLL_INTERVAL);
         let mut fullest = None;
@@ -85,7 +85,7 @@ impl DiskThread {
                     continue;
                 }
             };
-            let found = room(before, space, reserved);
+            let found = space_level(before, space, reserved);
             if found >= now {
                 (now, fullest) = (found, Some((path, space)));
             }
@@ -111,15 +111,15 @@ impl DiskThread {
     /// Releases the rest of the reserve when the log or the engine is blocked: enough for the log to elect a leader and
     /// record a few deletes, and for the engine to flush them.
     fn release_last_reserve(&self) -> Result<(), Fault> {
-        if self.engine.waits_for_room()
-            && let Err(fault) = self.reserve.make_room_for_engine()
+        if self.engine.waits_for_space()
+            && let Err(fault) = self.reserve.release_for_engine()
         {
             debug!(%fault, "cannot resize the reserve file");
         }
         if self.space.log_has_space() {
             return Ok(());
         }
-        match self.reserve.make_room_for_log() {
+        match self.reserve.release_for_log() {
             Ok(true) if self.log.has_space_for(&[])? => {
                 info!("the log ran out of disk space; released the rest of the reserve for it")
             }

@@ -116,7 +116,7 @@ impl Log {
     /// records of the group must have been written.
     pub(crate) fn reset(&self, group: GroupId, base: Option<Position>) -> Result<(), Fault> {
         let wal = &mut self.open.lock().wal;
-        if !wal.make_room(FRAME_OVERHEAD_BYTES)? {
+        if !wal.ensure_capacity(FRAME_OVERHEAD_BYTES)? {
             return Err(disk_full("write", wal.place()));
         }
         match base {
@@ -129,7 +129,7 @@ impl Log {
     /// Whether the log has or can allocate space for these batches. False only if the disk is full.
     pub(crate) fn has_space_for(&self, batches: &[Batch]) -> Result<bool, Fault> {
         let mut open = self.open.lock();
-        let has_space = open.wal.make_room(batches.iter().map(Batch::bytes_max).sum())?;
+        let has_space = open.wal.ensure_capacity(batches.iter().map(Batch::bytes_max).sum())?;
         open.is_space_claimed |= has_space && !batches.is_empty();
         Ok(has_space)
     }
@@ -138,7 +138,7 @@ impl Log {
     pub(crate) fn reclaim_segments(&self) -> Result<(), Fault> {
         let mut open = self.open.lock();
         open.wal.maintain()?;
-        if open.wal.stats().staged_bytes > 0 && open.wal.has_room_for_staged() {
+        if open.wal.stats().staged_bytes > 0 && open.wal.has_space_for_staged() {
             open.wal.sync()?;
         }
         Ok(())
@@ -228,7 +228,7 @@ impl LogWriter {
         // If the batches do not fit, a new segment must be made, which takes too long for this thread.
         let needed: u64 = batches.iter().map(Batch::bytes_max).sum();
         // On a full disk the log thread decides what may still be written.
-        let fits = |open: &MutexGuard<'_, OpenLog>| open.wal.room() >= needed && !open.wal.is_full();
+        let fits = |open: &MutexGuard<'_, OpenLog>| open.wal.capacity() >= needed && !open.wal.is_full();
         if let Some(mut open) = open.filter(|open| self.may_wait() && fits(open)) {
             let synced = self.log.write_to(&mut open, &batches)?;
             drop(open);

@@ -110,20 +110,20 @@ impl Maintenance {
     }
 
     /// Requests a full compaction, which frees the space of deleted and replaced rows. Returns a number for
-    /// [`Self::made_room`].
-    pub fn make_room(&self) -> u64 {
+    /// [`Self::space_reclaimed`].
+    pub fn reclaim_space(&self) -> u64 {
         let mut requests = self.requests.lock();
         requests.full += 1;
         requests.full
     }
 
     /// Whether a full compaction has been requested and is not done.
-    pub(super) fn is_making_room(&self) -> bool {
+    pub(super) fn is_reclaiming_space(&self) -> bool {
         self.requests.lock().full > *self.compacted_fully.borrow()
     }
 
     /// Waits until the compaction with this number is done.
-    pub async fn made_room(&self, requested: u64) {
+    pub async fn space_reclaimed(&self, requested: u64) {
         drop(self.compacted_fully.subscribe().wait_for(|done| *done >= requested).await);
     }
 
@@ -275,7 +275,7 @@ fn sweep(maintenance: &Maintenance, stores: &Stores, garbage: &mut Garbage) -> R
     // A full compaction rewrites all groups, so consecutive splits share one, unless the next one waits for space.
     if stores.topology().attempt().is_none() && garbage.take_if_due(maintenance.sizes.taken()) {
         tracing::info!("freeing the disk space of retired partitions or compacted history");
-        maintenance.make_room();
+        maintenance.reclaim_space();
     }
     Ok(())
 }

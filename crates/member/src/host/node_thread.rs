@@ -24,7 +24,7 @@ use crate::peer::inbox::Inbox;
 use crate::peer::link_meter::LinkMeter;
 use crate::peer::transport::Transport;
 use crate::shared::locator::SharedLocator;
-use crate::shared::mailbox::{Answer, Outbox};
+use crate::shared::mailbox::{Completion, Outbox};
 use crate::shared::node_status::NodeStatus;
 
 /// How long a removed member keeps running, so that its last responses are delivered.
@@ -206,7 +206,7 @@ impl NodeThread {
                 let since = std::time::Instant::now();
                 self.apply.take(Decided { group, commands, mark, since }, self.log.may_wait());
             }
-            Effect::Reply(ticket, response) => self.outbox.push(ticket, Answer::Node(response)),
+            Effect::Reply(ticket, response) => self.outbox.push(ticket, Completion::Node(response)),
             Effect::Load(group, request) => hand_over(&self.io, IoJob::Load(group, request)),
             Effect::SnapshotOpen(group, id) => hand_over(&self.io, IoJob::SnapshotOpen(group, id)),
             Effect::SnapshotRead(id) => hand_over(&self.io, IoJob::SnapshotRead(id)),

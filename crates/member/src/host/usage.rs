@@ -150,7 +150,7 @@ impl UsageMeter {
 
     /// The size of each replica in the tables. Requests a compaction for the rest of them if one is due.
     fn measure_tables(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
-        let is_compacting = self.maintenance.is_making_room();
+        let is_compacting = self.maintenance.is_reclaiming_space();
         let mut rest = self.stores.engine().group_bytes()?;
         let total_bytes = rest.values().sum();
         let mut replica_bytes = BTreeMap::new();
@@ -162,7 +162,7 @@ impl UsageMeter {
         rest.retain(|space, _| marked.binary_search(space).is_err());
         if !is_compacting && self.reclamation.is_due(now, &rest, total_bytes) {
             info!(bytes = rest.values().sum::<u64>(), "reclaiming the disk space of deleted replicas");
-            self.maintenance.make_room();
+            self.maintenance.reclaim_space();
         }
         Ok(replica_bytes)
     }

@@ -126,8 +126,8 @@ pub struct Metrics {
     /// Reads that no leader confirmed in time, and those that were refused.
     pub(crate) slow_reads: Counter,
     pub(crate) failed_reads: Counter,
-    pub healthy_answers: Counter,
-    pub unhealthy_answers: Counter,
+    pub healthy_responses: Counter,
+    pub unhealthy_responses: Counter,
     pub client_connections: Counter,
     pub client_connections_refused: Counter,
     pub(crate) wal_fsync: Histogram,
@@ -235,8 +235,8 @@ impl Metrics {
         counter(o, "etcd_server_slow_apply_total", "Writes and large reads over 100 ms.", &self.slow_applies);
         counter(o, "etcd_server_slow_read_indexes_total", "Read barriers that timed out.", &self.slow_reads);
         counter(o, "etcd_server_read_indexes_failed_total", "Read barriers that failed.", &self.failed_reads);
-        counter(o, "etcd_server_health_success", "Successful health checks.", &self.healthy_answers);
-        counter(o, "etcd_server_health_failures", "Failed health checks.", &self.unhealthy_answers);
+        counter(o, "etcd_server_health_success", "Successful health checks.", &self.healthy_responses);
+        counter(o, "etcd_server_health_failures", "Failed health checks.", &self.unhealthy_responses);
         gauge(o, "etcd_server_quota_backend_bytes", "Storage quota, or -1 if unlimited.", gauges.quota_bytes);
         gauge(o, "etcd_mvcc_db_total_size_in_bytes", "Size of the stored data.", gauges.db_size_bytes);
         gauge(o, "etcd_mvcc_db_total_size_in_use_in_bytes", "Same as the total size.", gauges.db_size_bytes);

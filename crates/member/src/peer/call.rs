@@ -1,4 +1,4 @@
-//! Remote calls ([`Question`]) between members at the peer port. Most are methods of the client API, such as a
+//! Remote calls ([`Request`]) between members at the peer port. Most are methods of the client API, such as a
 //! membership change that only the leader makes, or the hash of a member's data.
 //!
 //! Members already trust each other on that port, whatever credentials the client port requires. A connection that
@@ -27,7 +27,7 @@ const MAGIC: &[u8; 7] = b"SINEWC\x01";
 /// The call with which a node requests admission. It needs no cluster ID.
 pub const ADMIT: &str = "/sinew.v1.Members/Admit";
 /// The maximum number of received requests that wait to be served: a few from each member.
-pub const QUESTIONS_MAX: usize = 4 * placement::admin::NODES_MAX;
+pub const INCOMING_CALLS_MAX: usize = 4 * placement::admin::NODES_MAX;
 /// How long to wait for a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may stay idle.
@@ -35,7 +35,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The request of a call between members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Question {
+pub(crate) struct Request {
     pub(crate) cluster: ClusterId,
     /// The gRPC method, such as `/etcdserverpb.Cluster/MemberAdd`.
     pub(crate) method: String,
@@ -43,7 +43,7 @@ pub(crate) struct Question {
 }
 
 /// A received request on its way to `grpc::member_calls`, with the channel for its response.
-pub struct Asked {
+pub struct Incoming {
     /// The path of the gRPC method.
     pub method: String,
     /// The encoded request.
@@ -51,10 +51,10 @@ pub struct Asked {
     /// Whether the sender presented a certificate, which the handshake has then verified.
     pub has_certificate: bool,
     /// Receives the encoded response.
-    pub answer: oneshot::Sender<Result<Bytes, Status>>,
+    pub response: oneshot::Sender<Result<Bytes, Status>>,
 }
 
-impl Question {
+impl Request {
     /// Whether the first frame of a connection is the request of a call.
     pub(crate) fn is(body: &[u8]) -> bool {
         body.starts_with(MAGIC)
@@ -72,18 +72,18 @@ impl Question {
         if reader.take(MAGIC.len(), "magic of a call request")? != MAGIC[..] {
             return Err(reader.error("magic of a call request"));
         }
-        let question = Self {
+        let request = Self {
             cluster: ClusterId(reader.varint("cluster id")?),
             method: reader.text("text")?,
             message: reader.bytes("message")?,
         };
         reader.finish("end of call request")?;
-        Ok(question)
+        Ok(request)
     }
 }
 
-pub(crate) fn encode_answer(answer: &Result<Bytes, Status>, out: &mut Vec<u8>) {
-    match answer {
+pub(crate) fn encode_response(response: &Result<Bytes, Status>, out: &mut Vec<u8>) {
+    match response {
         Ok(message) => {
             out.push(1);
             put_bytes(out, message);
@@ -97,9 +97,9 @@ pub(crate) fn encode_answer(answer: &Result<Bytes, Status>, out: &mut Vec<u8>) {
 }
 
 /// Decodes a response. Tag 2 with a reason is a refused connection, as in every handshake.
-pub(crate) fn decode_answer(body: Bytes) -> Result<Result<Bytes, Status>, DecodeError> {
+pub(crate) fn decode_response(body: Bytes) -> Result<Result<Bytes, Status>, DecodeError> {
     let mut reader = Reader::new(body);
-    let answer = match reader.u8("response tag")? {
+    let response = match reader.u8("response tag")? {
         1 => Ok(reader.bytes("message")?),
         2 => Err(Status::unavailable(reader.text("text")?)),
         3 => {
@@ -109,17 +109,17 @@ pub(crate) fn decode_answer(body: Bytes) -> Result<Result<Bytes, Status>, Decode
         _ => return Err(reader.error("response tag")),
     };
     reader.finish("end of call response")?;
-    Ok(answer)
+    Ok(response)
 }
 
 /// A connection for calls to one member.
-pub struct Line {
+pub struct Connection {
     socket: Socket,
     input: BytesMut,
     cluster: ClusterId,
 }
 
-impl Line {
+impl Connection {
     /// Connects at the first URL that works. If this fails, no request was sent.
     pub(crate) async fn open(
         certificates: &Certificates,
@@ -139,24 +139,24 @@ impl Line {
     }
 
     /// Sends a request and waits for the response. Without a response, the outcome is unknown.
-    pub(crate) async fn ask<M: Message, R: Message + Default>(
+    pub(crate) async fn call<M: Message, R: Message + Default>(
         &mut self,
         method: &str,
         message: &M,
     ) -> Result<R, Error> {
-        let question =
-            Question { cluster: self.cluster, method: method.to_owned(), message: message.encode_to_vec().into() };
+        let request =
+            Request { cluster: self.cluster, method: method.to_owned(), message: message.encode_to_vec().into() };
         let mut out = Vec::new();
-        frame::put(&mut out, |out| question.encode(out));
-        let asked = async {
+        frame::put(&mut out, |out| request.encode(out));
+        let call = async {
             socket::send(&mut self.socket, &out).await?;
             read_frame(&mut self.socket, &mut self.input).await
         };
         let unknown = |why: String| Error::unknown(format!("etcdserver: request timed out: {why}"));
-        let body = tokio::time::timeout(CALL_TIMEOUT, asked).await;
+        let body = tokio::time::timeout(CALL_TIMEOUT, call).await;
         let body = body.map_err(|_| unknown(format!("no response within {CALL_TIMEOUT:?}")))?.map_err(unknown)?;
-        let answer = decode_answer(body).map_err(|error| unknown(error.to_string()))?;
-        R::decode(answer.map_err(Error::from_other_member)?).map_err(|error| unknown(error.to_string()))
+        let response = decode_response(body).map_err(|error| unknown(error.to_string()))?;
+        R::decode(response.map_err(Error::from_other_member)?).map_err(|error| unknown(error.to_string()))
     }
 }
 
@@ -164,21 +164,21 @@ impl Line {
 pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesMut, first: Bytes) -> String {
     let (mut body, has_certificate) = (first, stream.shown().is_some());
     loop {
-        let question = match Question::decode(body) {
-            Ok(question) => question,
+        let request = match Request::decode(body) {
+            Ok(request) => request,
             Err(error) => return error.to_string(),
         };
-        let answer = match question.method.as_str() {
+        let response = match request.method.as_str() {
             DESCRIBE => Ok(preflight::describe(shared)),
-            method if method != ADMIT && question.cluster != shared.member_list.cluster() => {
+            method if method != ADMIT && request.cluster != shared.member_list.cluster() => {
                 Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
             }
-            CHECK_FOUNDER => preflight::check_founder(shared, question.message),
-            REFER => referral::receive(shared, question.message).await,
-            _ => answer(&shared.questions, question, has_certificate).await,
+            CHECK_FOUNDER => preflight::check_founder(shared, request.message),
+            REFER => referral::receive(shared, request.message).await,
+            _ => serve_call(&shared.incoming_calls, request, has_certificate).await,
         };
         let mut out = Vec::new();
-        frame::put(&mut out, |out| encode_answer(&answer, out));
+        frame::put(&mut out, |out| encode_response(&response, out));
         if let Err(error) = socket::send(&mut stream, &out).await {
             return error;
         }
@@ -190,12 +190,16 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesM
     }
 }
 
-async fn answer(questions: &mpsc::Sender<Asked>, question: Question, has_certificate: bool) -> Result<Bytes, Status> {
-    let (answer, answered) = oneshot::channel();
-    let asked = Asked { method: question.method, message: question.message, has_certificate, answer };
+async fn serve_call(
+    incoming_calls: &mpsc::Sender<Incoming>,
+    request: Request,
+    has_certificate: bool,
+) -> Result<Bytes, Status> {
+    let (response, response_receiver) = oneshot::channel();
+    let call = Incoming { method: request.method, message: request.message, has_certificate, response };
     // The request was not applied, so the error may invite a retry.
-    questions.try_send(asked).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
-    answered.await.unwrap_or_else(|_| Err(Error::unknown("etcdserver: server stopped").into()))
+    incoming_calls.try_send(call).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
+    response_receiver.await.unwrap_or_else(|_| Err(Error::unknown("etcdserver: server stopped").into()))
 }
 
 #[cfg(test)]
@@ -204,24 +208,24 @@ mod tests {
 
     #[test]
     fn golden_bytes_and_no_prefix_is_accepted() {
-        let question = Question { cluster: ClusterId(1), method: "/a/B".into(), message: Bytes::from_static(b"m") };
+        let request = Request { cluster: ClusterId(1), method: "/a/B".into(), message: Bytes::from_static(b"m") };
         let mut out = Vec::new();
-        question.encode(&mut out);
+        request.encode(&mut out);
         assert_eq!(out, b"SINEWC\x01\x01\x04/a/B\x01m");
-        assert!(Question::is(&out));
-        assert_eq!(Question::decode(out.clone().into()), Ok(question));
+        assert!(Request::is(&out));
+        assert_eq!(Request::decode(out.clone().into()), Ok(request));
         for cut in 0..out.len() {
-            assert!(Question::decode(Bytes::copy_from_slice(&out[..cut])).is_err());
+            assert!(Request::decode(Bytes::copy_from_slice(&out[..cut])).is_err());
         }
-        let answers: [(Result<Bytes, Status>, &[u8]); 2] =
+        let responses: [(Result<Bytes, Status>, &[u8]); 2] =
             [(Ok(Bytes::from_static(b"m")), b"\x01\x01m"), (Err(Status::not_found("no")), b"\x03\x05\x02no")];
-        for (answer, golden) in answers {
+        for (response, golden) in responses {
             let mut out = Vec::new();
-            encode_answer(&answer, &mut out);
+            encode_response(&response, &mut out);
             assert_eq!(out, golden);
-            let read = decode_answer(out.into()).expect("an answer");
-            assert_eq!(read.map_err(|status| status.code()), answer.map_err(|status| status.code()));
+            let read = decode_response(out.into()).expect("an answer");
+            assert_eq!(read.map_err(|status| status.code()), response.map_err(|status| status.code()));
         }
-        assert!(decode_answer(Bytes::from_static(b"\x02\x02no")).expect("a refusal").is_err());
+        assert!(decode_response(Bytes::from_static(b"\x02\x02no")).expect("a refusal").is_err());
     }
 }

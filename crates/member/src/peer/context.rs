@@ -11,7 +11,7 @@ use storage::{KnownPeers, Starts};
 use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
-use crate::peer::call::Asked;
+use crate::peer::call::Incoming;
 use crate::peer::hello::Hello;
 use crate::peer::inbox::Inbox;
 use crate::peer::outgoing::Outgoing;
@@ -42,7 +42,7 @@ pub(crate) struct Dependencies {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
     /// Passes other members' requests to the client thread that serves them.
-    pub(crate) questions: mpsc::Sender<Asked>,
+    pub(crate) incoming_calls: mpsc::Sender<Incoming>,
     pub(crate) remote_calls: NodeSide,
 }
 
@@ -72,11 +72,11 @@ pub(crate) struct Shared {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) certificates: Arc<Certificates>,
     /// Passes other members' requests to the client thread that serves them.
-    pub(crate) questions: mpsc::Sender<Asked>,
+    pub(crate) incoming_calls: mpsc::Sender<Incoming>,
     pub(crate) call_connections: Distributor,
     pub(crate) accepted: Cell<usize>,
     /// Set while the other members are being queried about an unknown node.
-    pub(crate) asking: Cell<bool>,
+    pub(crate) is_querying_members: Cell<bool>,
     /// The peers that were last seen with a release before the previous one.
     pub(crate) too_old: RefCell<BTreeSet<NodeId>>,
 }

@@ -18,8 +18,8 @@ use tracing::warn;
 
 use crate::clock::unix_ms;
 use crate::config::Config;
-use crate::peer::call::{self, ADMIT, Question};
-use crate::peer::join::{self, JoinAnswer, JoinRequest, Joined};
+use crate::peer::call::{self, ADMIT, Request};
+use crate::peer::join::{self, JoinRequest, JoinResponse, Joined};
 use crate::peer::preflight::{DESCRIBE, Description};
 use crate::peer::survey::{self, Response};
 use crate::shared::certificates::Certificates;
@@ -124,10 +124,10 @@ fn request_admission(
 /// Fetches the description of the cluster, and compares the clocks. Returns `None` for a member of an older release,
 /// which rejects the missing cluster ID.
 fn describe(certificates: &Certificates, url: &str) -> Result<Option<Description>, Failure> {
-    let question = Question { cluster: ClusterId(0), method: DESCRIBE.to_owned(), message: Bytes::new() };
+    let request = Request { cluster: ClusterId(0), method: DESCRIBE.to_owned(), message: Bytes::new() };
     let sent_unix_ms = unix_ms();
-    let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| question.encode(out));
-    match call::decode_answer(body.map_err(Failure::Transient)?).map_err(malformed)? {
+    let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| request.encode(out));
+    match call::decode_response(body.map_err(Failure::Transient)?).map_err(malformed)? {
         Ok(message) => {
             let description = Description::decode(message).map_err(malformed)?;
             description.check_clock(sent_unix_ms..=unix_ms()).map_err(Failure::Suspect)?;
@@ -139,30 +139,30 @@ fn describe(certificates: &Certificates, url: &str) -> Result<Option<Description
 }
 
 fn attempt(certificates: &Certificates, url: &str, request: &AdmitRequest) -> Result<Joined, Failure> {
-    let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| question(request).encode(out));
+    let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| admit_call(request).encode(out));
     let admitted = decision(body.map_err(Failure::Transient)?)?;
     for notice in &admitted.notices {
         warn!("{notice}");
     }
     let (incarnation, peer_urls) = (request.incarnation, request.peer_urls.clone());
-    let request = JoinRequest { incarnation, peer_urls, level: ClusterVersion::LATEST };
+    let request = JoinRequest { incarnation, peer_urls, cluster_version: ClusterVersion::LATEST };
     // Behind a load balancer this may reach another member, which has not applied the admission yet.
     match join::attempt(certificates, url, &request).map_err(Failure::Transient)? {
-        JoinAnswer::Welcome(joined) if joined.node == NodeId(admitted.member_id) && joined.managed.is_some() => {
+        JoinResponse::Welcome(joined) if joined.node == NodeId(admitted.member_id) && joined.managed.is_some() => {
             Ok(*joined)
         }
-        JoinAnswer::Welcome(_) => Err(Failure::Transient(String::from("the member has not applied the admission"))),
-        JoinAnswer::Refused(reason) => Err(Failure::Transient(reason)),
+        JoinResponse::Welcome(_) => Err(Failure::Transient(String::from("the member has not applied the admission"))),
+        JoinResponse::Refused(reason) => Err(Failure::Transient(reason)),
     }
 }
 
-fn question(request: &AdmitRequest) -> Question {
-    Question { cluster: ClusterId(0), method: ADMIT.to_owned(), message: request.encode_to_vec().into() }
+fn admit_call(request: &AdmitRequest) -> Request {
+    Request { cluster: ClusterId(0), method: ADMIT.to_owned(), message: request.encode_to_vec().into() }
 }
 
 /// Decodes the response to a request for admission.
 fn decision(body: Bytes) -> Result<AdmitResponse, Failure> {
-    match call::decode_answer(body).map_err(malformed)? {
+    match call::decode_response(body).map_err(malformed)? {
         Ok(message) => match AdmitResponse::decode(message).map_err(malformed)? {
             AdmitResponse { member_id: 0, refusal, .. } => Err(Failure::Final(refusal)),
             admitted => Ok(admitted),
@@ -196,7 +196,7 @@ mod tests {
             cluster_version: 3,
         };
         let mut out = Vec::new();
-        question(&request).encode(&mut out);
+        admit_call(&request).encode(&mut out);
         let golden = b"SINEWC\x01\0\x17/sinew.v1.Members/Admit\x19\
                        \x09\x09\0\0\0\0\0\0\0\x12\x01n\x1a\x01u\x22\x01z\x28\x64\x32\x01t\x38\x03";
         assert_eq!(out, golden);

@@ -45,12 +45,12 @@ pub(crate) struct JoinRequest {
     pub(crate) incarnation: u64,
     pub(crate) peer_urls: Vec<String>,
     /// The highest cluster version that the sender supports.
-    pub(crate) level: ClusterVersion,
+    pub(crate) cluster_version: ClusterVersion,
 }
 
 /// The response to a [`JoinRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum JoinAnswer {
+pub(crate) enum JoinResponse {
     /// The sender is this member.
     Welcome(Box<Joined>),
     /// The sender may not join, for this reason.
@@ -102,7 +102,7 @@ impl JoinRequest {
         out.extend_from_slice(&self.incarnation.to_le_bytes());
         // A member of release 0.1 expects only URLs here, and ignores those that it does not know.
         let mut texts = self.peer_urls.clone();
-        texts.push(format!("{VERSION_SCHEME}{}", self.level));
+        texts.push(format!("{VERSION_SCHEME}{}", self.cluster_version));
         put_texts(out, &texts);
     }
 
@@ -114,18 +114,18 @@ impl JoinRequest {
             }
         }
         let incarnation = reader.u64("incarnation")?;
-        let (levels, peer_urls): (Vec<_>, Vec<_>) =
+        let (versions, peer_urls): (Vec<_>, Vec<_>) =
             texts(&mut reader, "peer url")?.into_iter().partition(|text| text.starts_with(VERSION_SCHEME));
-        let level = match levels.first() {
+        let cluster_version = match versions.first() {
             Some(text) => text[VERSION_SCHEME.len()..].parse().map_err(|_| reader.error("cluster version"))?,
             None => ClusterVersion::FIRST.0,
         };
         reader.finish("end of join request")?;
-        Ok(Self { incarnation, peer_urls, level: ClusterVersion(level) })
+        Ok(Self { incarnation, peer_urls, cluster_version: ClusterVersion(cluster_version) })
     }
 }
 
-impl JoinAnswer {
+impl JoinResponse {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Welcome(joined) => {
@@ -162,7 +162,7 @@ impl JoinAnswer {
 
     pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
-        let answer = match reader.u8("join answer")? {
+        let response = match reader.u8("join answer")? {
             tag @ (1 | 3..=5) => Self::Welcome(Box::new(Joined {
                 cluster: ClusterId(reader.varint("cluster id")?),
                 node: NodeId(reader.varint("node id")?),
@@ -178,7 +178,7 @@ impl JoinAnswer {
             _ => return Err(reader.error("join answer")),
         };
         reader.finish("end of join answer")?;
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -214,9 +214,9 @@ fn texts(reader: &mut Reader, what: &'static str) -> Result<Vec<String>, DecodeE
 ///
 /// # Errors
 /// A message for the operator that says how to proceed.
-pub fn ask(config: &Config, certificates: &Certificates, incarnation: u64) -> Result<Joined, String> {
+pub fn request_admission(config: &Config, certificates: &Certificates, incarnation: u64) -> Result<Joined, String> {
     let peer_urls = config.initial_advertise_peer_urls.clone();
-    let request = JoinRequest { incarnation, peer_urls, level: ClusterVersion::LATEST };
+    let request = JoinRequest { incarnation, peer_urls, cluster_version: ClusterVersion::LATEST };
     let with_alternative_urls = with_alternative_urls(config, &request);
     let mine = |member: &&InitialMember| {
         member.name == config.name || peer_url::overlap(&member.peer_urls, &request.peer_urls)
@@ -230,39 +230,39 @@ pub fn ask(config: &Config, certificates: &Certificates, incarnation: u64) -> Re
         ));
     }
     let deadline = Instant::now() + JOIN_TIMEOUT;
-    let mut answered: BTreeMap<String, Joined> = BTreeMap::new();
+    let mut admissions: BTreeMap<String, Joined> = BTreeMap::new();
     let mut last_error = String::new();
     loop {
         for url in urls.clone() {
-            if answered.contains_key(&url) {
+            if admissions.contains_key(&url) {
                 continue;
             }
             let attempt = |request| attempt(certificates, &url, request);
-            let answer = match (attempt(&request), &with_alternative_urls) {
-                (Ok(JoinAnswer::Refused(reason)), Some(request)) => match attempt(request) {
-                    Ok(JoinAnswer::Refused(_)) => Ok(JoinAnswer::Refused(reason)),
-                    answer => answer,
+            let response = match (attempt(&request), &with_alternative_urls) {
+                (Ok(JoinResponse::Refused(reason)), Some(request)) => match attempt(request) {
+                    Ok(JoinResponse::Refused(_)) => Ok(JoinResponse::Refused(reason)),
+                    response => response,
                 },
-                (answer, _) => answer,
+                (response, _) => response,
             };
-            match answer {
-                Ok(JoinAnswer::Refused(reason)) => return Err(format!("cannot join the cluster: {reason}")),
-                Ok(JoinAnswer::Welcome(joined)) => {
+            match response {
+                Ok(JoinResponse::Refused(reason)) => return Err(format!("cannot join the cluster: {reason}")),
+                Ok(JoinResponse::Welcome(joined)) => {
                     let others = joined.witnesses().flat_map(|member| &member.peer_urls);
                     urls.extend(others.filter(|other| !urls.contains(other)).cloned().collect::<Vec<_>>());
-                    answered.insert(url, *joined);
+                    admissions.insert(url, *joined);
                 }
                 Err(error) => last_error = format!("{url}: {error}"),
             }
         }
-        if let Some(joined) = agreed(&answered) {
+        if let Some(joined) = agreed(&admissions) {
             return Ok(joined);
         }
         if Instant::now() > deadline {
             return Err(format!(
                 "cannot join the cluster: {} of its members responded, but a majority of the other members must; \
                  {last_error}",
-                answered.len()
+                admissions.len()
             ));
         }
         std::thread::sleep(RETRY_BACKOFF);
@@ -284,17 +284,17 @@ fn with_alternative_urls(config: &Config, request: &JoinRequest) -> Option<JoinR
 }
 
 /// The answer on which more than half of the witnesses agree, if there is one.
-fn agreed(answered: &BTreeMap<String, Joined>) -> Option<Joined> {
-    let first = answered.values().next()?;
+fn agreed(admissions: &BTreeMap<String, Joined>) -> Option<Joined> {
+    let first = admissions.values().next()?;
     let Joined { cluster, node, protocol, ref partitioning, .. } = *first;
     // The newest topology, or else the longest list, comes from the most up-to-date member.
     let age =
         |joined: &&Joined| (joined.managed.as_ref().map(|managed| managed.topology.version), joined.members.len());
-    let newest = answered.values().max_by_key(age)?;
+    let newest = admissions.values().max_by_key(age)?;
     let agree = |joined: &Joined| {
         (joined.cluster, joined.node, joined.protocol, &joined.partitioning) == (cluster, node, protocol, partitioning)
     };
-    let agrees = |member: &&Member| member.peer_urls.iter().any(|url| answered.get(url).is_some_and(agree));
+    let agrees = |member: &&Member| member.peer_urls.iter().any(|url| admissions.get(url).is_some_and(agree));
     let (all, agreeing) = (newest.witnesses().count(), newest.witnesses().filter(agrees).count());
     (agreeing > all / 2).then(|| Joined {
         cluster,
@@ -306,9 +306,9 @@ fn agreed(answered: &BTreeMap<String, Joined>) -> Option<Joined> {
 }
 
 /// Sends a join request to one member.
-pub(super) fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
+pub(super) fn attempt(certificates: &Certificates, url: &str, request: &JoinRequest) -> Result<JoinResponse, String> {
     let body = exchange(certificates, url, ATTEMPT_TIMEOUT, |out| request.encode(out))?;
-    JoinAnswer::decode(body).map_err(|error| format!("{NOT_A_PEER}: {error}"))
+    JoinResponse::decode(body).map_err(|error| format!("{NOT_A_PEER}: {error}"))
 }
 
 /// Sends one frame on a new connection, and waits for one in return. This blocks.
@@ -376,21 +376,21 @@ mod tests {
 
     #[test]
     fn golden_bytes_and_no_prefix_is_accepted() {
-        let request = JoinRequest { incarnation: 9, peer_urls: vec!["u".into()], level: ClusterVersion(2) };
+        let request = JoinRequest { incarnation: 9, peer_urls: vec!["u".into()], cluster_version: ClusterVersion(2) };
         let mut out = Vec::new();
         request.encode(&mut out);
         assert_eq!(out, b"SINEWJ\x01\x09\0\0\0\0\0\0\0\x02\x01u\x0dsinew-level:2");
         let first_release = Bytes::from_static(b"SINEWJ\x01\x09\0\0\0\0\0\0\0\x01\x01u");
         assert_eq!(
             JoinRequest::decode(first_release),
-            Ok(JoinRequest { level: ClusterVersion::FIRST, ..request.clone() })
+            Ok(JoinRequest { cluster_version: ClusterVersion::FIRST, ..request.clone() })
         );
         assert!(JoinRequest::is(&out) && JoinRequest::decode(out.clone().into()) == Ok(request));
         for cut in 0..out.len() {
             assert!(JoinRequest::decode(Bytes::copy_from_slice(&out[..cut])).is_err());
         }
         let welcome = |partitioning, managed| {
-            JoinAnswer::Welcome(Box::new(Joined {
+            JoinResponse::Welcome(Box::new(Joined {
                 cluster: ClusterId(1),
                 node: NodeId(2),
                 protocol: 1,
@@ -405,18 +405,18 @@ mod tests {
         tail.extend(b"\x01\x03");
         let one_partition = [b"\x04\x01\x02\x01\x01\x03\x01a\x01\x02u3", &tail[..]].concat();
         let several = [b"\x05\x01\x02\x01\x01\x03\x01a\x01\x02u3\x034 1", &tail[..]].concat();
-        let answers: [(JoinAnswer, &[u8]); 5] = [
+        let responses: [(JoinResponse, &[u8]); 5] = [
             (welcome(None, managed.clone()), &one_partition),
             (welcome(Some("4 1".into()), managed), &several),
             (welcome(None, None), b"\x01\x01\x02\x01\x01\x03\x01a\x01\x02u3"),
             (welcome(Some("4 1".into()), None), b"\x03\x01\x02\x01\x01\x03\x01a\x01\x02u3\x034 1"),
-            (JoinAnswer::Refused("no".into()), b"\x02\x02no"),
+            (JoinResponse::Refused("no".into()), b"\x02\x02no"),
         ];
-        for (answer, golden) in answers {
+        for (response, golden) in responses {
             let mut out = Vec::new();
-            answer.encode(&mut out);
+            response.encode(&mut out);
             assert_eq!(out, golden);
-            assert_eq!(JoinAnswer::decode(out.into()), Ok(answer));
+            assert_eq!(JoinResponse::decode(out.into()), Ok(response));
         }
     }
 
@@ -430,14 +430,14 @@ mod tests {
             partitioning: None,
             managed: None,
         };
-        let mut answered = BTreeMap::new();
-        assert!(agreed(&answered).is_none());
-        answered.insert(String::from("u1"), joined(9));
-        assert!(agreed(&answered).is_none(), "one of three");
-        answered.insert(String::from("u2"), joined(8));
-        assert!(agreed(&answered).is_none(), "they contradict each other");
-        answered.insert(String::from("u3"), joined(9));
-        assert_eq!(agreed(&answered).map(|joined| joined.node), Some(NodeId(9)));
+        let mut admissions = BTreeMap::new();
+        assert!(agreed(&admissions).is_none());
+        admissions.insert(String::from("u1"), joined(9));
+        assert!(agreed(&admissions).is_none(), "one of three");
+        admissions.insert(String::from("u2"), joined(8));
+        assert!(agreed(&admissions).is_none(), "they contradict each other");
+        admissions.insert(String::from("u3"), joined(9));
+        assert_eq!(agreed(&admissions).map(|joined| joined.node), Some(NodeId(9)));
     }
 
     #[test]

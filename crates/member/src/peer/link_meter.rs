@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Ballot, Instant, NodeId};
-use kernel::message::UNANSWERED;
+use kernel::message::NO_REPLY;
 use kernel::{Body, Message};
 use node::{Event, PeerMessage};
 
@@ -99,7 +99,7 @@ impl Heartbeats {
             return None;
         };
         // Entries are acknowledged only once they are on the peer's disk, so they would not measure the network.
-        if entries.is_empty() && *confirm_seq != UNANSWERED {
+        if entries.is_empty() && *confirm_seq != NO_REPLY {
             let is_awaited =
                 |timed: (Ballot, u64, Instant)| timed.0 == *ballot && now.since(timed.2) < RESPONSE_TIMEOUT;
             if !self.timed.is_some_and(is_awaited) {
@@ -156,8 +156,8 @@ mod tests {
     #[test]
     fn a_round_trip_ends_with_the_matching_response() {
         let mut heartbeats = Heartbeats::default();
-        heartbeats.on_send(&heartbeat(1, UNANSWERED), ms(0));
-        assert_eq!(heartbeats.on_receive(&response(1, UNANSWERED), ms(1)), None, "this heartbeat expects no response");
+        heartbeats.on_send(&heartbeat(1, NO_REPLY), ms(0));
+        assert_eq!(heartbeats.on_receive(&response(1, NO_REPLY), ms(1)), None, "this heartbeat expects no response");
         heartbeats.on_send(&heartbeat(1, 7), ms(10));
         heartbeats.on_send(&heartbeat(1, 8), ms(110));
         assert_eq!(heartbeats.on_receive(&response(1, 6), ms(111)), None);

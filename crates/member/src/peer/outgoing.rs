@@ -76,11 +76,11 @@ impl Outgoing {
             return true;
         }
         let mut queue = self.queue.borrow_mut();
-        let has_room = queue.len() <= limits::PEER_QUEUE_BYTES_MAX;
-        if has_room {
+        let has_capacity = queue.len() <= limits::PEER_QUEUE_BYTES_MAX;
+        if has_capacity {
             frame::put(&mut queue, |out| message.encode(out));
         }
-        has_room
+        has_capacity
     }
 
     /// Wakes the connection to send the queued messages.

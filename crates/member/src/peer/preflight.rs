@@ -16,7 +16,7 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::clock;
-use crate::peer::call::Line;
+use crate::peer::call::Connection;
 use crate::peer::context::Shared;
 use crate::peer::vetting;
 use crate::shared::certificates::Certificates;
@@ -113,8 +113,9 @@ pub async fn objection(certificates: &Certificates, member_list: &MemberList, ot
     let me = member_list.me();
     let request = FounderRequest { member_id: me.id.0, name: me.name.clone() };
     let call = async {
-        let mut line = Line::open(certificates, member_list.cluster(), &other.peer_urls, FOUNDER_TIMEOUT).await?;
-        line.ask::<_, FounderResponse>(CHECK_FOUNDER, &request).await.map_err(|error| error.to_string())
+        let mut connection =
+            Connection::open(certificates, member_list.cluster(), &other.peer_urls, FOUNDER_TIMEOUT).await?;
+        connection.call::<_, FounderResponse>(CHECK_FOUNDER, &request).await.map_err(|error| error.to_string())
     };
     let response = tokio::time::timeout(FOUNDER_TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
     let log = |reason: &String| debug!(peer = %other.name, %reason, "a founding member did not check this node");

@@ -15,7 +15,7 @@ use prost::Message as _;
 use tonic::Status;
 use tracing::{debug, info};
 
-use crate::peer::call::Line;
+use crate::peer::call::Connection;
 use crate::peer::context::Shared;
 use crate::peer::vetting;
 use crate::shared::member_list::Member;
@@ -59,8 +59,9 @@ pub(super) fn send(shared: &Rc<Shared>, to: NodeId, url: &str) {
     let (shared, urls) = (Rc::clone(shared), [url.to_owned()]);
     tokio::task::spawn_local(async move {
         let call = async {
-            let line = Line::open(&shared.certificates, shared.member_list.cluster(), &urls, CONNECT_TIMEOUT).await;
-            line?.ask::<_, ()>(REFER, &referral).await.map_err(|error| error.to_string())
+            let connection =
+                Connection::open(&shared.certificates, shared.member_list.cluster(), &urls, CONNECT_TIMEOUT).await;
+            connection?.call::<_, ()>(REFER, &referral).await.map_err(|error| error.to_string())
         };
         // Release 0.3 lacks the call. The next handshake sends another referral.
         if let Err(reason) = call.await {

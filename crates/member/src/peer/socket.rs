@@ -142,7 +142,7 @@ pub(crate) async fn read_more(stream: &mut (impl AsyncRead + Unpin), input: &mut
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::join::JoinAnswer;
+    use crate::peer::join::JoinResponse;
 
     #[test]
     fn tls_is_distinguished_from_frames() {
@@ -171,6 +171,6 @@ mod tests {
     fn members_and_newcomers_read_that_tls_is_needed() {
         let body = frame::take(&mut BytesMut::from(&wants_tls(&[])[..])).expect("a frame").expect("all of it");
         assert!(matches!(Welcome::decode(body.clone()), Ok(Welcome::Refused(reason)) if reason.contains("https://")));
-        assert!(matches!(JoinAnswer::decode(body), Ok(JoinAnswer::Refused(_))));
+        assert!(matches!(JoinResponse::decode(body), Ok(JoinResponse::Refused(_))));
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn may_receive(
     };
     let mut too_old = shared.too_old.borrow_mut();
     // Every member has announced the current cluster version.
-    if supported.max(shared.member_list.level()) >= ClusterVersion::PREVIOUS {
+    if supported.max(shared.member_list.cluster_version()) >= ClusterVersion::PREVIOUS {
         too_old.remove(&id);
         return true;
     }

@@ -22,7 +22,7 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc};
 use tracing::{debug, info, warn};
 
-use crate::peer::call::{self, Question};
+use crate::peer::call::{self, Request};
 use crate::peer::context::{self, Dependencies, OwnData, PeerRecords, Shared};
 use crate::peer::frame;
 use crate::peer::hello::{Hello, Welcome};
@@ -78,7 +78,7 @@ impl Transport {
             topology,
             metrics,
             certificates,
-            questions,
+            incoming_calls,
             remote_calls,
         } = dependencies;
         let NodeSide { dials, distributor } = remote_calls;
@@ -97,10 +97,10 @@ impl Transport {
             peers: RefCell::default(),
             metrics,
             certificates,
-            questions,
+            incoming_calls,
             call_connections: distributor,
             accepted: Cell::new(0),
-            asking: Cell::new(false),
+            is_querying_members: Cell::new(false),
             too_old: RefCell::default(),
         });
         tokio::task::spawn_local(keep_renewing(Rc::clone(&shared)));
@@ -261,7 +261,7 @@ async fn dial_url(shared: &Rc<Shared>, member: &Member, url: &str, purpose: Purp
             vetting::check_incarnation(shared, &hello)
                 .await
                 .map_err(|refusal| format!("{url}: {}", refusal.reason()))?;
-            shared.member_list.heard_from(hello.node, hello.name, hello.client_urls);
+            shared.member_list.record_handshake(hello.node, hello.name, hello.client_urls);
             refer();
             Ok(stream)
         }
@@ -369,9 +369,9 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
             warn!(%address, %error, "a connection to the peer port does not speak the peer protocol");
             return error;
         }
-        Ok(Ok(body)) if JoinRequest::is(&body) => return vetting::answer_join(shared, stream, address, body).await,
+        Ok(Ok(body)) if JoinRequest::is(&body) => return vetting::respond_to_join(shared, stream, address, body).await,
         Ok(Ok(body)) if survey::Request::is(&body) => return survey::respond_as_member(shared, stream, body).await,
-        Ok(Ok(body)) if Question::is(&body) => return call::serve(shared, stream, input, body).await,
+        Ok(Ok(body)) if Request::is(&body) => return call::serve(shared, stream, input, body).await,
         Ok(Ok(body)) if body.starts_with(handover::MAGIC) => {
             (Purpose::RemoteCalls, body.slice(handover::MAGIC.len()..))
         }
@@ -401,7 +401,7 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
         warn!(%address, peer = %hello.name, id = %format_args!("{:x}", hello.node.0), certificate, %reason, "peer refused");
         return reason;
     }
-    shared.member_list.heard_from(hello.node, hello.name.clone(), hello.client_urls);
+    shared.member_list.record_handshake(hello.node, hello.name.clone(), hello.client_urls);
     shared.node_status.dialled();
     match purpose {
         Purpose::RemoteCalls if input.is_empty() => {

@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 use crate::peer::context::Shared;
 use crate::peer::frame;
 use crate::peer::hello::Hello;
-use crate::peer::join::{JoinAnswer, JoinRequest, Joined, Managed};
+use crate::peer::join::{JoinRequest, JoinResponse, Joined, Managed};
 use crate::peer::socket::{self, read_frame};
 use crate::shared::member_list::Member;
 use crate::shared::node_status::votes;
@@ -46,7 +46,7 @@ impl Refusal {
 /// Checks whether the sender of a handshake may connect as the member that it claims to be.
 pub(crate) async fn vet(shared: &Shared, hello: &Hello) -> Result<(), Refusal> {
     if hello.cluster == shared.member_list.cluster() && is_unknown(shared, hello.node) {
-        ask_members_about(shared, hello.node).await;
+        query_members_about(shared, hello.node).await;
     }
     if let Some(reason) = check_hello(shared, hello) {
         return Err(Refusal::Unknown(reason));
@@ -98,8 +98,8 @@ pub(super) fn is_unknown(shared: &Shared, id: NodeId) -> bool {
 /// Asks the cluster whether `node` is a member. An unknown node may have been added while this one was down. It
 /// may even lead by now, and then no log entry would ever name it. Members refuse to answer a node that has lost its
 /// data, so such a node cannot use this to reach members that never met it before.
-async fn ask_members_about(shared: &Shared, node: NodeId) {
-    if shared.asking.replace(true) {
+async fn query_members_about(shared: &Shared, node: NodeId) {
+    if shared.is_querying_members.replace(true) {
         return;
     }
     for url in shared.member_list.urls_to_query() {
@@ -114,7 +114,7 @@ async fn ask_members_about(shared: &Shared, node: NodeId) {
             Err(_) => debug!(%url, "query about an unknown node timed out"),
         }
     }
-    shared.asking.set(false);
+    shared.is_querying_members.set(false);
 }
 
 /// The members, as the member at this URL knows them.
@@ -124,17 +124,19 @@ async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>,
     let me = shared.member_list.member(shared.me.id).map_or_else(|| shared.me.peer_urls.clone(), |me| me.peer_urls);
     let (incarnation, peer_urls) = (shared.own.incarnation, me);
     let mut out = Vec::new();
-    frame::put(&mut out, |out| JoinRequest { incarnation, peer_urls, level: ClusterVersion::LATEST }.encode(out));
+    frame::put(&mut out, |out| {
+        JoinRequest { incarnation, peer_urls, cluster_version: ClusterVersion::LATEST }.encode(out)
+    });
     socket::send(&mut stream, &out).await?;
     let body = read_frame(&mut stream, &mut BytesMut::new()).await?;
-    match JoinAnswer::decode(body).map_err(|error| error.to_string())? {
-        JoinAnswer::Welcome(joined)
+    match JoinResponse::decode(body).map_err(|error| error.to_string())? {
+        JoinResponse::Welcome(joined)
             if (joined.cluster, joined.node) == (shared.member_list.cluster(), shared.me.id) =>
         {
             Ok(joined.members)
         }
-        JoinAnswer::Welcome(joined) => Err(format!("the peer identifies this node as member {:x}", joined.node.0)),
-        JoinAnswer::Refused(reason) => Err(reason),
+        JoinResponse::Welcome(joined) => Err(format!("the peer identifies this node as member {:x}", joined.node.0)),
+        JoinResponse::Refused(reason) => Err(reason),
     }
 }
 
@@ -181,28 +183,28 @@ fn check_hello(shared: &Shared, hello: &Hello) -> Option<String> {
 }
 
 /// Responds to a join request with the node's member ID or a refusal.
-pub(crate) async fn answer_join(
+pub(crate) async fn respond_to_join(
     shared: &Shared,
     mut stream: Socket,
     address: SocketAddr,
     body: bytes::Bytes,
 ) -> String {
-    let answer = match JoinRequest::decode(body) {
+    let response = match JoinRequest::decode(body) {
         Ok(request) => {
             let member = find_by_url(shared, &request.peer_urls).await;
             admit(shared, &request, member)
         }
         Err(error) => return error.to_string(),
     };
-    let ended = match &answer {
-        JoinAnswer::Welcome(joined) => format!("it may join as member {:x}", joined.node.0),
-        JoinAnswer::Refused(reason) => {
+    let ended = match &response {
+        JoinResponse::Welcome(joined) => format!("it may join as member {:x}", joined.node.0),
+        JoinResponse::Refused(reason) => {
             warn!(%address, %reason, "join request refused");
             reason.clone()
         }
     };
     let mut out = Vec::new();
-    frame::put(&mut out, |out| answer.encode(out));
+    frame::put(&mut out, |out| response.encode(out));
     socket::send(&mut stream, &out).await.map_or_else(|error| error, |()| ended)
 }
 
@@ -221,13 +223,13 @@ async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
     tokio::time::timeout(QUERY_TIMEOUT, tokio::task::spawn_blocking(look_up)).await.ok()?.ok()?
 }
 
-fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> JoinAnswer {
-    if let Err(reason) = shared.member_list.check_version_of_joiner(request.level) {
-        return JoinAnswer::Refused(reason);
+fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> JoinResponse {
+    if let Err(reason) = shared.member_list.check_version_of_joiner(request.cluster_version) {
+        return JoinResponse::Refused(reason);
     }
     let urls = request.peer_urls.join(",");
     let Some(member) = member else {
-        return JoinAnswer::Refused(format!(
+        return JoinResponse::Refused(format!(
             "no member of this cluster has the peer URL {urls}: first add it with \
              `sinew member add NAME --peer-urls={urls}`"
         ));
@@ -242,14 +244,14 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
         }
     };
     if member.id == shared.me.id || is_lost {
-        return JoinAnswer::Refused(lost_data(shared, member.id, &member.name));
+        return JoinResponse::Refused(lost_data(shared, member.id, &member.name));
     }
     let managed = topology.is_managed.then(|| {
         let membership = shared.node_status.meta_membership();
         let voters = membership.all_voters().filter_map(|replica| membership.nodes.get(&replica).copied()).collect();
         Managed { topology: Topology::clone(&topology), voters }
     });
-    JoinAnswer::Welcome(Box::new(Joined {
+    JoinResponse::Welcome(Box::new(Joined {
         cluster: shared.member_list.cluster(),
         node: member.id,
         protocol: shared.own.protocol,
@@ -295,9 +297,9 @@ pub(crate) async fn compare_starts(
     met.map_err(|fault| format!("cannot record the peer's latest start: {fault}"))
 }
 
-/// Member `told_by` reports an earlier start of this member. If this node does not know that start, its data is a stale
-/// copy: it stops, and refuses to start from that copy again.
-pub(crate) async fn stop_if_stale(shared: &Shared, told_by: &str, start_id: u64) {
+/// Member `reported_by` reports an earlier start of this member. If this node does not know that start, its data is a
+/// stale copy: it stops, and refuses to start from that copy again.
+pub(crate) async fn stop_if_stale(shared: &Shared, reported_by: &str, start_id: u64) {
     let starts = Arc::clone(&shared.starts);
     let note = move || {
         let mut starts = starts.lock();
@@ -311,6 +313,6 @@ pub(crate) async fn stop_if_stale(shared: &Shared, told_by: &str, start_id: u64)
         Ok(Err(fault)) => fault,
         Err(error) => Fault::Refused(error.to_string()),
     };
-    warn!(by = %told_by, "a peer refused this node: its data is an old copy");
+    warn!(by = %reported_by, "a peer refused this node: its data is an old copy");
     shared.failure.fail("peer", fault);
 }

@@ -72,7 +72,7 @@ fn weigh(request: &Request) -> (usize, usize) {
 #[cfg(test)]
 mod tests {
     use base::{GroupId, LeaseId};
-    use node::LeaseAsk;
+    use node::LeaseRequestKind;
 
     use super::*;
 
@@ -103,7 +103,7 @@ mod tests {
         let small = write(10);
         let flood: Vec<_> = std::iter::from_fn(|| admission.admit(&small)).collect();
         assert!(admission.admit(&Request::Read { group: GroupId::META }).is_none());
-        let renewal = Request::Lease { group: GroupId::META, lease: LeaseId(7), ask: LeaseAsk::KeepAlive };
+        let renewal = Request::Lease { group: GroupId::META, lease: LeaseId(7), kind: LeaseRequestKind::KeepAlive };
         let renewals: Vec<_> = std::iter::from_fn(|| admission.admit(&renewal)).collect();
         assert_eq!(renewals.len(), REQUESTS_IN_FLIGHT_RESERVED);
         drop(flood);

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use base::limits::ANSWER_BYTES_MAX;
+use base::limits::RESPONSE_BYTES_MAX;
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
 use node::procedure::AttachedKeys;
-use node::{LeaseAsk, LeaseTimes};
+use node::{LeaseRequestKind, LeaseTimes};
 
 use super::lease_ids::LeaseIds;
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer, retry_moved};
@@ -70,14 +70,14 @@ impl Leases {
     pub async fn renew(&self, context: &Context, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
         // A renewal keeps the lease's keys alive, so it counts as a write to them.
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Write, id)]).await?;
-        let times = self.node.lease_times(id, LeaseAsk::KeepAlive).await?;
+        let times = self.node.lease_times(id, LeaseRequestKind::KeepAlive).await?;
         self.authorizer.confirm_leases(context, &verdict).await?;
         Ok(times)
     }
 
     /// Reads the remaining time of a lease at the leader. As in etcd, this needs no permission.
     pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
-        self.node.lease_times(id, LeaseAsk::TimeToLive).await
+        self.node.lease_times(id, LeaseRequestKind::TimeToLive).await
     }
 
     /// The keys attached to a lease, if it exists, and the revision at which they were read.
@@ -107,7 +107,7 @@ impl Leases {
         let read = move |view: &dyn View| -> Result<_, Error> {
             let keys = match mvcc::lease(view, id)? {
                 Some(_) => {
-                    mvcc::attached(view, id, ANSWER_BYTES_MAX)?.map_or(AttachedKeys::TooLarge, AttachedKeys::Found)
+                    mvcc::attached(view, id, RESPONSE_BYTES_MAX)?.map_or(AttachedKeys::TooLarge, AttachedKeys::Found)
                 }
                 None => AttachedKeys::NoLease,
             };

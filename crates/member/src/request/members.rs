@@ -200,11 +200,11 @@ pub(super) fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
 /// Refuses URLs to which some member's version could not connect.
 fn refuse_unsupported(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
     let has_socket = urls.iter().any(|url| matches!(PeerUrl::of(url), Some(PeerUrl::Unix(_))));
-    if has_socket && member_list.level() < ClusterVersion::UNIX_PEER_URLS {
+    if has_socket && member_list.cluster_version() < ClusterVersion::UNIX_PEER_URLS {
         return Err(precondition("upgrade all members before using Unix sockets as peer URLs"));
     }
     let needs_tls = urls.iter().any(|url| PeerUrl::of(url).is_some_and(|address| address.is_secure()));
-    if needs_tls && member_list.level() < ClusterVersion::PEER_PORT_REQUESTS {
+    if needs_tls && member_list.cluster_version() < ClusterVersion::PEER_PORT_REQUESTS {
         return Err(precondition("upgrade all members before using https:// peer URLs"));
     }
     Ok(())

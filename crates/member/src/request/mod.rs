@@ -308,7 +308,7 @@ pub async fn run_to_completion<T: Send + 'static>(
 /// Whether the cluster has this version, or reaches it within [`VERSION_TIMEOUT`].
 async fn reaches_version(member_list: &MemberList, version: ClusterVersion) -> bool {
     let reached = async {
-        while member_list.level() < version {
+        while member_list.cluster_version() < version {
             tokio::time::sleep(VERSION_POLL_INTERVAL).await;
         }
     };

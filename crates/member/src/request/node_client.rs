@@ -6,7 +6,9 @@ use base::{Consistency, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Outcome, OutcomeResult};
 use node::procedure::Decision;
-use node::{LeaseAsk, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty};
+use node::{
+    LeaseRequestKind, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty,
+};
 use txn::TxnId;
 
 use super::Shared;
@@ -15,7 +17,7 @@ use crate::errors::{self, Denial, Error};
 use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
-use crate::shared::mailbox::{Answer, Mailbox};
+use crate::shared::mailbox::{Completion, Mailbox};
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 use crate::store::Stores;
@@ -64,13 +66,14 @@ impl NodeClient {
     /// Proposes an entry in one group, and waits until this member has applied it.
     pub(super) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
         let refusals = &self.metrics.refusals;
-        let answer = self.call(Request::Propose { group, payload }, OnLearner::Reject).await.inspect_err(|error| {
-            let is_learner = matches!(error, Error::Denied(Denial::Learner));
-            refusals.count(if is_learner { Reason::Learner } else { Reason::Overloaded });
-        })?;
-        match answer.ok_or_else(errors::stopped_while_deciding)? {
-            Answer::Applied(outcome, _) => Ok(outcome),
-            Answer::Node(response) => {
+        let completion =
+            self.call(Request::Propose { group, payload }, OnLearner::Reject).await.inspect_err(|error| {
+                let is_learner = matches!(error, Error::Denied(Denial::Learner));
+                refusals.count(if is_learner { Reason::Learner } else { Reason::Overloaded });
+            })?;
+        match completion.ok_or_else(errors::stopped_while_deciding)? {
+            Completion::Applied(outcome, _) => Ok(outcome),
+            Completion::Node(response) => {
                 self.metrics.proposals_failed.add(u64::from(response != Response::UsersChanged));
                 Err(refusals.of_node(&response))
             }
@@ -89,14 +92,14 @@ impl NodeClient {
     /// Runs a cross-partition transaction once.
     pub(super) async fn transact(&self, transact: Transact) -> Result<Decision, Error> {
         let groups: Vec<GroupId> = transact.parts.keys().copied().collect();
-        let answer = self.call(Request::Transact(Box::new(transact)), OnLearner::Reject).await?;
-        match answer.ok_or_else(errors::stopped_while_deciding)? {
-            Answer::Node(Response::Committed { revision, evaluations }) => {
+        let completion = self.call(Request::Transact(Box::new(transact)), OnLearner::Reject).await?;
+        match completion.ok_or_else(errors::stopped_while_deciding)? {
+            Completion::Node(Response::Committed { revision, evaluations }) => {
                 self.stores.freshness.acknowledged(&groups, revision);
                 Ok(Decision { committed_at: Some(revision), evaluations })
             }
-            Answer::Node(Response::Aborted { evaluations }) => Ok(Decision { committed_at: None, evaluations }),
-            Answer::Node(response) => {
+            Completion::Node(Response::Aborted { evaluations }) => Ok(Decision { committed_at: None, evaluations }),
+            Completion::Node(response) => {
                 self.metrics.proposals_failed.add(1);
                 Err(self.metrics.refusals.of_node(&response))
             }
@@ -108,7 +111,7 @@ impl NodeClient {
     /// data with one partition, otherwise the cluster-wide state.
     pub async fn read_point(&self, on_learner: OnLearner) -> Result<(), Error> {
         match self.call(Request::Read { group: GroupId::META }, on_learner).await?.ok_or_else(errors::stopped)? {
-            Answer::Node(Response::ReadReady) => Ok(()),
+            Completion::Node(Response::ReadReady) => Ok(()),
             other => Err(self.read_failure(other)),
         }
     }
@@ -131,11 +134,11 @@ impl NodeClient {
             None => Request::ReadPartitions { groups: groups.clone() },
         };
         match self.call(request, on_learner).await?.ok_or_else(errors::stopped)? {
-            Answer::Node(Response::KeysReadyAt(revision, open)) => {
+            Completion::Node(Response::KeysReadyAt(revision, open)) => {
                 self.stores.freshness.with(|freshness| freshness.passed_keys(&groups, revision, &open));
                 Ok(revision)
             }
-            Answer::Node(Response::ReadReadyAt(revision)) => {
+            Completion::Node(Response::ReadReadyAt(revision)) => {
                 self.stores.freshness.completed(&groups, revision);
                 Ok(revision)
             }
@@ -151,25 +154,29 @@ impl NodeClient {
             ));
         }
         match self.call_voter(Request::SkipRevisions).await? {
-            Answer::Node(Response::ReadReadyAt(revision)) => Ok(revision),
+            Completion::Node(Response::ReadReadyAt(revision)) => Ok(revision),
             other => Err(other.into_error()),
         }
     }
 
     /// Renews a lease or reads its time to live, at the leader; `None` if there is no such lease.
-    pub(super) async fn lease_times(&self, lease: LeaseId, ask: LeaseAsk) -> Result<Option<LeaseTimes>, Error> {
-        match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {
-            Answer::Node(Response::Lease(times)) => Ok(times),
+    pub(super) async fn lease_times(
+        &self,
+        lease: LeaseId,
+        kind: LeaseRequestKind,
+    ) -> Result<Option<LeaseTimes>, Error> {
+        match self.call_voter(Request::Lease { group: GroupId::META, lease, kind }).await? {
+            Completion::Node(Response::Lease(times)) => Ok(times),
             other => Err(other.into_error()),
         }
     }
 
     /// Requests that the leader copy a lease to a partition, or waits until a lease has ended. Returns false if there
     /// is no such lease.
-    pub(super) async fn lease_step(&self, lease: LeaseId, ask: LeaseAsk) -> Result<bool, Error> {
-        match self.call_voter(Request::Lease { group: GroupId::META, lease, ask }).await? {
-            Answer::Node(Response::Done) => Ok(true),
-            Answer::Node(Response::Lease(_)) => Ok(false),
+    pub(super) async fn lease_step(&self, lease: LeaseId, kind: LeaseRequestKind) -> Result<bool, Error> {
+        match self.call_voter(Request::Lease { group: GroupId::META, lease, kind }).await? {
+            Completion::Node(Response::Done) => Ok(true),
+            Completion::Node(Response::Lease(_)) => Ok(false),
             other => Err(other.into_error()),
         }
     }
@@ -177,7 +184,7 @@ impl NodeClient {
     /// Lists the cross-partition transactions that this member knows.
     pub async fn transactions(&self, query: TxnQuery) -> Result<Vec<TxnView>, Error> {
         match self.call_voter(Request::Transactions(query)).await? {
-            Answer::Node(Response::Transactions(views)) => Ok(views),
+            Completion::Node(Response::Transactions(views)) => Ok(views),
             other => Err(other.into_error()),
         }
     }
@@ -185,7 +192,7 @@ impl NodeClient {
     /// Recovers a transaction whose coordinator may be gone; false if this member does not know `id`.
     pub async fn end_transaction(&self, id: TxnId) -> Result<bool, Error> {
         match self.call_voter(Request::EndTransaction(id)).await? {
-            Answer::Node(response) => Ok(response == Response::Done),
+            Completion::Node(response) => Ok(response == Response::Done),
             other => Err(other.into_error()),
         }
     }
@@ -193,7 +200,7 @@ impl NodeClient {
     /// Transfers leadership to the given node, or to the most suitable one.
     pub async fn move_leader(&self, to: Option<NodeId>) -> Result<(), Error> {
         match self.call_voter(Request::TransferLeadership { group: GroupId::META, to }).await? {
-            Answer::Node(Response::Done) => Ok(()),
+            Completion::Node(Response::Done) => Ok(()),
             other => Err(other.into_error()),
         }
     }
@@ -201,37 +208,37 @@ impl NodeClient {
     /// Starts a membership change. The error is the node's response, whose meaning depends on the change.
     pub(crate) async fn reconfigure(&self, change: Reconfiguration) -> Result<(), Response> {
         match self.call(Request::Reconfigure { group: GroupId::META, change }, OnLearner::Reject).await {
-            Ok(Some(Answer::Node(Response::Done))) => Ok(()),
-            Ok(Some(Answer::Node(response))) => Err(response),
+            Ok(Some(Completion::Node(Response::Done))) => Ok(()),
+            Ok(Some(Completion::Node(response))) => Err(response),
             // The node stopped, possibly after it had proposed the change.
             Ok(None) => Err(Response::Unknown(Uncertainty::LeaderFailed)),
-            Ok(Some(Answer::Applied(..))) | Err(_) => Err(Response::TimedOut),
+            Ok(Some(Completion::Applied(..))) | Err(_) => Err(Response::TimedOut),
         }
     }
 
     /// Admits and sends a request. Returns `None` if the node stopped before it responded.
-    async fn call(&self, request: Request, on_learner: OnLearner) -> Result<Option<Answer>, Error> {
+    async fn call(&self, request: Request, on_learner: OnLearner) -> Result<Option<Completion>, Error> {
         if on_learner == OnLearner::Reject && self.node_status.is_learner() {
             return Err(Denial::Learner.into());
         }
         let _admitted = self.admission.admit(&request).ok_or_else(errors::overloaded)?;
-        let answer = call_timing::waits(Stage::Deciding, self.mailbox.ask(request).answer()).await;
-        if let Some(Answer::Applied(_, took)) = &answer {
+        let completion = call_timing::waits(Stage::Deciding, self.mailbox.submit(request).completion()).await;
+        if let Some(Completion::Applied(_, took)) = &completion {
             call_timing::applied(*took);
         }
-        Ok(answer)
+        Ok(completion)
     }
 
     /// Sends a request that a learner rejects, and that is safe to repeat if the node stops.
-    async fn call_voter(&self, request: Request) -> Result<Answer, Error> {
+    async fn call_voter(&self, request: Request) -> Result<Completion, Error> {
         self.call(request, OnLearner::Reject).await?.ok_or_else(errors::stopped)
     }
 
-    fn read_failure(&self, answer: Answer) -> Error {
-        let timed_out = matches!(answer, Answer::Node(Response::TimedOut));
+    fn read_failure(&self, completion: Completion) -> Error {
+        let timed_out = matches!(completion, Completion::Node(Response::TimedOut));
         let counter = if timed_out { &self.metrics.slow_reads } else { &self.metrics.failed_reads };
         counter.add(1);
-        answer.into_error()
+        completion.into_error()
     }
 }
 

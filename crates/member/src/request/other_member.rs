@@ -18,7 +18,7 @@ use tonic::{Request, Response};
 use tonic_prost::ProstCodec;
 
 use crate::errors::Error;
-use crate::peer::call::Line;
+use crate::peer::call::Connection;
 use crate::state::MemberState;
 
 /// Metadata of a forwarded request, which must not be forwarded again.
@@ -29,7 +29,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection to another member.
 pub enum OtherMember {
     /// At its peer port.
-    AsMember(Line),
+    AsMember(Connection),
     /// At its client port, with a token for the original caller if authentication is enabled.
     AsClient(Channel, Option<String>),
 }
@@ -42,7 +42,7 @@ impl OtherMember {
         R: Message + Default + 'static,
     {
         let (channel, token) = match self {
-            Self::AsMember(line) => return line.ask(method, &message).await,
+            Self::AsMember(connection) => return connection.call(method, &message).await,
             Self::AsClient(channel, token) => (channel.clone(), token.clone()),
         };
         let mut client = Grpc::new(channel);
@@ -70,11 +70,11 @@ impl Peers {
     pub async fn connect(&self, id: NodeId) -> Result<OtherMember, String> {
         let urls = self.state.member_list.client_urls(id);
         let mut failed = urls.join(",");
-        if self.state.member_list.level() >= ClusterVersion::PEER_PORT_REQUESTS {
+        if self.state.member_list.cluster_version() >= ClusterVersion::PEER_PORT_REQUESTS {
             let (cluster, member) = (self.state.member_list.cluster(), self.state.member_list.member(id));
             let peer_urls = member.ok_or("it is not in the member list")?.peer_urls;
-            match Line::open(&self.state.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
-                Ok(line) => return Ok(OtherMember::AsMember(line)),
+            match Connection::open(&self.state.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
+                Ok(connection) => return Ok(OtherMember::AsMember(connection)),
                 // The other member may have switched its peer port to TLS before this one.
                 Err(reason) => failed = reason,
             }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::ANSWER_BYTES_MAX;
+use base::limits::RESPONSE_BYTES_MAX;
 use base::{Ack, Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Identity, Lease, Need, Outcome, View};
 use node::procedure::{self, AttachedKeys, Decision, Host, RuleRefusal};
 use node::routing::Routing;
-use node::{LeaseAsk, Transact, TxnPart};
+use node::{LeaseRequestKind, Transact, TxnPart};
 use placement::Rule;
 use txn::CommitProtocol;
 
@@ -74,7 +74,7 @@ impl Partitioned {
 
     /// See [`procedure::attached_keys`].
     pub(super) async fn attached_keys(&self, lease: LeaseId) -> Result<(Revision, AttachedKeys), Error> {
-        procedure::attached_keys(&self.host(), lease, ANSWER_BYTES_MAX).await
+        procedure::attached_keys(&self.host(), lease, RESPONSE_BYTES_MAX).await
     }
 
     /// Adds a rule for a prefix that holds no key.
@@ -179,7 +179,7 @@ impl Host for ServerHost<'_> {
         self.member.node.read_barrier(partitions, OnLearner::Reject)
     }
 
-    fn lease(&self, lease: LeaseId, request: LeaseAsk) -> impl Future<Output = Result<bool, Error>> {
+    fn lease(&self, lease: LeaseId, request: LeaseRequestKind) -> impl Future<Output = Result<bool, Error>> {
         self.member.node.lease_step(lease, request)
     }
 

@@ -6,7 +6,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use base::limits::ANSWER_BYTES_MAX;
+use base::limits::RESPONSE_BYTES_MAX;
 use base::{Consistency, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -122,12 +122,12 @@ impl Reader {
         Box::pin(async move {
             accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
             // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
-            let (serializable, revision) = (txn.is_serializable(), txn.latest_asked_for());
+            let (serializable, revision) = (txn.is_serializable(), txn.latest_requested());
             let recency = Recency { level: context.consistency, serializable, revision };
             let outcome = self.read(context, Subject::Txn(&txn), recency, |source| self.read_txn(source, &txn)).await?;
             match outcome.result {
                 OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
-                OutcomeResult::AnswerTooLarge => Err(errors::response_too_large()),
+                OutcomeResult::ResponseTooLarge => Err(errors::response_too_large()),
                 OutcomeResult::Rejected(reject) => Err(reject.into()),
                 _ => Err(errors::mismatched_response()),
             }
@@ -288,7 +288,7 @@ impl Reader {
         let count = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..RangeRequest::default() };
         let host = self.remote.host(OnLearner::Serve);
         let snapshot = Snapshot::open(&host, Subject::Range(&count), Recency::at(level)).await?;
-        snapshot.range(&host, &count, ANSWER_BYTES_MAX).await?;
+        snapshot.range(&host, &count, RESPONSE_BYTES_MAX).await?;
         Ok(())
     }
 
@@ -320,7 +320,7 @@ impl Reader {
             Source::Local(view) => view,
             Source::Remote(remote) => {
                 let (host, snapshot) = *remote;
-                return self.with_permit(boxed(snapshot.range(&host, request, ANSWER_BYTES_MAX)).await?).await;
+                return self.with_permit(boxed(snapshot.range(&host, request, RESPONSE_BYTES_MAX)).await?).await;
             }
         };
         if request.is_cheap() {
@@ -331,7 +331,7 @@ impl Reader {
         }
         let (metrics, request) = (Arc::clone(&self.state.metrics), request.clone());
         let counts = if view.has_all_keys() { self.blocking.list_counts() } else { Arc::default() };
-        let read = move |view: &dyn View| metrics.time_read(|| counts.range_whole(view, &request, ANSWER_BYTES_MAX));
+        let read = move |view: &dyn View| metrics.time_read(|| counts.range_whole(view, &request, RESPONSE_BYTES_MAX));
         let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
         self.with_permit(response).await
     }
@@ -347,18 +347,18 @@ impl Reader {
             Source::Local(view) => view,
             Source::Remote(remote) => {
                 let (host, snapshot) = *remote;
-                let (revision, result) = boxed(snapshot.txn(&host, txn, ANSWER_BYTES_MAX)).await?;
+                let (revision, result) = boxed(snapshot.txn(&host, txn, RESPONSE_BYTES_MAX)).await?;
                 return Ok(mvcc::Outcome { revision, result: OutcomeResult::Txn(result) });
             }
         };
         if txn.reads_are_cheap() {
             let outcome = view.read(&self.state.stores, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
-            if outcome.result != OutcomeResult::AnswerTooLarge {
+            if outcome.result != OutcomeResult::ResponseTooLarge {
                 return Ok(outcome);
             }
         }
         let (metrics, txn) = (Arc::clone(&self.state.metrics), txn.clone());
-        let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, ANSWER_BYTES_MAX));
+        let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, RESPONSE_BYTES_MAX));
         Ok(self.blocking.read(view, read).await??)
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::{ANSWERS_BYTES_MAX, WATCH_HISTORY_READS_MAX};
+use base::limits::{RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
 use mvcc::{ListCounts, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -86,7 +86,7 @@ impl ReadPermits {
             large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
             large_merges: Arc::new(Semaphore::new(LARGE_MERGES_MAX)),
             history_reads: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
-            large_responses: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX / SMALL_RESPONSE_BYTES)),
+            large_responses: Arc::new(Semaphore::new(RESPONSES_BYTES_MAX / SMALL_RESPONSE_BYTES)),
         }
     }
 

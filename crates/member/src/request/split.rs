@@ -15,7 +15,7 @@ use placement::Topology;
 use tracing::{debug, info, warn};
 
 use super::Remote;
-use crate::shared::mailbox::{Answer, Mailbox};
+use crate::shared::mailbox::{Completion, Mailbox};
 use crate::shared::quota::Reserve;
 use crate::state::MemberState;
 use crate::{clock, errors};
@@ -68,9 +68,9 @@ impl Host for SplitHost {
 
     /// It bypasses admission control: a copier bounds its own steps, and waiting clients must not keep a source sealed.
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, HolderError> {
-        match self.mailbox.ask(Request::Propose { group, payload }).answer().await {
-            Some(Answer::Applied(outcome, _)) => Ok(outcome),
-            Some(Answer::Node(response)) => Err(errors::refused(&response).into()),
+        match self.mailbox.submit(Request::Propose { group, payload }).completion().await {
+            Some(Completion::Applied(outcome, _)) => Ok(outcome),
+            Some(Completion::Node(response)) => Err(errors::refused(&response).into()),
             None => Err(errors::stopped_while_deciding().into()),
         }
     }

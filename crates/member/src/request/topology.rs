@@ -76,14 +76,14 @@ impl TopologyEditor {
             "sinew: this needs cluster version {}, but the cluster has version {}: upgrade all members, and make sure \
              that all of them are running",
             ClusterVersion::TOPOLOGY,
-            self.state.member_list.level()
+            self.state.member_list.cluster_version()
         )))
     }
 
     /// Fetches the reports of all members concurrently. It needs no leader.
     pub async fn reports(&self) -> Reports {
         let me = self.state.me;
-        let has_older_members = self.state.member_list.level() < ClusterVersion::TOPOLOGY;
+        let has_older_members = self.state.member_list.cluster_version() < ClusterVersion::TOPOLOGY;
         let mut calls = JoinSet::new();
         for member in self.state.member_list.members().into_iter().filter(|member| member.id != me) {
             let (peers, id) = (Arc::clone(&self.peers), member.id);

@@ -118,7 +118,7 @@ impl Writer {
             // It is not counted as a refusal, because the write is proposed again.
             OutcomeResult::Rejected(Reject::Moved) => return Ok(None),
             OutcomeResult::Rejected(reject) => return Err(self.state.metrics.refusals.rejected(reject)),
-            OutcomeResult::AnswerTooLarge => return Err(Error::ResponseDropped(revision)),
+            OutcomeResult::ResponseTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}
         }
         if waits_for_all && !executed_nothing(command, &result) {

@@ -55,7 +55,7 @@ impl WriteAuthorizer {
     ) -> Result<Authorized, Error> {
         let state = &self.state.access.state;
         let at = state.applied();
-        let names_user = is_retry && self.state.member_list.level() >= ClusterVersion::UNRELATED_AUTH_CHANGES;
+        let names_user = is_retry && self.state.member_list.cluster_version() >= ClusterVersion::UNRELATED_AUTH_CHANGES;
         let auth_before = names_user.then(|| state.get().1);
         let (identity, replacement) = match context.sender {
             Sender::Member if state.is_enabled() && command.is_of_clients() => {
@@ -88,7 +88,7 @@ impl WriteAuthorizer {
         let (_, auth) = self.state.access.state.get();
         // If the role is revoked meanwhile, the write is rejected for the auth revision of this identity.
         let is_restricted = identity.as_ref().is_some_and(|who| !may_access_all_keys(&auth, who, Right::Write));
-        let can_seal = self.state.member_list.level() >= ClusterVersion::SEALED_LEASES;
+        let can_seal = self.state.member_list.cluster_version() >= ClusterVersion::SEALED_LEASES;
         match command {
             Command::LeaseRevoke(revoke) if is_restricted && can_seal => {
                 let lease = mvcc::lease(&*self.state.stores.cluster(), revoke.id)?;

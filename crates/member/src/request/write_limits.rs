@@ -46,8 +46,8 @@ impl WriteLimits {
     }
 
     fn check_size(&self, payload_bytes: usize) -> Result<(), Error> {
-        let is_supported =
-            payload_bytes <= ENTRY_BYTES_FIRST || self.state.member_list.level() >= ClusterVersion::LARGE_ENTRIES;
+        let is_supported = payload_bytes <= ENTRY_BYTES_FIRST
+            || self.state.member_list.cluster_version() >= ClusterVersion::LARGE_ENTRIES;
         if payload_bytes > self.state.config.max_request_bytes || !is_supported {
             return Err(self.state.metrics.refusals.counted(Reason::TooLarge, errors::too_large()));
         }

@@ -49,10 +49,10 @@ pub(crate) fn fits_reserve(space: FreeSpace) -> bool {
 
 /// The level of a disk whose previous level was `before`. Hysteresis prevents flapping: leaving a level takes somewhat
 /// more than its threshold, plus the space for a reserve that was released.
-pub(crate) fn room(before: SpaceLevel, space: FreeSpace, reserved_bytes: u64) -> SpaceLevel {
+pub(crate) fn space_level(before: SpaceLevel, space: FreeSpace, reserved_bytes: u64) -> SpaceLevel {
     let (low, reserve) = (low_bytes(space.total_bytes), reserve_bytes(space.total_bytes));
     let missing = reserve.saturating_sub(reserved_bytes);
-    let bound = |room: SpaceLevel| match room {
+    let bound = |space_level: SpaceLevel| match space_level {
         SpaceLevel::Ample => 0,
         SpaceLevel::Low if before >= SpaceLevel::Low => low + low / 4 + missing,
         SpaceLevel::Low => low,
@@ -61,29 +61,29 @@ pub(crate) fn room(before: SpaceLevel, space: FreeSpace, reserved_bytes: u64) ->
     };
     [SpaceLevel::Short, SpaceLevel::Low]
         .into_iter()
-        .find(|room| space.free_bytes < bound(*room))
+        .find(|space_level| space.free_bytes < bound(*space_level))
         .unwrap_or(SpaceLevel::Ample)
 }
 
 /// What the threads of this member know about its disks.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
-    room: AtomicU8,
+    space_level: AtomicU8,
     log_waits: AtomicBool,
 }
 
 impl DiskSpace {
     /// The level of the fullest disk.
-    pub(crate) fn room(&self) -> SpaceLevel {
-        match self.room.load(Ordering::Relaxed) {
+    pub(crate) fn space_level(&self) -> SpaceLevel {
+        match self.space_level.load(Ordering::Relaxed) {
             0 => SpaceLevel::Ample,
             1 => SpaceLevel::Low,
             _ => SpaceLevel::Short,
         }
     }
 
-    pub(crate) fn measured(&self, room: SpaceLevel) {
-        self.room.store(room as u8, Ordering::Relaxed);
+    pub(crate) fn measured(&self, space_level: SpaceLevel) {
+        self.space_level.store(space_level as u8, Ordering::Relaxed);
     }
 
     /// Records whether the log is blocked by a full disk.
@@ -128,7 +128,7 @@ mod tests {
         ];
         for (total, free, reserved, before, expected) in table {
             let space = FreeSpace { free_bytes: free * MIB, total_bytes: total * MIB };
-            let found = room(before, space, reserved * MIB);
+            let found = space_level(before, space, reserved * MIB);
             assert_eq!(found, expected, "{free} of {total} MiB, {reserved} reserved, {before:?} before");
         }
         assert_eq!((low_bytes(512 * MIB), reserve_bytes(512 * MIB)), (64 * MIB, 32 * MIB));
@@ -139,10 +139,10 @@ mod tests {
     #[test]
     fn the_measured_space_level_is_read_back() {
         let space = DiskSpace::default();
-        assert!(space.room() == SpaceLevel::Ample && space.log_has_space());
-        for room in [SpaceLevel::Low, SpaceLevel::Short, SpaceLevel::Ample] {
-            space.measured(room);
-            assert_eq!(space.room(), room);
+        assert!(space.space_level() == SpaceLevel::Ample && space.log_has_space());
+        for space_level in [SpaceLevel::Low, SpaceLevel::Short, SpaceLevel::Ample] {
+            space.measured(space_level);
+            assert_eq!(space.space_level(), space_level);
         }
     }
 }

@@ -62,7 +62,7 @@ impl SharedLocator {
     /// Runs `with` on the locator.
     pub(crate) fn with<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
         let (locator, reflected) = &mut *self.current.lock();
-        let versions = (self.member_list.version(), self.stores.version(), self.member_list.level());
+        let versions = (self.member_list.version(), self.stores.version(), self.member_list.cluster_version());
         if reflected.replace(versions) != Some(versions) {
             let holders = match self.stores.table() {
                 Some(table) => Holders::Table(Table::clone(&table)),

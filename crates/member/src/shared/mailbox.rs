@@ -18,14 +18,14 @@ use crate::errors::{self, Error};
 
 /// The response that a handler receives.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Completion {
     /// From the node: routing, refusals, read points.
     Node(Response),
     /// From this node's own apply thread, with the time since the write was decided.
     Applied(mvcc::Outcome, Duration),
 }
 
-impl Answer {
+impl Completion {
     /// The error for a response other than the success that its request expects.
     pub(crate) fn into_error(self) -> Error {
         match self {
@@ -36,7 +36,7 @@ impl Answer {
 }
 
 /// The responses of one turn for one mailbox.
-pub type AnswerBatch = Vec<(Ticket, Answer)>;
+pub type CompletionBatch = Vec<(Ticket, Completion)>;
 
 /// Bits of a ticket that number the request; the rest name the mailbox.
 const SEQUENCE_BITS: u32 = 48;
@@ -46,7 +46,7 @@ const SEQUENCE_BITS: u32 = 48;
 pub struct Mailbox {
     number: u64,
     sequence: AtomicU64,
-    waiting: Mutex<HashMap<Ticket, oneshot::Sender<Answer>>>,
+    waiting: Mutex<HashMap<Ticket, oneshot::Sender<Completion>>>,
     /// Requests that are not yet handed to the node.
     queued: Mutex<Vec<Event>>,
     any_queued: Notify,
@@ -68,13 +68,13 @@ impl Mailbox {
     pub fn open(self: &Arc<Self>) -> OpenTicket {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) & ((1 << SEQUENCE_BITS) - 1);
         let ticket = Ticket((self.number << SEQUENCE_BITS) | sequence);
-        let (sender, answer) = oneshot::channel();
+        let (sender, completion) = oneshot::channel();
         self.waiting.lock().insert(ticket, sender);
-        OpenTicket { mailbox: Arc::clone(self), ticket, answer }
+        OpenTicket { mailbox: Arc::clone(self), ticket, completion }
     }
 
     /// Queues a request for the node; [`Self::hand_over`] sends it.
-    pub(crate) fn ask(self: &Arc<Self>, request: Request) -> OpenTicket {
+    pub(crate) fn submit(self: &Arc<Self>, request: Request) -> OpenTicket {
         let open = self.open();
         self.notify(Event::Request(open.ticket, request));
         open
@@ -91,8 +91,8 @@ impl Mailbox {
 
     /// Sends [`Request::ReadPartitions`] for the member itself: without admission control, and on a learner too.
     pub(crate) async fn read_partitions(self: &Arc<Self>, groups: Vec<GroupId>) -> Result<Revision, Error> {
-        match self.ask(Request::ReadPartitions { groups }).answer().await.ok_or_else(errors::stopped)? {
-            Answer::Node(Response::ReadReadyAt(revision)) => Ok(revision),
+        match self.submit(Request::ReadPartitions { groups }).completion().await.ok_or_else(errors::stopped)? {
+            Completion::Node(Response::ReadReadyAt(revision)) => Ok(revision),
             other => Err(other.into_error()),
         }
     }
@@ -115,13 +115,13 @@ impl Mailbox {
     }
 
     /// Delivers batches until the senders are gone.
-    pub async fn deliver(self: Arc<Self>, mut batches: mpsc::UnboundedReceiver<AnswerBatch>) {
+    pub async fn deliver(self: Arc<Self>, mut batches: mpsc::UnboundedReceiver<CompletionBatch>) {
         while let Some(batch) = batches.recv().await {
             let mut waiting = self.waiting.lock();
-            for (ticket, answer) in batch {
+            for (ticket, completion) in batch {
                 if let Some(sender) = waiting.remove(&ticket) {
                     // The handler may have gone away with its client; then the response is discarded.
-                    drop(sender.send(answer));
+                    drop(sender.send(completion));
                 }
             }
         }
@@ -134,21 +134,21 @@ pub struct OpenTicket {
     mailbox: Arc<Mailbox>,
     /// Identifies the request to the node.
     pub ticket: Ticket,
-    answer: oneshot::Receiver<Answer>,
+    completion: oneshot::Receiver<Completion>,
 }
 
 impl OpenTicket {
     /// Waits for the response; returns `None` if the node stops first.
-    pub(crate) async fn answer(mut self) -> Option<Answer> {
-        (&mut self.answer).await.ok()
+    pub(crate) async fn completion(mut self) -> Option<Completion> {
+        (&mut self.completion).await.ok()
     }
 
     /// Blocks for at most `timeout`, without a runtime.
-    pub fn wait(mut self, timeout: Duration) -> Option<Answer> {
+    pub fn wait(mut self, timeout: Duration) -> Option<Completion> {
         let until = Instant::now() + timeout;
         loop {
-            match self.answer.try_recv() {
-                Ok(answer) => return Some(answer),
+            match self.completion.try_recv() {
+                Ok(completion) => return Some(completion),
                 Err(oneshot::error::TryRecvError::Empty) if Instant::now() < until => {
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -167,18 +167,18 @@ impl Drop for OpenTicket {
 /// Sorts responses by mailbox during a turn and hands each mailbox its batch at the end.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    mailboxes: Vec<(mpsc::UnboundedSender<AnswerBatch>, AnswerBatch)>,
+    mailboxes: Vec<(mpsc::UnboundedSender<CompletionBatch>, CompletionBatch)>,
 }
 
 impl Outbox {
-    pub(crate) fn new(mailboxes: &[mpsc::UnboundedSender<AnswerBatch>]) -> Self {
+    pub(crate) fn new(mailboxes: &[mpsc::UnboundedSender<CompletionBatch>]) -> Self {
         Self { mailboxes: mailboxes.iter().map(|mailbox| (mailbox.clone(), Vec::new())).collect() }
     }
 
-    pub(crate) fn push(&mut self, ticket: Ticket, answer: Answer) {
+    pub(crate) fn push(&mut self, ticket: Ticket, completion: Completion) {
         let mailbox = (ticket.0 >> SEQUENCE_BITS) as usize;
         assert!(mailbox < self.mailboxes.len(), "ticket of an unknown mailbox {mailbox}");
-        self.mailboxes[mailbox].1.push((ticket, answer));
+        self.mailboxes[mailbox].1.push((ticket, completion));
     }
 
     pub(crate) fn flush(&mut self) {
@@ -202,15 +202,15 @@ mod tests {
         let mut outbox = Outbox::new(&[mpsc::unbounded_channel().0, sender]);
         let kept = mailbox.open();
         let dropped = mailbox.open();
-        outbox.push(dropped.ticket, Answer::Node(Response::Done));
-        outbox.push(kept.ticket, Answer::Node(Response::ReadReady));
+        outbox.push(dropped.ticket, Completion::Node(Response::Done));
+        outbox.push(kept.ticket, Completion::Node(Response::ReadReady));
         drop(dropped);
         assert_eq!(mailbox.waiting.lock().len(), 1);
         outbox.flush();
         drop(outbox);
-        let wait = tokio::spawn(kept.answer());
+        let wait = tokio::spawn(kept.completion());
         Arc::clone(&mailbox).deliver(batches).await;
-        assert!(matches!(wait.await.unwrap(), Some(Answer::Node(Response::ReadReady))));
+        assert!(matches!(wait.await.unwrap(), Some(Completion::Node(Response::ReadReady))));
         assert_eq!(mailbox.waiting.lock().len(), 0);
     }
 
@@ -223,13 +223,13 @@ mod tests {
         let handlers: Vec<_> = (0..5)
             .map(|_| {
                 let mailbox = Arc::clone(&mailbox);
-                tokio::spawn(async move { mailbox.ask(request()).answer().await })
+                tokio::spawn(async move { mailbox.submit(request()).completion().await })
             })
             .collect();
         assert_eq!(node.recv().await.expect("asked").len(), 5);
         drop(node);
         // The node is gone: neither new requests nor those that waited get a response.
-        assert!(mailbox.ask(request()).answer().await.is_none());
+        assert!(mailbox.submit(request()).completion().await.is_none());
         for handler in handlers {
             assert!(handler.await.expect("no panic").is_none());
         }
@@ -239,9 +239,9 @@ mod tests {
     async fn a_request_that_the_node_has_taken_ends_when_the_node_stops() {
         let (mailbox, (node, mut events)) = (Mailbox::new(0), mpsc::unbounded_channel());
         tokio::spawn(Arc::clone(&mailbox).hand_over(node));
-        let open = mailbox.ask(Request::Read { group: GroupId::META });
+        let open = mailbox.submit(Request::Read { group: GroupId::META });
         events.recv().await.expect("the request");
         drop(events);
-        assert!(matches!(tokio::time::timeout(Duration::from_secs(60), open.answer()).await, Ok(None)));
+        assert!(matches!(tokio::time::timeout(Duration::from_secs(60), open.completion()).await, Ok(None)));
     }
 }

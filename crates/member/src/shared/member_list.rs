@@ -69,7 +69,7 @@ pub struct MemberList {
     /// Incremented whenever members change.
     version: AtomicU64,
     /// The current cluster version.
-    level: AtomicU32,
+    cluster_version: AtomicU32,
 }
 
 impl MemberList {
@@ -86,8 +86,16 @@ impl MemberList {
     #[cfg(test)]
     pub(crate) fn empty(cluster: ClusterId, id: NodeId) -> Self {
         let me = Arc::new(Member { id, name: String::new(), peer_urls: Vec::new(), promotes: false });
-        let (version, level) = (AtomicU64::new(0), AtomicU32::new(ClusterVersion::FIRST.0));
-        Self { cluster, me, is_founder: false, join_urls: Vec::new(), known: Mutex::default(), version, level }
+        let (version, cluster_version) = (AtomicU64::new(0), AtomicU32::new(ClusterVersion::FIRST.0));
+        Self {
+            cluster,
+            me,
+            is_founder: false,
+            join_urls: Vec::new(),
+            known: Mutex::default(),
+            version,
+            cluster_version,
+        }
     }
 
     /// The member list of a node that knows its own id. `members` are those it was told of; the node itself may be
@@ -119,7 +127,7 @@ impl MemberList {
             join_urls: config.join.clone(),
             known: Mutex::new(known),
             version: AtomicU64::new(0),
-            level: AtomicU32::new(ClusterVersion::FIRST.0),
+            cluster_version: AtomicU32::new(ClusterVersion::FIRST.0),
         }
     }
 
@@ -163,20 +171,20 @@ impl MemberList {
     }
 
     /// Records that the log has raised the cluster version.
-    pub(crate) fn reached(&self, level: ClusterVersion) {
-        self.level.fetch_max(level.0, Ordering::AcqRel);
+    pub(crate) fn reached(&self, cluster_version: ClusterVersion) {
+        self.cluster_version.fetch_max(cluster_version.0, Ordering::AcqRel);
     }
 
     /// The current cluster version.
-    pub fn level(&self) -> ClusterVersion {
-        ClusterVersion(self.level.load(Ordering::Acquire))
+    pub fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion(self.cluster_version.load(Ordering::Acquire))
     }
 
     /// Refuses a node that supports only the cluster versions up to `supported`, if the cluster has a later one.
     pub(crate) fn check_version_of_joiner(&self, supported: ClusterVersion) -> Result<(), String> {
-        match self.level() {
-            level if supported < level => Err(format!(
-                "the cluster version is {level}, but the joining node supports cluster versions only up to \
+        match self.cluster_version() {
+            cluster_version if supported < cluster_version => Err(format!(
+                "the cluster version is {cluster_version}, but the joining node supports cluster versions only up to \
                  {supported}: start it with the release that the members run"
             )),
             _ => Ok(()),
@@ -238,7 +246,7 @@ impl MemberList {
     }
 
     /// Records the name and client URLs from a member's handshake.
-    pub fn heard_from(&self, id: NodeId, name: String, client_urls: Vec<String>) {
+    pub fn record_handshake(&self, id: NodeId, name: String, client_urls: Vec<String>) {
         self.known.lock().advertised.insert(id, Advertised { name, client_urls });
     }
 

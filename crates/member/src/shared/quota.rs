@@ -118,8 +118,8 @@ impl StorageQuota {
         }
         // The state machine decides about small writes, because it keeps a reserve for them.
         let is_small = bytes <= limits::RESERVED_WRITE_BYTES_MAX;
-        let room = if self.disk.log_has_space() { self.disk.room() } else { SpaceLevel::Short };
-        let is_refused = match room {
+        let space_level = if self.disk.log_has_space() { self.disk.space_level() } else { SpaceLevel::Short };
+        let is_refused = match space_level {
             SpaceLevel::Ample => self.is_out_of_space() && reserve != Reserve::NotNeeded && !is_small,
             // Before the alarm is up on all members.
             SpaceLevel::Low => !is_small,
@@ -170,7 +170,7 @@ impl StorageQuota {
 
     /// Whether one of this member's disks is full enough for the alarm.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.disk.room() != SpaceLevel::Ample
+        self.disk.space_level() != SpaceLevel::Ample
     }
 
     /// Whether a `NOSPACE` alarm concerns one of these groups. Once the partitions have rows, that is a partition of

@@ -26,7 +26,7 @@ impl SharedFreshness {
 
     /// Records that a write in these groups is acknowledged to a client at this revision.
     pub(crate) fn acknowledged(&self, groups: &[GroupId], revision: Revision) {
-        self.known.lock().told(groups, revision);
+        self.known.lock().acknowledge(groups, revision);
     }
 
     /// Records that a group has applied the commands with these revisions, and has reached `state`.

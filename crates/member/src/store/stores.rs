@@ -182,7 +182,7 @@ impl Stores {
                 let live = routing.groups(Reach::All);
                 self.freshness.with(|freshness| {
                     freshness.follow(&live);
-                    freshness.told(&[], reached);
+                    freshness.acknowledge(&[], reached);
                 });
                 replicas.holdings.set_live(live);
                 self.routing.install(routing);

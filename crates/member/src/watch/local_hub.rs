@@ -14,7 +14,7 @@ use bytes::Bytes;
 use mvcc::{EventBudget, EventPage, ReadError, Span, State, prefix_overlaps};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use watch_hub::{Config, Counts, Create, Hub, Next, PageRead, Question, Refused, Source, Step, StreamId, WatcherId};
+use watch_hub::{Config, Counts, Create, Hub, Next, PageRead, Query, Refused, Source, Step, StreamId, WatcherId};
 
 use super::count_limit::CountLimit;
 use super::partitions::Partitions;
@@ -47,7 +47,7 @@ struct Inner {
     /// The step that is being passed to the hub, and the number of its changes that have been.
     partial: Option<(Arc<Step>, usize)>,
     /// The hub's queries to the cluster that are not sent yet.
-    questions: Vec<Question>,
+    queries: Vec<Query>,
     wakers: BTreeMap<StreamId, Waker>,
     /// The connection of each open stream.
     owners: BTreeMap<StreamId, ConnectionId>,
@@ -86,7 +86,7 @@ impl LocalHub {
         let inner = Inner {
             hub,
             partial: None,
-            questions: Vec::new(),
+            queries: Vec::new(),
             wakers: BTreeMap::new(),
             owners: BTreeMap::new(),
             next_stream: 0,
@@ -108,12 +108,12 @@ impl LocalHub {
 
     /// Passes changes to the hub until `stop` changes, then terminates all streams.
     pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        let mut questions = JoinSet::new();
+        let mut queries = JoinSet::new();
         loop {
             let due = self.next_deadline();
-            let unsent = std::mem::take(&mut self.lock().questions);
-            for question in unsent {
-                questions.spawn(send_query(Arc::clone(&self.partitions), question));
+            let unsent = std::mem::take(&mut self.lock().queries);
+            for query in unsent {
+                queries.spawn(send_query(Arc::clone(&self.partitions), query));
             }
             tokio::select! {
                 () = self.queue.arrived.notified() => {
@@ -122,12 +122,12 @@ impl LocalHub {
                 () = tokio::time::sleep(due.unwrap_or(Duration::MAX)), if due.is_some() => {
                     self.change(|inner| inner.hub.tick(clock::now()));
                 }
-                Some(answered) = questions.join_next() => {
-                    let (question, settled) = answered.expect("a query task fails only if the node stops");
+                Some(completed) = queries.join_next() => {
+                    let (query, settled) = completed.expect("a query task fails only if the node stops");
                     for _ in 0..self.queue.count() {
                         self.apply_step().await;
                     }
-                    self.change(|inner| inner.hub.answered(&question, settled, clock::now()));
+                    self.change(|inner| inner.hub.complete_query(&query, settled, clock::now()));
                 }
                 _ = stop.changed() => {
                     let mut inner = self.lock();
@@ -276,8 +276,8 @@ impl LocalHub {
     }
 
     /// Whether the stream's queue can take more responses.
-    pub fn has_room(&self, stream: StreamId) -> bool {
-        self.lock().hub.has_room(stream)
+    pub fn has_capacity(&self, stream: StreamId) -> bool {
+        self.lock().hub.has_capacity(stream)
     }
 
     /// The stream's next action. If it has to wait, `waker` is woken when that changes.
@@ -343,8 +343,8 @@ impl LocalHub {
         if after == 0 || after < before {
             self.queue.want_only(inner.hub.sources());
         }
-        while let Some(question) = inner.hub.next_question() {
-            inner.questions.push(question);
+        while let Some(query) = inner.hub.next_query() {
+            inner.queries.push(query);
             // Wake `run`, which sends the queries.
             self.queue.arrived.notify_one();
         }
@@ -399,14 +399,14 @@ fn is_single_partition(partitions: &dyn Partitions) -> bool {
 
 /// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin. If a partition has
 /// been split, the hub asks about its targets at once.
-async fn send_query(partitions: Arc<dyn Partitions>, question: Question) -> (Question, Option<Revision>) {
-    let groups = question.groups(&partitions.groups());
+async fn send_query(partitions: Arc<dyn Partitions>, query: Query) -> (Query, Option<Revision>) {
+    let groups = query.groups(&partitions.groups());
     let settled = partitions.read_barrier(groups.clone()).await.ok();
     let are_live = |live: Vec<GroupId>| groups.iter().all(|group| live.binary_search(group).is_ok());
     if settled.is_none() && are_live(partitions.groups()) {
         tokio::time::sleep(RETRY_BACKOFF).await;
     }
-    (question, settled)
+    (query, settled)
 }
 
 fn wake(wakers: BTreeMap<StreamId, Waker>) {

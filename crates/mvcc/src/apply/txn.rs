@@ -117,20 +117,20 @@ pub(crate) fn check_lease(view: &dyn View, put: &Put) -> Result<(), ReadError> {
 }
 
 /// Runs a transaction for which [`Txn::is_read_only`] holds, without the log. If the pairs would exceed `bytes_max`,
-/// the result is [`OutcomeResult::AnswerTooLarge`] and the rest is not read.
+/// the result is [`OutcomeResult::ResponseTooLarge`] and the rest is not read.
 pub fn read_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Outcome, Fault> {
     assert!(txn.is_read_only(), "a transaction that may write was given to the read path");
     let state = state(view)?;
     let mut budget = Budget::new(bytes_max);
-    let mut answer = || -> Result<TxnResult, ReadError> {
+    let mut response = || -> Result<TxnResult, ReadError> {
         txn.validate(&Limits::SHARED)?;
         state.check_readable()?;
         let path = Path::choose(view, txn)?;
         path.check(view, &state)?;
         Ok(read_path(view, &state, &path, &mut budget)?)
     };
-    let result = match answer() {
-        Ok(_) if !budget.is_open() => OutcomeResult::AnswerTooLarge,
+    let result = match response() {
+        Ok(_) if !budget.is_open() => OutcomeResult::ResponseTooLarge,
         Ok(result) => OutcomeResult::Txn(result),
         Err(ReadError::Reject(reject)) => OutcomeResult::Rejected(reject),
         Err(ReadError::Fault(fault)) => return Err(fault),

@@ -188,7 +188,7 @@ impl<'a> Writer<'a> {
 
         let old_lease = old.map_or(LeaseId(0), |(header, _)| header.lease);
         let prev = old.map(|(header, row)| (header, row.clone()));
-        let mut answer = None;
+        let mut response = None;
         let want_prev = put.prev_kv && budget.is_open();
         if want_prev || self.events.is_some() {
             let prev_kv = prev.as_ref().map(|(header, row)| rows::key_value(put.key.clone(), header, row));
@@ -196,7 +196,7 @@ impl<'a> Writer<'a> {
                 let kv = rows::read_version(put.key.clone(), &row)?;
                 events.push(Event { kind: EventKind::Put, kv, prev_kv: prev_kv.clone() });
             }
-            answer = prev_kv.filter(|kv| want_prev && budget.take(stored_bytes(kv)));
+            response = prev_kv.filter(|kv| want_prev && budget.take(stored_bytes(kv)));
         }
         self.staged.put(buffer.slice(..key_end), row);
         match prev {
@@ -209,7 +209,7 @@ impl<'a> Writer<'a> {
         self.attach(&put.key, old_lease, header.lease);
         self.staged.put(buffer.slice(row_end..event_key_end), buffer.slice(event_key_end..event_end));
         self.sub += 1;
-        Ok(answer)
+        Ok(response)
     }
 
     /// Moves a key from one lease to another; 0 is none.

@@ -68,7 +68,7 @@ pub struct Outcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutcomeResult {
     /// The command was applied, but its response would be too large. A retry would apply it again.
-    AnswerTooLarge,
+    ResponseTooLarge,
     /// A put.
     Put(PutResult),
     /// A delete.

@@ -43,7 +43,7 @@ codec!(enum OutcomeResult {
     DELETE_RANGE => DeleteRange(delete),
     TXN => Txn(txn),
     4 => Compact(compact),
-    6 => AnswerTooLarge,
+    6 => ResponseTooLarge,
     7 => LeaseGrant(grant),
     8 => LeaseRevoke,
     9 => LeaseExpire(count),

@@ -28,14 +28,14 @@ impl Txn {
 
     /// The highest revision that a read asks for; 0 if none names one.
     #[must_use]
-    pub fn latest_asked_for(&self) -> Revision {
+    pub fn latest_requested(&self) -> Revision {
         let ops = self.success.iter().chain(&self.failure);
-        let asked = ops.filter_map(|op| match op {
+        let requested = ops.filter_map(|op| match op {
             Op::Range(range) => Some(range.revision),
-            Op::Txn(inner) => Some(inner.latest_asked_for()),
+            Op::Txn(inner) => Some(inner.latest_requested()),
             Op::Put(_) | Op::DeleteRange(_) | Op::Empty => None,
         });
-        asked.max().unwrap_or_default()
+        requested.max().unwrap_or_default()
     }
 
     /// Whether every operation is a read that accepts stale state, and there is one.

@@ -18,7 +18,7 @@ pub(crate) struct VersionHistory(Vec<(ClusterVersion, Revision)>);
 ///
 /// # Errors
 /// [`Fault::Refused`] for a version above [`ClusterVersion::LATEST`].
-pub fn level(view: &dyn View) -> Result<ClusterVersion, Fault> {
+pub fn cluster_version(view: &dyn View) -> Result<ClusterVersion, Fault> {
     VersionHistory::load(view).map(|versions| versions.current())
 }
 

@@ -77,10 +77,10 @@ impl World {
             // Others may still be open, and hold their locks.
             self.write_free(meanwhile.next(), &held);
         }
-        let answer =
+        let response =
             mvcc::cross_partition::build_response(&Command::Txn(whole.clone()), &evaluations, Revision(revision))
                 .unwrap();
-        (revision, chosen_or_reject.map(|_| answer))
+        (revision, chosen_or_reject.map(|_| response))
     }
 
     /// Writes what needs none of the keys that are locked.
@@ -161,8 +161,8 @@ fn the_changes_of_a_transaction_are_reported_before_later_writes() {
         let mut world = World::new(1);
         let (first, second) = commands.split_at(cut);
         let batches = [first, second].into_iter().filter(|batch| !batch.is_empty());
-        let told = batches.flat_map(|batch| world.parts[0].try_apply_all(batch).unwrap().1);
-        assert_eq!(told.map(|change| change.revision.0).collect::<Vec<_>>(), [15, 20], "cut at {cut}");
+        let reported = batches.flat_map(|batch| world.parts[0].try_apply_all(batch).unwrap().1);
+        assert_eq!(reported.map(|change| change.revision.0).collect::<Vec<_>>(), [15, 20], "cut at {cut}");
     }
 }
 

@@ -243,10 +243,10 @@ impl Driver {
     fn range(&self, request: &RangeRequest) -> Result<(), TestCaseError> {
         let view = self.engine.view();
         let expected = self.model_range(request);
-        let answer = reject(mvcc::range(&*view, request))?;
-        prop_assert_eq!(&answer, &expected, "{:?} at floor {}", request, self.model.floor);
+        let response = reject(mvcc::range(&*view, request))?;
+        prop_assert_eq!(&response, &expected, "{:?} at floor {}", request, self.model.floor);
         // A budget of zero returns one pair at a time, and resuming after each yields the whole response.
-        let Ok(whole) = answer else { return Ok(()) };
+        let Ok(whole) = response else { return Ok(()) };
         let (first, stopped_at) = reject(mvcc::range_within(&*view, request, 0))?.expect("just answered");
         prop_assert_eq!(first.result.count, whole.result.count);
         match stopped_at {

@@ -211,7 +211,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         6 => lease_command(),
         4 => alarm().prop_map(Command::Alarm),
         4 => member().prop_map(Command::Member),
-        1 => (1u32..=2).prop_map(|level| Command::ClusterVersion(ClusterVersion(level))),
+        1 => (1u32..=2).prop_map(|version| Command::ClusterVersion(ClusterVersion(version))),
         2 => REVISIONS.prop_map(|revision| Command::Compact(Compact { revision: Revision(revision) })),
     ]
 }

@@ -12,7 +12,7 @@ pub(crate) struct Group {
     pub(crate) machine: Machine,
     pub(crate) applied: u64,
     /// Changes up to here were reported.
-    told: Revision,
+    reported: Revision,
 }
 
 impl Group {
@@ -21,8 +21,8 @@ impl Group {
         let engine = GroupEngine::new(Arc::clone(shared), Space::of(GroupId(number)).unwrap());
         let machine = Machine::open(&engine).unwrap();
         let applied = mark(&*engine.view()).unwrap().map_or(0, |mark| u64::from_be_bytes(mark[..].try_into().unwrap()));
-        let told = machine.state().revision;
-        Self { engine, machine, applied, told }
+        let reported = machine.state().revision;
+        Self { engine, machine, applied, reported }
     }
 
     /// One batch with one command.
@@ -43,10 +43,10 @@ impl Group {
         let (batch, changes) = apply.finish(Bytes::copy_from_slice(&self.applied.to_be_bytes()));
         self.engine.write(batch)?;
         for change in &changes {
-            assert!(change.revision > self.told, "{:?} is told after {:?}", change.revision, self.told);
-            self.told = change.revision;
+            assert!(change.revision > self.reported, "{:?} is told after {:?}", change.revision, self.reported);
+            self.reported = change.revision;
         }
-        assert!(self.told <= self.machine.state().revision, "more may come before {:?}", self.told);
+        assert!(self.reported <= self.machine.state().revision, "more may come before {:?}", self.reported);
         Ok((outcome, changes))
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct Model {
     /// Members out of space.
     pub(crate) full: BTreeSet<NodeId>,
     /// The cluster version.
-    pub(crate) level: u32,
+    pub(crate) cluster_version: u32,
     /// Members written down.
     pub(crate) members: BTreeMap<NodeId, MemberRecord>,
 }
@@ -65,7 +65,7 @@ impl Model {
             grants: 0,
             lease_log: vec![],
             full: BTreeSet::new(),
-            level: 1,
+            cluster_version: 1,
             members: BTreeMap::new(),
         }
     }
@@ -142,7 +142,7 @@ impl Model {
         validate(command, usize::MAX)?;
         // No run here gets to the end of the reserve.
         let is_small = command.space_bytes() <= 1280;
-        if !self.full.is_empty() && stores_more(command) && !(self.level >= 2 && is_small) {
+        if !self.full.is_empty() && stores_more(command) && !(self.cluster_version >= 2 && is_small) {
             return Err(Reject::NoSpace);
         }
         let mut step = self.step();
@@ -219,8 +219,8 @@ impl Model {
                 return Ok(OutcomeResult::Alarm(changed));
             }
             Command::Member(change) => return self.change_member(change),
-            Command::ClusterVersion(level) => {
-                self.level = self.level.max(level.0);
+            Command::ClusterVersion(cluster_version) => {
+                self.cluster_version = self.cluster_version.max(cluster_version.0);
                 return Ok(OutcomeResult::ClusterVersion);
             }
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),

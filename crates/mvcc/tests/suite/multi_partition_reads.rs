@@ -83,9 +83,9 @@ impl World {
         let mut parts: Vec<_> = (1..=parts).map(|number| Group::open(&shared, number)).collect();
         let mut whole = Group::open(&Arc::new(MemEngine::new()), 9);
         // From this cluster version on hashes cover history.
-        let level = Command::ClusterVersion(ClusterVersion::LATEST);
+        let raise_version = Command::ClusterVersion(ClusterVersion::LATEST);
         for store in parts.iter_mut().chain([&mut whole]) {
-            store.apply(&level);
+            store.apply(&raise_version);
             store.apply(&Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl_s: 60 }));
         }
         Self { shared, parts, whole, past: Vec::new(), revision: 1, later: Vec::new() }
@@ -193,7 +193,7 @@ impl World {
 }
 
 /// A response or a reject.
-fn answer<T>(result: Result<T, ReadError>) -> Result<T, Reject> {
+fn response_of<T>(result: Result<T, ReadError>) -> Result<T, Reject> {
     match result {
         Ok(value) => Ok(value),
         Err(ReadError::Reject(reject)) => Err(reject),
@@ -203,10 +203,10 @@ fn answer<T>(result: Result<T, ReadError>) -> Result<T, Reject> {
 
 /// The pairs of a stream, with what its last chunk says.
 fn streamed(view: &dyn View, request: &RangeRequest) -> Result<(Vec<mvcc::KeyValue>, mvcc::ChunkEnd), Reject> {
-    let mut stream = answer(RangeStream::open(view, request.clone()))?;
+    let mut stream = response_of(RangeStream::open(view, request.clone()))?;
     let mut kvs = Vec::new();
     loop {
-        let chunk = answer(stream.chunk(view, 2, 1000))?.expect("the last chunk says so");
+        let chunk = response_of(stream.chunk(view, 2, 1000))?.expect("the last chunk says so");
         kvs.extend(chunk.kvs);
         if let Some(end) = chunk.end {
             return Ok((kvs, end));
@@ -219,7 +219,7 @@ fn events(view: &dyn View, span: &Span, from: i64, pages: usize) -> Result<Vec<m
     let mut query = EventQuery { span: span.clone(), from: Revision(from), prev_kv: true };
     let mut changes = Vec::new();
     loop {
-        let page = answer(mvcc::events(view, &query, EventBudget { events_max: pages, bytes_max: usize::MAX }))?;
+        let page = response_of(mvcc::events(view, &query, EventBudget { events_max: pages, bytes_max: usize::MAX }))?;
         changes.extend(page.changes);
         if page.next > page.current {
             break;
@@ -246,8 +246,13 @@ fn compare(view: &dyn View, expected: &dyn View, reads: &Reads) -> Result<(), Te
     let place = |view| mvcc::state(view).map(|state| (state.revision, state.compacted));
     prop_assert_eq!(place(view), place(expected));
     for request in &reads.ranges {
-        prop_assert_eq!(answer(mvcc::range(view, request)), answer(mvcc::range(expected, request)), "{:?}", request);
-        let one = |view| answer(mvcc::range_within(view, request, 0));
+        prop_assert_eq!(
+            response_of(mvcc::range(view, request)),
+            response_of(mvcc::range(expected, request)),
+            "{:?}",
+            request
+        );
+        let one = |view| response_of(mvcc::range_within(view, request, 0));
         prop_assert_eq!(one(view), one(expected), "{:?}", request);
         if RangeStream::supports(request) {
             prop_assert_eq!(streamed(view, request), streamed(expected, request), "{:?}", request);
@@ -255,7 +260,7 @@ fn compare(view: &dyn View, expected: &dyn View, reads: &Reads) -> Result<(), Te
         let span = Span::new(&request.key, &request.range_end);
         let found = events(view, &span, reads.from, 3);
         prop_assert_eq!(found, events(expected, &span, reads.from, usize::MAX), "{:?} from {}", span, reads.from);
-        let hash = |view| answer(mvcc::hash(view, request.revision));
+        let hash = |view| response_of(mvcc::hash(view, request.revision));
         prop_assert_eq!(hash(view), hash(expected), "at {:?}", request.revision);
     }
     prop_assert_eq!(mvcc::read_txn(view, &reads.txn, usize::MAX), mvcc::read_txn(expected, &reads.txn, usize::MAX));

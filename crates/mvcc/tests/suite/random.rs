@@ -88,7 +88,7 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::Auth
                 | OutcomeResult::Rule
                 | OutcomeResult::Transaction
-                | OutcomeResult::AnswerTooLarge => {}
+                | OutcomeResult::ResponseTooLarge => {}
             }
         }
         for (key, _) in store.engine.rows() {

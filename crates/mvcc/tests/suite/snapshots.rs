@@ -78,9 +78,9 @@ impl World {
             past: Vec::new(),
             revision: 1,
         };
-        let level = Command::ClusterVersion(ClusterVersion::LATEST);
+        let raise_version = Command::ClusterVersion(ClusterVersion::LATEST);
         for store in world.parts.iter_mut().chain([&mut world.cluster, &mut world.whole]) {
-            store.apply(&level);
+            store.apply(&raise_version);
         }
         LEASES.iter().for_each(|id| world.grant(*id));
         world
@@ -294,7 +294,7 @@ fn spread_again(one: &MemEngine, partitions: usize) -> Result<(), TestCaseError>
     for group in groups {
         let mut store = Group::open(&shared, group.0);
         prop_assert_eq!(store.machine.state().compacted, Revision(5000));
-        prop_assert_eq!(store.machine.level(), ClusterVersion::LATEST);
+        prop_assert_eq!(store.machine.cluster_version(), ClusterVersion::LATEST);
         // Each partition knows exactly the leases of its keys, and they are noted.
         for copy in mvcc::leases(&*store.view()).unwrap() {
             prop_assert!(!mvcc::attached(&*store.view(), copy.id, usize::MAX).unwrap().unwrap().is_empty());

@@ -7,7 +7,7 @@ use base::{Fault, GroupId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::{choose_branches, split};
 use mvcc::{Command, Engine as _, Machine, MemEngine, Scan, TxnRecords, View, txn_records};
-use txn::{Answer, Attempt, CommitProtocol, Entry, Outcome, Prepare, Txn, TxnId};
+use txn::{Attempt, CommitProtocol, Entry, Outcome, Prepare, Response, Txn, TxnId};
 
 use crate::group::{Group, stamped};
 use crate::store::put;
@@ -44,14 +44,14 @@ fn commands() -> [Command; 5] {
 }
 
 /// Applies a batch, compares the machine with a restarted one, and returns the last response.
-fn check(store: &mut Group, batch: &[Command], may_read: bool) -> Option<Answer> {
+fn check(store: &mut Group, batch: &[Command], may_read: bool) -> Option<Response> {
     let view = if may_read { store.view() } else { Box::new(WithoutRecords(store.view())) };
     let mut apply = store.machine.begin(view).unwrap();
     batch.iter().for_each(|command| drop(apply.execute(command, false).unwrap()));
-    let answer = apply.take_txn_steps().pop().unwrap().answer;
+    let response = apply.take_txn_steps().pop().unwrap().response;
     store.engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
     assert_eq!(Machine::open(&store.engine).as_ref(), Ok(&store.machine));
-    answer
+    response
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn the_vote_of_a_finished_transaction_is_read_from_its_row() {
     let [prepare, _, finish, veto, forget] = commands();
     let mut store = Group::open(&Arc::new(MemEngine::new()), 1);
     let vote = check(&mut store, &[prepare], false);
-    assert!(matches!(vote, Some(Answer::Prepared(_))));
+    assert!(matches!(vote, Some(Response::Prepared(_))));
     check(&mut store, &[finish], false);
     assert_eq!(check(&mut store, std::slice::from_ref(&veto), true), vote);
-    assert_eq!(check(&mut store, &[forget, veto], false), Some(Answer::Refused { is_late: true }));
+    assert_eq!(check(&mut store, &[forget, veto], false), Some(Response::Refused { is_late: true }));
 }

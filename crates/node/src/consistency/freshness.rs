@@ -52,7 +52,7 @@ struct Partition {
     /// Only these keys can still change at or below this revision.
     passed: Option<(Revision, Arc<OpenWrites>)>,
     /// The last write that this node has acknowledged. Reads may not show it yet.
-    told: Revision,
+    acknowledged: Revision,
     /// When the last completed read barrier was requested.
     confirmed: Option<Instant>,
     /// A revision that is no lower than the result of that barrier.
@@ -90,9 +90,9 @@ pub struct Freshness {
     /// See [`Freshness::newest`].
     newest: Revision,
     /// The last transaction over several partitions that this node has acknowledged.
-    told_across: Revision,
-    /// The counterpart of [`Partition::told`] for groups that are not tracked.
-    told_elsewhere: BTreeMap<GroupId, Revision>,
+    acknowledged_across: Revision,
+    /// The counterpart of [`Partition::acknowledged`] for groups that are not tracked.
+    acknowledged_elsewhere: BTreeMap<GroupId, Revision>,
     /// The cursor of group 0, while the cluster is a standby.
     import_cursor: Option<Revision>,
 }
@@ -114,9 +114,9 @@ impl Freshness {
     /// after the replica was created.
     pub fn add(&mut self, partition: GroupId, revision: Revision) {
         let applied = self.states.get(&partition).map_or(revision, |state| self.visible(state).revision);
-        let told = self.acknowledged(&[partition]);
+        let acknowledged = self.acknowledged(&[partition]);
         self.partitions
-            .insert(partition, Partition { complete_to: revision.max(applied), told, ..Partition::default() });
+            .insert(partition, Partition { complete_to: revision.max(applied), acknowledged, ..Partition::default() });
         self.newest = self.newest.max(revision);
         if self.has_all() {
             for (group, state) in self.states.iter().filter(|(group, _)| self.partitions.contains_key(group)) {
@@ -130,12 +130,12 @@ impl Freshness {
         self.states.remove(&partition);
         let readable: Vec<GroupId> = self.readable().collect();
         if self.has_all() && readable.contains(&partition) {
-            self.told_across = self.told_across.max(self.complete_to(&readable));
+            self.acknowledged_across = self.acknowledged_across.max(self.complete_to(&readable));
             let reached = std::mem::take(&mut self.frontier).complete_to();
             self.raise(&readable, |partition| &mut partition.complete_to, reached);
         }
         if let Some(removed) = self.partitions.remove(&partition) {
-            self.told(&[partition], removed.told.max(removed.complete_to));
+            self.acknowledge(&[partition], removed.acknowledged.max(removed.complete_to));
         }
     }
 
@@ -147,12 +147,16 @@ impl Freshness {
             self.remove(partition);
         }
         self.partition_count = live.len();
-        let returned = self.told_elsewhere.extract_if(.., |group, _| is_retired(group)).map(|(_, told)| told).max();
+        let returned = self
+            .acknowledged_elsewhere
+            .extract_if(.., |group, _| is_retired(group))
+            .map(|(_, acknowledged)| acknowledged)
+            .max();
         // With one partition, a read of all keys had this bound.
-        self.told_across = self.told_across.max(returned.unwrap_or_default());
+        self.acknowledged_across = self.acknowledged_across.max(returned.unwrap_or_default());
         for partition in live.iter().filter(|partition| !self.partitions.contains_key(partition)) {
-            let told = self.told_elsewhere.entry(*partition).or_default();
-            *told = returned.unwrap_or_default().max(*told);
+            let acknowledged = self.acknowledged_elsewhere.entry(*partition).or_default();
+            *acknowledged = returned.unwrap_or_default().max(*acknowledged);
         }
     }
 
@@ -263,41 +267,41 @@ impl Freshness {
     fn record_returned(&mut self, groups: &[GroupId], revision: Revision) {
         match groups.len() == self.partition_count {
             _ if planted(Defect::PassedRevisionForgotten) => {}
-            true => self.told(groups, revision),
-            false => groups.chunks(1).for_each(|group| self.told(group, revision)),
+            true => self.acknowledge(groups, revision),
+            false => groups.chunks(1).for_each(|group| self.acknowledge(group, revision)),
         }
     }
 
-    /// A read barrier of these groups that was requested at `asked_at` has been passed.
-    pub fn confirmed(&mut self, groups: &[GroupId], asked_at: Instant) {
-        self.raise(groups, |partition| &mut partition.confirmed, Some(asked_at));
+    /// A read barrier of these groups that was requested at `requested_at` has been passed.
+    pub fn confirmed(&mut self, groups: &[GroupId], requested_at: Instant) {
+        self.raise(groups, |partition| &mut partition.confirmed, Some(requested_at));
         let revision = self.readable_to(groups, Some(&[]));
         self.raise(groups, |partition| &mut partition.confirmed_to, revision);
     }
 
     /// A write to these groups at this revision was acknowledged to a client.
-    pub fn told(&mut self, groups: &[GroupId], revision: Revision) {
+    pub fn acknowledge(&mut self, groups: &[GroupId], revision: Revision) {
         let revision = self.capped(revision);
-        self.raise(groups, |partition| &mut partition.told, revision);
+        self.raise(groups, |partition| &mut partition.acknowledged, revision);
         self.newest = self.newest.max(revision);
         if groups.len() > 1 {
-            self.told_across = self.told_across.max(revision);
+            self.acknowledged_across = self.acknowledged_across.max(revision);
         }
         for group in groups.iter().filter(|group| !self.partitions.contains_key(group)) {
-            let told = self.told_elsewhere.entry(*group).or_default();
-            *told = revision.max(*told);
+            let acknowledged = self.acknowledged_elsewhere.entry(*group).or_default();
+            *acknowledged = revision.max(*acknowledged);
         }
     }
 
-    /// The highest revision passed to [`Self::told`] for one partition, or for several together, tracked or not.
+    /// The highest revision passed to [`Self::acknowledge`] for one partition, or for several together, tracked or not.
     #[must_use]
     pub fn acknowledged(&self, groups: &[GroupId]) -> Revision {
         match groups {
             [only] => {
-                let here = self.partitions.get(only).map(|known| &known.told);
-                here.max(self.told_elsewhere.get(only)).copied().unwrap_or_default()
+                let here = self.partitions.get(only).map(|known| &known.acknowledged);
+                here.max(self.acknowledged_elsewhere.get(only)).copied().unwrap_or_default()
             }
-            _ => self.told_across,
+            _ => self.acknowledged_across,
         }
     }
 
@@ -337,8 +341,8 @@ impl Freshness {
             Consistency::Session(least) if !planted(Defect::SessionIgnored) => least,
             Consistency::Bounded(_) | Consistency::Session(_) | Consistency::Snapshot => Revision::default(),
             Consistency::Eventual => match groups {
-                [only] => self.partitions[only].told,
-                _ => self.told_across,
+                [only] => self.partitions[only].acknowledged,
+                _ => self.acknowledged_across,
             },
         };
         let of = || groups.iter().map(|group| &self.partitions[group]);
@@ -465,7 +469,7 @@ mod tests {
     #[test]
     fn an_eventual_read_misses_no_transaction_that_this_node_has_acknowledged() {
         let freshness = &mut started();
-        freshness.told(BOTH, Revision(7));
+        freshness.acknowledge(BOTH, Revision(7));
         for groups in [ONE, BOTH] {
             check(freshness, 0, groups, Consistency::Eventual, Plan::Behind);
             check(freshness, 0, groups, Consistency::Session(Revision(5)), local(5, false));
@@ -505,7 +509,7 @@ mod tests {
         freshness.passed(BOTH, Revision(7));
         assert_eq!((freshness.readable().count(), freshness.complete_to(TWO)), (1, Revision(0)));
 
-        freshness.told(TWO, Revision(9));
+        freshness.acknowledge(TWO, Revision(9));
         freshness.add(GroupId(2), Revision(8));
         check(freshness, 0, TWO, Consistency::Session(Revision(8)), local(8, false));
         check(freshness, 0, TWO, Consistency::Eventual, Plan::Behind);
@@ -532,7 +536,7 @@ mod tests {
         freshness.imported(Some(Revision(5)));
         import(freshness, 1, 9);
         import(freshness, 2, 5);
-        freshness.told(ONE, Revision(9));
+        freshness.acknowledge(ONE, Revision(9));
         check(freshness, 0, ONE, Consistency::Eventual, local(5, false));
         assert_eq!((freshness.newest(), freshness.frontier().gap()), (Revision(5), None));
 

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
 
 use crate::protocol::{
-    CommittedCommand, Effect, ForwardAnswer, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
+    CommittedCommand, Effect, ForwardResult, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
 };
 use auth_changes::AuthChanges;
 pub(crate) use backpressure::Load;
@@ -223,8 +223,8 @@ impl Group {
             }
             ReplyTo::Remote(node, id) => {
                 // It follows this turn's append on the same connection, and arrives before the index can be applied.
-                let answer = ForwardAnswer::Accepted { index, origin };
-                effects.push(Effect::Send(node, PeerMessage::ForwardReply { id, answer }));
+                let reply = ForwardResult::Accepted { index, origin };
+                effects.push(Effect::Send(node, PeerMessage::ForwardReply { id, reply }));
             }
         }
         None

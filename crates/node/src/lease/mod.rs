@@ -13,7 +13,7 @@ mod timers;
 use base::{Instant, LeaseId};
 use kernel::Refusal;
 
-use crate::protocol::{LeaseAsk, LeaseReply, PeerMessage, ReplyTo, Response};
+use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response};
 use crate::turn::Turn;
 pub(crate) use rounds::{FinishedRound, Leases, checkpoint, expiry};
 pub use timers::lease_ttl_min_s;
@@ -26,23 +26,23 @@ pub(crate) const NOT_HERE: LeaseReply = LeaseReply::Refused(Refusal::NotLeader(N
 pub(crate) struct LeaseRequest {
     pub(crate) reply: ReplyTo,
     pub(crate) lease: LeaseId,
-    pub(crate) kind: LeaseAsk,
+    pub(crate) kind: LeaseRequestKind,
     pub(crate) deadline: Instant,
 }
 
 impl LeaseRequest {
     /// Whether it asks for a copy in a partition that a split has replaced. The host must route its write again.
     pub(crate) fn is_for_retired(&self, turn: &Turn) -> bool {
-        matches!(self.kind, LeaseAsk::EnsureCopy { partition, .. } if turn.is_retired(partition))
+        matches!(self.kind, LeaseRequestKind::EnsureCopy { partition, .. } if turn.is_retired(partition))
     }
 
     /// Sends the response to the client, or to the node that forwarded the request.
-    pub(crate) fn respond(self, turn: &mut Turn, answer: LeaseReply) {
+    pub(crate) fn respond(self, turn: &mut Turn, reply: LeaseReply) {
         let ticket = match self.reply {
             ReplyTo::Local(ticket) => ticket,
-            ReplyTo::Remote(node, id) => return turn.send(node, PeerMessage::LeaseReply { id, answer }),
+            ReplyTo::Remote(node, id) => return turn.send(node, PeerMessage::LeaseReply { id, reply }),
         };
-        let response = match answer {
+        let response = match reply {
             LeaseReply::Times(times) => Response::Lease(Some(times)),
             LeaseReply::NotFound => Response::Lease(None),
             LeaseReply::Refused(refusal) => Response::Refused(refusal),

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::limits::{LEASE_ASKS_MAX, LEASE_BATCH_MAX, LEASE_BATCHES_MAX};
+use base::limits::{LEASE_BATCH_MAX, LEASE_BATCHES_MAX, LEASE_REQUESTS_MAX};
 use base::planted::{Defect, planted};
 use base::{Ballot, Index, Instant, LeaseId, Threshold};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use mvcc::{Command, LeaseCheckpoint, LeaseExpire, LeaseInstance};
 
 use super::LeaseRequest;
 use super::timers::{LeaseTimers, Renewal};
-use crate::protocol::{LeaseAsk, LeaseReply};
+use crate::protocol::{LeaseReply, LeaseRequestKind};
 
 /// A confirmation of leadership in progress.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ impl Leases {
 
     /// Accepts a request, or returns false if too many are waiting.
     pub(crate) fn arrive(&mut self, request: LeaseRequest) -> bool {
-        let has_capacity = self.arrived.len() + self.held.len() + self.parked.len() < LEASE_ASKS_MAX;
+        let has_capacity = self.arrived.len() + self.held.len() + self.parked.len() < LEASE_REQUESTS_MAX;
         if has_capacity {
             self.arrived.push(request);
         }
@@ -210,13 +210,15 @@ impl Leases {
         let mut finished = FinishedRound::default();
         for request in round.requests {
             match request.kind {
-                LeaseAsk::TimeToLive => finished.replies.push((request, self.time_to_live(now, request.lease))),
-                LeaseAsk::KeepAlive => match self.timers.renew(now, request.lease) {
+                LeaseRequestKind::TimeToLive => finished.replies.push((request, self.time_to_live(now, request.lease))),
+                LeaseRequestKind::KeepAlive => match self.timers.renew(now, request.lease) {
                     Renewal::Renewed(times) => finished.replies.push((request, LeaseReply::Times(times))),
                     Renewal::NotFound => finished.replies.push((request, LeaseReply::NotFound)),
                     Renewal::Wait => self.held.push(request),
                 },
-                LeaseAsk::EnsureCopy { .. } | LeaseAsk::WaitUntilEnded => finished.about_copies.push(request),
+                LeaseRequestKind::EnsureCopy { .. } | LeaseRequestKind::WaitUntilEnded => {
+                    finished.about_copies.push(request)
+                }
             }
         }
         let until = if planted(Defect::OldConfirmation) { now } else { round.started };

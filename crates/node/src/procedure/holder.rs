@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use base::limits::{ANSWER_BYTES_MAX, IMPORT_LEASES_MAX};
+use base::limits::{IMPORT_LEASES_MAX, RESPONSE_BYTES_MAX};
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Identity, ImportCursor, Joined, RangeRequest, ReadError, Reject, View};
@@ -118,7 +118,7 @@ async fn attached<H: Host>(
     bytes_max: usize,
 ) -> Result<Response, H::Error> {
     let (_, view) = latest(host, partitions).await?;
-    let keys = host.run_read(move || mvcc::attached(&view, lease, bytes_max.min(ANSWER_BYTES_MAX))).await?;
+    let keys = host.run_read(move || mvcc::attached(&view, lease, bytes_max.min(RESPONSE_BYTES_MAX))).await?;
     Ok(Response::Attached(keys.map_err(Failure::from)?))
 }
 

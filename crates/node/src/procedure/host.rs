@@ -10,7 +10,7 @@ use mvcc::{Auth, Command, Outcome, ReadError, Reject, View};
 
 use crate::remote::{CallError, Caller};
 use crate::routing::Routing;
-use crate::{LeaseAsk, TxnPart};
+use crate::{LeaseRequestKind, TxnPart};
 
 /// An error that a procedure raises itself.
 #[derive(Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ pub trait Host {
     fn read_barrier(&self, partitions: Vec<GroupId>) -> impl Future<Output = Result<Revision, Self::Error>>;
 
     /// Sends a lease request to the leader of group 0. Returns whether the response was [`crate::Response::Done`].
-    fn lease(&self, lease: LeaseId, request: LeaseAsk) -> impl Future<Output = Result<bool, Self::Error>>;
+    fn lease(&self, lease: LeaseId, request: LeaseRequestKind) -> impl Future<Output = Result<bool, Self::Error>>;
 
     /// Runs a read that may be slow.
     fn run_read<T: Send + 'static>(

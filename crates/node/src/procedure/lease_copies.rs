@@ -10,7 +10,7 @@ use base::{GroupId, LeaseId};
 use mvcc::{Lease, Need, Outcome, OutcomeResult, Reject};
 
 use super::host::{Failure, Host};
-use crate::LeaseAsk;
+use crate::LeaseRequestKind;
 
 /// Attempts at a write when only some of its leases exist.
 const ATTEMPTS_WITH_MISSING_LEASE: usize = 3;
@@ -71,7 +71,7 @@ impl LeaseCopies {
     pub(super) async fn make<H: Host>(&self, host: &H) -> Result<(), H::Error> {
         for &(lease, partition) in &self.0 {
             if local_copy(host, lease, partition)?.is_none() {
-                host.lease(lease, LeaseAsk::EnsureCopy { partition, newer_than: 0 }).await?;
+                host.lease(lease, LeaseRequestKind::EnsureCopy { partition, newer_than: 0 }).await?;
             }
         }
         Ok(())
@@ -90,7 +90,7 @@ impl LeaseCopies {
         }
         let mut existing = 0;
         for (&(lease, partition), sealed) in self.0.iter().zip(sealed) {
-            let request = LeaseAsk::EnsureCopy { partition, newer_than: sealed.unwrap_or(0) };
+            let request = LeaseRequestKind::EnsureCopy { partition, newer_than: sealed.unwrap_or(0) };
             existing += usize::from(host.lease(lease, request).await?);
         }
         Ok(existing)

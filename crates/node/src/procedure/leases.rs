@@ -17,7 +17,7 @@ use super::host::{Failure, Host};
 use super::partition_write::propose_step;
 use super::query::{LeaseNeed, Query, Response};
 use super::scatter::{by_holder, current_revision, execute, scatter};
-use crate::LeaseAsk;
+use crate::LeaseRequestKind;
 
 /// The keys of a lease.
 #[derive(Debug, PartialEq, Eq)]
@@ -113,7 +113,7 @@ pub async fn attached_keys<H: Host>(
 pub(super) async fn revoke<H: Host>(host: &H, lease: LeaseId, payload: Bytes) -> Result<Outcome, H::Error> {
     let outcome = host.propose(GroupId::META, payload).await?;
     if matches!(outcome.result, OutcomeResult::LeaseRevoke | OutcomeResult::Rejected(Reject::LeaseNotFound)) {
-        host.lease(lease, LeaseAsk::WaitUntilEnded).await.map_err(|_| Failure::Incomplete)?;
+        host.lease(lease, LeaseRequestKind::WaitUntilEnded).await.map_err(|_| Failure::Incomplete)?;
     }
     Ok(outcome)
 }

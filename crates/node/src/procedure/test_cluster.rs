@@ -23,7 +23,7 @@ use super::{Decision, Failure, Host, serve_query, serve_write};
 use crate::remote::{Call, CallFailure, Caller, HolderError, Holders, Locator, Reply, Service};
 use crate::revision_oracle::split_authorized;
 use crate::routing::Routing;
-use crate::{LeaseAsk, TxnPart};
+use crate::{LeaseRequestKind, TxnPart};
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 /// An encoded [`Evaluation`] whose outermost list is refused with [`Reject::LeaseNotFound`].
@@ -256,9 +256,9 @@ impl Host for Member<'_> {
         Ok(self.cluster.revision.get())
     }
 
-    async fn lease(&self, id: LeaseId, request: LeaseAsk) -> Result<bool, Error> {
+    async fn lease(&self, id: LeaseId, request: LeaseRequestKind) -> Result<bool, Error> {
         let cluster = self.cluster;
-        let LeaseAsk::EnsureCopy { partition, .. } = request else { return Ok(false) };
+        let LeaseRequestKind::EnsureCopy { partition, .. } = request else { return Ok(false) };
         self.assert_holds(partition);
         let Some(Lease { instance, .. }) = cluster.lease(GroupId::META, id) else { return Ok(false) };
         let note = LeaseStep::Note(vec![(LeaseInstance { id, instance }, partition)]);

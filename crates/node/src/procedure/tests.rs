@@ -19,7 +19,7 @@ use crate::remote::scripted::{ScriptedCaller, ending_with};
 use crate::remote::{CallError, CallFailure, HolderError, Holders};
 use crate::revision_oracle::{Authorization, authorized_at};
 use crate::routing::Routing;
-use crate::{LeaseAsk, TxnPart};
+use crate::{LeaseRequestKind, TxnPart};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Error {
@@ -134,7 +134,7 @@ impl Host for Scripted {
         Ok(Revision(9))
     }
 
-    async fn lease(&self, _: LeaseId, _: LeaseAsk) -> Result<bool, Error> {
+    async fn lease(&self, _: LeaseId, _: LeaseRequestKind) -> Result<bool, Error> {
         self.lease_exists.ok_or(Error::NotApplied)
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Record, Refusal};
 use placement::Topology;
 
-use super::{ForwardAnswer, PeerMessage, SnapshotId, Ticket, TxnView};
+use super::{ForwardResult, PeerMessage, SnapshotId, Ticket, TxnView};
 use crate::moves::ReplicaChange;
 
 /// Where the response to a request goes.
@@ -27,18 +27,18 @@ pub(crate) enum ReplyTo {
 impl ReplyTo {
     /// The response to a write that was not applied, with the kernel's reason.
     pub(crate) fn refused(self, refusal: Refusal) -> Effect {
-        self.respond(Response::Refused(refusal), ForwardAnswer::Refused(refusal))
+        self.respond(Response::Refused(refusal), ForwardResult::Refused(refusal))
     }
 
     /// The response to a write that must be authorized again.
     pub(crate) fn users_changed(self) -> Effect {
-        self.respond(Response::UsersChanged, ForwardAnswer::UsersChanged)
+        self.respond(Response::UsersChanged, ForwardResult::UsersChanged)
     }
 
-    fn respond(self, response: Response, answer: ForwardAnswer) -> Effect {
+    fn respond(self, response: Response, reply: ForwardResult) -> Effect {
         match self {
             Self::Local(ticket) => Effect::Reply(ticket, response),
-            Self::Remote(node, id) => Effect::Send(node, PeerMessage::ForwardReply { id, answer }),
+            Self::Remote(node, id) => Effect::Send(node, PeerMessage::ForwardReply { id, reply }),
         }
     }
 }

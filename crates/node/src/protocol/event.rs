@@ -82,14 +82,14 @@ pub enum Request {
         change: Reconfiguration,
     },
     /// A request about a lease, served by the leader, whose timers decide when leases end. The response is
-    /// [`crate::Response::Lease`], see [`LeaseAsk`].
+    /// [`crate::Response::Lease`], see [`LeaseRequestKind`].
     Lease {
         /// Group 0, which has all leases.
         group: GroupId,
         /// The lease.
         lease: LeaseId,
         /// The kind of request.
-        ask: LeaseAsk,
+        kind: LeaseRequestKind,
     },
 }
 
@@ -106,7 +106,7 @@ pub enum Reconfiguration {
 
 /// The kind of a lease request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LeaseAsk {
+pub enum LeaseRequestKind {
     /// Renew the lease: it gets its full time to live again.
     KeepAlive,
     /// Report the time that the lease has left.

@@ -18,7 +18,7 @@ mod wire;
 pub use batch_message::{BatchResult, Message as BatchMessage};
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
-pub use event::{Condition, Event, KeyStatus, LeaseAsk, Reconfiguration, Request, SnapshotId, Ticket, Usage};
+pub use event::{Condition, Event, KeyStatus, LeaseRequestKind, Reconfiguration, Request, SnapshotId, Ticket, Usage};
 pub use holder_message::Message as HolderMessage;
 pub(crate) use oracle_message::LISTED_MAX;
 pub use oracle_message::{End, Message as OracleMessage};
@@ -26,4 +26,4 @@ pub use transaction::{
     Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,
 };
 pub(crate) use wire::NO_REPLY;
-pub use wire::{ForwardAnswer, Idle, LeaseReply, PeerMessage};
+pub use wire::{ForwardResult, Idle, LeaseReply, PeerMessage};

@@ -19,7 +19,7 @@ pub struct End {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Message {
     /// Requests revisions from the leader of group 0.
-    Ask {
+    Allocate {
         /// Identifies the request. The sender never reuses a number.
         number: u64,
         /// The number of revisions; 0 requests only the current revision.
@@ -33,8 +33,9 @@ pub enum Message {
         /// below it.
         before: Revision,
     },
-    /// [`Message::Ask`] with the partitions that will use the revisions. Requires [`base::ClusterVersion::GRANTS`].
-    AskFor {
+    /// [`Message::Allocate`] with the partitions that will use the revisions. Requires
+    /// [`base::ClusterVersion::GRANTS`].
+    AllocateFor {
         /// Identifies the request. The sender never reuses a number.
         number: u64,
         /// The number of revisions for each partition, in the order in which they are assigned.
@@ -75,11 +76,11 @@ pub enum Message {
 
 codec!(struct End { ballot, index });
 codec!(enum Message {
-    1 => Ask { number, count },
+    1 => Allocate { number, count },
     2 => Time { number, before },
     3 => Settle { number, group },
     4 => Settled { number, group, end },
-    5 => AskFor { number, shares: list_up_to::<LISTED_MAX, _>, since },
+    5 => AllocateFor { number, shares: list_up_to::<LISTED_MAX, _>, since },
     6 => Grants { number, before, epoch, last: list_up_to::<LISTED_MAX, _> },
 });
 
@@ -88,7 +89,7 @@ impl Message {
     #[must_use]
     pub const fn group(&self) -> GroupId {
         match self {
-            Self::Ask { .. } | Self::Time { .. } | Self::AskFor { .. } | Self::Grants { .. } => GroupId::META,
+            Self::Allocate { .. } | Self::Time { .. } | Self::AllocateFor { .. } | Self::Grants { .. } => GroupId::META,
             Self::Settle { group, .. } | Self::Settled { group, .. } => *group,
         }
     }

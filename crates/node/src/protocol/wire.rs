@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 use placement::Report;
 
-use super::{BatchMessage, HolderMessage, LeaseAsk, LeaseTimes, OracleMessage, SnapshotId};
+use super::{BatchMessage, HolderMessage, LeaseRequestKind, LeaseTimes, OracleMessage, SnapshotId};
 
 /// The id of a forwarded command whose sender wants no response. No request has this id.
 pub(crate) const NO_REPLY: u64 = u64::MAX;
@@ -33,7 +33,7 @@ pub enum PeerMessage {
         /// The id of the request.
         id: u64,
         /// The result.
-        answer: ForwardAnswer,
+        reply: ForwardResult,
     },
     /// A piece of a snapshot for a follower that is too far behind for the log.
     SnapshotChunk {
@@ -67,7 +67,7 @@ pub enum PeerMessage {
         id: SnapshotId,
     },
     /// A client's lease request, forwarded to the leader's node.
-    LeaseAsk {
+    LeaseRequest {
         /// Unique for the sender's lifetime, like the id of a [`PeerMessage::Forward`].
         id: u64,
         /// The group.
@@ -75,14 +75,14 @@ pub enum PeerMessage {
         /// The lease.
         lease: LeaseId,
         /// The kind of request.
-        ask: LeaseAsk,
+        kind: LeaseRequestKind,
     },
-    /// The response to [`PeerMessage::LeaseAsk`].
+    /// The response to [`PeerMessage::LeaseRequest`].
     LeaseReply {
         /// The id of the request.
         id: u64,
         /// The result.
-        answer: LeaseReply,
+        reply: LeaseReply,
     },
     /// The sender supports cluster versions up to this one. It is the first message on every connection; see
     /// `VERSIONS`.
@@ -151,7 +151,7 @@ pub enum LeaseReply {
 
 /// The leader's response to a forwarded command.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ForwardAnswer {
+pub enum ForwardResult {
     /// The command has this position in the leader's log. The forwarding node learns the outcome when it applies that
     /// index: if the entry has this origin it is the command, and otherwise the command has no effect.
     Accepted {
@@ -178,7 +178,7 @@ const SNAPSHOT_REFUSED: u8 = 6;
 const VERSIONS: u64 = 1 << 63;
 /// A snapshot refusal with an id from here on carries a value for the other host.
 const HOSTS: u64 = VERSIONS | 1 << 62;
-const LEASE_ASK: u8 = 7;
+const LEASE_REQUEST: u8 = 7;
 const LEASE_REPLY: u8 = 8;
 const ORACLE: u8 = 9;
 const TRANSACTION: u8 = 10;
@@ -205,10 +205,10 @@ impl PeerMessage {
 
 codec!(enum PeerMessage {
     FORWARD => Forward { id, group, payload },
-    FORWARD_REPLY => ForwardReply { id, answer },
+    FORWARD_REPLY => ForwardReply { id, reply },
     SNAPSHOT_ACK => SnapshotAck { id, next },
-    LEASE_ASK => LeaseAsk { id, group, lease, ask },
-    LEASE_REPLY => LeaseReply { id, answer },
+    LEASE_REQUEST => LeaseRequest { id, group, lease, kind },
+    LEASE_REPLY => LeaseReply { id, reply },
     ORACLE => Oracle { promised, auth_index, message },
     QUIESCE => Quiesce(idle),
     QUIESCED => Quiesced { accepted, awake },
@@ -259,13 +259,13 @@ codec!(enum PeerMessage {
 codec!(struct SnapshotId(_));
 codec!(struct Idle { group, round, commit });
 codec!(struct LeaseTimes { ttl_s, remaining_s });
-codec!(enum LeaseAsk {
+codec!(enum LeaseRequestKind {
     1 => KeepAlive,
     2 => TimeToLive,
     3 => EnsureCopy { partition, newer_than },
     4 => WaitUntilEnded,
 });
-codec!(enum ForwardAnswer {
+codec!(enum ForwardResult {
     1 => Accepted { index, origin },
     3 => UsersChanged,
 } put(out) {
@@ -408,16 +408,16 @@ mod tests {
             PeerMessage::Forward { id: 300, group: GroupId(0), payload: Bytes::from_static(b"ab") },
             &[FORWARD, 0xac, 0x02, 0, 2, b'a', b'b'],
         );
-        let answers = [
+        let responses = [
             (
-                ForwardAnswer::Accepted { index: Index(300), origin: Ballot::new(2, NodeId(3)) },
+                ForwardResult::Accepted { index: Index(300), origin: Ballot::new(2, NodeId(3)) },
                 &[FORWARD_REPLY, 7, 1, 0xac, 0x02, 2, 3][..],
             ),
-            (ForwardAnswer::Refused(Refusal::Overloaded), &[FORWARD_REPLY, 7, 2, 3]),
-            (ForwardAnswer::UsersChanged, &[FORWARD_REPLY, 7, 3]),
+            (ForwardResult::Refused(Refusal::Overloaded), &[FORWARD_REPLY, 7, 2, 3]),
+            (ForwardResult::UsersChanged, &[FORWARD_REPLY, 7, 3]),
         ];
-        for (answer, golden) in answers {
-            check(PeerMessage::ForwardReply { id: 7, answer }, golden);
+        for (reply, golden) in responses {
+            check(PeerMessage::ForwardReply { id: 7, reply }, golden);
         }
         check(PeerMessage::SnapshotAck { id: SnapshotId(1), next: 2 }, &[SNAPSHOT_ACK, 1, 2]);
         check(PeerMessage::SnapshotRefused { id: SnapshotId(1) }, &[SNAPSHOT_REFUSED, 1]);
@@ -427,28 +427,28 @@ mod tests {
         check(PeerMessage::Host(300), &value);
         check(PeerMessage::Ping, &[PING]);
         check(PeerMessage::Pong { reach: 3 }, &[PONG, 3]);
-        for (ask, code) in [(LeaseAsk::KeepAlive, 1), (LeaseAsk::TimeToLive, 2)] {
-            let message = PeerMessage::LeaseAsk { id: 300, group: GroupId(0), lease: LeaseId(-2), ask };
-            check(message, &[LEASE_ASK, 0xac, 0x02, 0, 3, code]);
+        for (kind, code) in [(LeaseRequestKind::KeepAlive, 1), (LeaseRequestKind::TimeToLive, 2)] {
+            let message = PeerMessage::LeaseRequest { id: 300, group: GroupId(0), lease: LeaseId(-2), kind };
+            check(message, &[LEASE_REQUEST, 0xac, 0x02, 0, 3, code]);
         }
-        let answers = [
+        let responses = [
             (LeaseReply::Times(LeaseTimes { ttl_s: 60, remaining_s: 5 }), &[LEASE_REPLY, 7, 1, 120, 10][..]),
             (LeaseReply::NotFound, &[LEASE_REPLY, 7, 2]),
             (LeaseReply::Refused(Refusal::NotLeader(None)), &[LEASE_REPLY, 7, 3, 1]),
         ];
-        for (answer, golden) in answers {
-            check(PeerMessage::LeaseReply { id: 7, answer }, golden);
+        for (reply, golden) in responses {
+            check(PeerMessage::LeaseReply { id: 7, reply }, golden);
         }
         let end = crate::protocol::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
         let messages = [
-            (OracleMessage::Ask { number: 7, count: 300 }, &[ORACLE, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
+            (OracleMessage::Allocate { number: 7, count: 300 }, &[ORACLE, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
             (OracleMessage::Time { number: 7, before: Revision(5) }, &[ORACLE, 4, 1, 9, 2, 7, 10]),
             (
-                OracleMessage::AskFor { number: 7, shares: vec![(GroupId(5), 3)], since: None },
+                OracleMessage::AllocateFor { number: 7, shares: vec![(GroupId(5), 3)], since: None },
                 &[ORACLE, 4, 1, 9, 5, 7, 1, 5, 3, 0],
             ),
             (
-                OracleMessage::AskFor { number: 7, shares: Vec::new(), since: Some(Revision(2)) },
+                OracleMessage::AllocateFor { number: 7, shares: Vec::new(), since: Some(Revision(2)) },
                 &[ORACLE, 4, 1, 9, 5, 7, 0, 1, 4],
             ),
             (

@@ -3,7 +3,7 @@
 //! Invariant: decoding never panics, and allocates in proportion to its input.
 
 use base::codec::{list_up_to, put_bytes};
-use base::limits::{ANSWER_BYTES_MAX, ENTRY_BYTES_MAX};
+use base::limits::{ENTRY_BYTES_MAX, RESPONSE_BYTES_MAX};
 use base::{Code, DecodeError, GroupId, Reader, Revision, codec};
 use bytes::Bytes;
 use mvcc::{Outcome, OutcomeResult, Reject};
@@ -13,7 +13,7 @@ use super::locator::Leader;
 /// The size limit of an encoded call: the largest log entry, and the envelope.
 pub const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX + 64 * 1024;
 /// The size limit of an encoded reply: the pairs of the largest response, and as much again for their metadata.
-pub const REPLY_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
+pub const REPLY_BYTES_MAX: usize = 2 * RESPONSE_BYTES_MAX;
 /// The most partitions that a call or a reply names.
 const PARTITIONS_MAX: usize = 4096;
 /// A longer error message is truncated.

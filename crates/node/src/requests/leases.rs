@@ -12,7 +12,7 @@ use crate::forward::{Forwarded, Forwards};
 use crate::group::Groups;
 use crate::lease::{self, FinishedRound, LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::Partitioned;
-use crate::protocol::{LeaseAsk, LeaseReply, PeerMessage, ReplyTo, Response, Uncertainty};
+use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response, Uncertainty};
 use crate::turn::Turn;
 
 /// The leases of group 0, and the requests of local clients that were forwarded to its leader.
@@ -87,11 +87,11 @@ impl LeaseRequests {
     ) {
         let has_partition = match request.kind {
             // The client's node makes the copy and must hold the partition. The leader of group 0 only notes it.
-            LeaseAsk::EnsureCopy { partition, .. } => {
+            LeaseRequestKind::EnsureCopy { partition, .. } => {
                 partitioned.is_some_and(|all| all.lease_copies.has(partition))
                     || matches!(request.reply, ReplyTo::Remote(..)) && turn.is_absent(partition)
             }
-            LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => true,
+            LeaseRequestKind::KeepAlive | LeaseRequestKind::TimeToLive | LeaseRequestKind::WaitUntilEnded => true,
         };
         if group != GroupId::META || turn.groups.get(group).is_none() || !has_partition {
             request.respond(turn, NOT_HERE);
@@ -137,7 +137,7 @@ impl LeaseRequests {
         for request in forwarded.chain(self.leases.expire(now)).chain(about_copies) {
             let ReplyTo::Local(ticket) = request.reply else { continue };
             // A host waits for the end of a lease only after proposing its revocation, which may have been applied.
-            let has_started = request.kind == LeaseAsk::WaitUntilEnded;
+            let has_started = request.kind == LeaseRequestKind::WaitUntilEnded;
             turn.reply(ticket, if has_started { Response::Unknown(Uncertainty::Timeout) } else { Response::TimedOut });
         }
         self.leases.unpark();
@@ -213,7 +213,7 @@ impl LeaseRequests {
                 (ReplyTo::Local(_), Some(node)) => {
                     let id =
                         self.forwards.add(Forwarded { group, node, deadline: request.deadline, bytes: 0, request });
-                    turn.send(node, PeerMessage::LeaseAsk { id, group, lease: request.lease, ask: request.kind });
+                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease: request.lease, kind: request.kind });
                 }
                 (ReplyTo::Local(_), None) => self.leases.park(request),
             }

@@ -11,7 +11,7 @@ use crate::cluster_version::forwarded_since;
 use crate::forward::{Forwarded, Forwards};
 use crate::group::{LocalWrite, Queued};
 use crate::partitioned::{Partitioned, Write};
-use crate::protocol::{ForwardAnswer, PeerMessage, ReplyTo, Response, Uncertainty};
+use crate::protocol::{ForwardResult, PeerMessage, ReplyTo, Response, Uncertainty};
 use crate::turn::Turn;
 
 /// Routes writes, and tracks those of local clients that were forwarded to a leader.
@@ -96,26 +96,26 @@ impl Writes {
     }
 
     /// Handles the leader's response to a forwarded write.
-    pub(crate) fn on_reply(&mut self, turn: &mut Turn, from: NodeId, id: u64, answer: ForwardAnswer) {
+    pub(crate) fn on_reply(&mut self, turn: &mut Turn, from: NodeId, id: u64, reply: ForwardResult) {
         let Some(Forwarded { group, request, .. }) = self.forwards.take(id, from) else { return };
         let LocalWrite { ticket, deadline, .. } = request;
         let unknown = Response::Unknown(Uncertainty::LeaderFailed);
         let group = turn.groups.touch(group);
-        match answer {
-            ForwardAnswer::Accepted { index, origin } => {
+        match reply {
+            ForwardResult::Accepted { index, origin } => {
                 // Otherwise the replica is deleted, the entry committed before this response arrived, or its position
                 // belongs to another command.
                 if !group.is_some_and(|it| index > it.handed && it.proposals.add(index, origin, ticket, deadline)) {
                     turn.reply(ticket, unknown);
                 }
             }
-            ForwardAnswer::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => match group {
+            ForwardResult::Refused(Refusal::NotLeader(_) | Refusal::NotReady) => match group {
                 // Not applied: retry when a leader is elected, or at the next poll.
                 Some(group) => group.park(request),
                 None => turn.reply(ticket, Response::Refused(Refusal::NotLeader(None))),
             },
-            ForwardAnswer::UsersChanged => turn.reply(ticket, Response::UsersChanged),
-            ForwardAnswer::Refused(refusal) => turn.reply(ticket, Response::Refused(refusal)),
+            ForwardResult::UsersChanged => turn.reply(ticket, Response::UsersChanged),
+            ForwardResult::Refused(refusal) => turn.reply(ticket, Response::Refused(refusal)),
         }
     }
 

@@ -50,7 +50,7 @@ use standby::Standby;
 /// Revisions in one window, and how many are reserved ahead.
 pub const WINDOW: u64 = 1 << 16;
 /// The most revisions in one response.
-pub const ASK_MAX: u64 = WINDOW;
+pub const ALLOCATION_MAX: u64 = WINDOW;
 
 /// An entry of group 0 that lets the oracle issue more revisions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -250,9 +250,9 @@ impl Allocator {
     }
 
     /// Accepts a request. `confirms` is true if its sender's promise alone confirms this leader.
-    pub(super) fn ask(&mut self, request: Request, confirms: bool) {
+    pub(super) fn on_request(&mut self, request: Request, confirms: bool) {
         // A request to a non-leader, or for too many revisions, is ignored.
-        if self.leads.is_none() || request.count() > ASK_MAX {
+        if self.leads.is_none() || request.count() > ALLOCATION_MAX {
             return;
         }
         if confirms || planted(Defect::ClockWithoutProof) {
@@ -268,7 +268,7 @@ impl Allocator {
     }
 
     pub(super) fn confirming(&mut self, id: ReadId) {
-        self.requests.ask(id);
+        self.requests.on_requested(id);
     }
 
     pub(super) fn confirmed(&mut self, id: ReadId, is_leader: bool) {
@@ -276,13 +276,13 @@ impl Allocator {
     }
 
     /// The responses that can be sent now.
-    pub(super) fn answers(&mut self) -> Vec<(NodeId, Message)> {
+    pub(super) fn take_responses(&mut self) -> Vec<(NodeId, Message)> {
         let Some(windows) = self.own_windows() else { return Vec::new() };
         if let Some(standby) = &mut self.standby {
-            return standby.answers(self.confirmed.drain(..));
+            return standby.take_responses(self.confirmed.drain(..));
         }
         let (mut given, end) = self.range(windows);
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let epoch = self.epoch.max(windows.first);
         self.confirmed.retain(|request| {
             if i64::try_from(request.count()).unwrap_or(i64::MAX) > end - given {
@@ -293,7 +293,7 @@ impl Allocator {
                 Some(since) => Message::Grants { number, before, epoch, last: self.grants.above(since) },
                 None => Message::Time { number, before },
             };
-            answers.push((request.from, response));
+            responses.push((request.from, response));
             for (group, count) in request.shares.iter().filter(|(_, count)| *count > 0) {
                 let first = given.saturating_add(1);
                 given = given.saturating_add_unsigned(*count);
@@ -302,7 +302,7 @@ impl Allocator {
             false
         });
         self.given = Some(given);
-        answers
+        responses
     }
 
     /// The entry that is to be appended to group 0, if any: half a window is kept in stock. `may_reserve`: all members
@@ -354,9 +354,9 @@ mod tests {
     }
 
     /// Sends a request that confirms the leader. Returns the revision before the first one issued.
-    fn ask(clock: &mut Allocator, count: u64) -> Option<i64> {
-        clock.ask(Request { from: NodeId(3), number: 7, shares: vec![(GroupId(1), count)], since: None }, true);
-        match clock.answers()[..] {
+    fn allocate(clock: &mut Allocator, count: u64) -> Option<i64> {
+        clock.on_request(Request { from: NodeId(3), number: 7, shares: vec![(GroupId(1), count)], since: None }, true);
+        match clock.take_responses()[..] {
             [] => None,
             [(NodeId(3), Message::Time { number: 7, before })] => Some(before.0),
             ref other => panic!("{other:?}"),
@@ -366,33 +366,36 @@ mod tests {
     #[test]
     fn a_new_cluster_counts_from_revision_2_like_a_new_store() {
         let mut clock = leading(1, WINDOW, A, 1);
-        assert_eq!([ask(&mut clock, 3), ask(&mut clock, 0), ask(&mut clock, 1)], [Some(1), Some(4), Some(4)]);
+        assert_eq!(
+            [allocate(&mut clock, 3), allocate(&mut clock, 0), allocate(&mut clock, 1)],
+            [Some(1), Some(4), Some(4)]
+        );
     }
 
     #[test]
     fn a_window_is_bounded_and_the_next_entry_extends_it() {
         let mut clock = leading(1, 4, A, 1);
         assert_eq!(clock.wants_extension(false), None);
-        assert_eq!(ask(&mut clock, 3), Some(1));
+        assert_eq!(allocate(&mut clock, 3), Some(1));
         assert_eq!(clock.wants_extension(false), Some(Extension::Window), "less than half a window is left");
         clock.extending(Index(2), Extension::Window);
         assert_eq!(clock.wants_extension(false), None);
-        assert_eq!(ask(&mut clock, 2), None, "one is left");
+        assert_eq!(allocate(&mut clock, 2), None, "one is left");
         clock.decided(Index(2), A, None);
-        assert_eq!(clock.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(4) })]);
+        assert_eq!(clock.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(4) })]);
     }
 
     #[test]
     fn the_next_leader_allocates_above_all_revisions_of_its_predecessor() {
         let mut old = leading(1, 4, A, 1);
         old.decided(Index(2), A, None);
-        assert_eq!(ask(&mut old, 4), Some(1));
-        assert_eq!(ask(&mut old, 4), Some(5));
+        assert_eq!(allocate(&mut old, 4), Some(1));
+        assert_eq!(allocate(&mut old, 4), Some(5));
         let mut new = leading(1, 4, B, 3);
-        assert_eq!(ask(&mut new, 1), Some(9));
+        assert_eq!(allocate(&mut new, 1), Some(9));
         // The old leader commits the new one's entries before it learns that it was replaced.
         old.decided(Index(3), B, None);
-        assert_eq!(ask(&mut old, 0), None);
+        assert_eq!(allocate(&mut old, 0), None);
     }
 
     #[test]
@@ -401,19 +404,23 @@ mod tests {
         (2..1000).for_each(|index| old.decided(Index(index), A, None));
         assert_eq!(old.wants_extension(true), Some(Extension::Reserve(Revision(5))));
         old.extending(Index(1000), Extension::Reserve(Revision(5)));
-        assert_eq!([ask(&mut old, 4), ask(&mut old, 1)], [Some(1), None], "its windows end with the reservation");
+        assert_eq!(
+            [allocate(&mut old, 4), allocate(&mut old, 1)],
+            [Some(1), None],
+            "its windows end with the reservation"
+        );
 
         // The next leader knows the reservation from its state, and has not reached the cluster version yet.
         let mut new = Allocator::new(Revision(1), 4);
         new.loaded(Some(Revision(5)), None);
         new.decided(Index(2000), B, None);
         new.lead(Some(Leadership { ballot: B, is_active: true }));
-        assert_eq!([ask(&mut new, 0), ask(&mut new, 6)], [Some(5), None]);
+        assert_eq!([allocate(&mut new, 0), allocate(&mut new, 6)], [Some(5), None]);
         assert_eq!(new.wants_extension(false), Some(Extension::Reserve(Revision(11))));
         new.extending(Index(2001), Extension::Reserve(Revision(11)));
-        assert_eq!(new.answers(), [], "the reservation is not decided");
+        assert_eq!(new.take_responses(), [], "the reservation is not decided");
         new.decided(Index(2001), B, Some(Revision(11)));
-        assert_eq!(new.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
+        assert_eq!(new.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
     }
 
     #[test]
@@ -421,32 +428,32 @@ mod tests {
         let mut clock = leading(1, 4, A, 7);
         clock.loaded(None, Some(Revision(900)));
         clock.follow_log(Index(7), Index(7));
-        assert_eq!([ask(&mut clock, 0), ask(&mut clock, 1)], [Some(900), None]);
+        assert_eq!([allocate(&mut clock, 0), allocate(&mut clock, 1)], [Some(900), None]);
         assert_eq!(clock.wants_extension(true), None);
 
         clock.follow_log(Index(8), Index(7));
-        assert_eq!(ask(&mut clock, 0), None, "another member may have acknowledged entry 8");
+        assert_eq!(allocate(&mut clock, 0), None, "another member may have acknowledged entry 8");
         clock.loaded(None, Some(Revision(950)));
         clock.follow_log(Index(9), Index(8));
-        assert_eq!(clock.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
+        assert_eq!(clock.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
 
-        assert_eq!(ask(&mut clock, 2), None);
+        assert_eq!(allocate(&mut clock, 2), None);
         clock.loaded(Some(Revision(950)), None);
         assert_eq!(clock.wants_extension(true), Some(Extension::Reserve(Revision(954))));
         clock.extending(Index(10), Extension::Reserve(Revision(954)));
         clock.decided(Index(10), A, Some(Revision(954)));
-        assert_eq!(clock.answers(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
+        assert_eq!(clock.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
     }
 
     #[test]
     fn only_a_leader_that_has_applied_its_epoch_start_responds() {
         let mut clock = Allocator::new(Revision(1), 4);
-        assert_eq!(ask(&mut clock, 1), None);
+        assert_eq!(allocate(&mut clock, 1), None);
         clock.lead(Some(Leadership { ballot: A, is_active: false }));
-        assert_eq!(ask(&mut clock, 1), None);
+        assert_eq!(allocate(&mut clock, 1), None);
         clock.decided(Index(1), A, None);
         clock.lead(Some(Leadership { ballot: A, is_active: true }));
-        assert_eq!(clock.answers().len(), 1, "the request has waited");
-        assert_eq!(ask(&mut clock, ASK_MAX + 1), None, "nobody needs so many");
+        assert_eq!(clock.take_responses().len(), 1, "the request has waited");
+        assert_eq!(allocate(&mut clock, ALLOCATION_MAX + 1), None, "nobody needs so many");
     }
 }

@@ -20,7 +20,7 @@ impl<W, R> RevisionOracle<W, R> {
     }
 
     /// Extends request `number`, which has `count` revisions in `shares`. Returns the number of batches added.
-    pub(super) fn ask_blocks(
+    pub(super) fn request_blocks(
         &mut self,
         number: u64,
         shares: &mut Vec<(GroupId, u64)>,
@@ -39,7 +39,7 @@ impl<W, R> RevisionOracle<W, R> {
             }
             for (index, group) in groups.iter().enumerate() {
                 let is_padded = index + 1 == groups.len();
-                self.partition(*group).ask_block(number, Placed { block, offset: *count, is_padded });
+                self.partition(*group).request_block(number, Placed { block, offset: *count, is_padded });
                 let share = if is_padded { 1 + padding } else { 1 };
                 shares.push((*group, share));
                 *count += share;
@@ -78,7 +78,7 @@ mod tests {
         oracle.request_revisions(&mut actions);
         oracle.resend(&mut actions);
         oracle.request_revisions(&mut actions);
-        assert!(matches!(actions[..], [_, Action::Send(_, Message::Ask { number: 1, count: 8 })]), "{actions:?}");
+        assert!(matches!(actions[..], [_, Action::Send(_, Message::Allocate { number: 1, count: 8 })]), "{actions:?}");
         actions.clear();
         oracle.receive(NodeId(1), Message::Time { number: 1, before: Revision(10) }, false, &mut actions);
         let expected = [

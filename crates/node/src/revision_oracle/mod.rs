@@ -44,7 +44,7 @@ use kernel::ReadId;
 pub use crate::protocol::{End, OracleMessage as Message};
 use allocator::Request;
 pub(crate) use allocator::end_of_window;
-pub use allocator::{ASK_MAX, Allocator, Extension, WINDOW};
+pub use allocator::{ALLOCATION_MAX, Allocator, Extension, WINDOW};
 pub(crate) use auth::AuthIndex;
 pub use auth::{Authorization, authorized_at, split_authorized};
 pub use frontier::Frontier;
@@ -304,10 +304,10 @@ impl<W, R> RevisionOracle<W, R> {
         let skipped = self.waiting.iter().map(|read| read.skipped).max().unwrap_or(0);
         let mut count = u64::from(skipped);
         let mut shares = Vec::new();
-        let count_max = if has_commands { ASK_MAX } else { count };
+        let count_max = if has_commands { ALLOCATION_MAX } else { count };
         for group in &self.busy {
             let partition = self.partitions.get_mut(group).expect("a partition of this node");
-            let share = partition.ask(number, count_max - count);
+            let share = partition.request_revisions(number, count_max - count);
             if share > 0 {
                 shares.push((*group, share));
                 count += share;
@@ -315,7 +315,7 @@ impl<W, R> RevisionOracle<W, R> {
         }
         let reads = std::mem::take(&mut self.waiting);
         let commands = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX);
-        let carried = commands + self.ask_blocks(number, &mut shares, &mut count, count_max);
+        let carried = commands + self.request_blocks(number, &mut shares, &mut count, count_max);
         if carried == 0 && reads.is_empty() {
             return 0;
         }
@@ -323,9 +323,9 @@ impl<W, R> RevisionOracle<W, R> {
         // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
         let request = if self.uses_grants && skipped == 0 {
             let since = (!reads.is_empty()).then_some(self.grants.newest());
-            Message::AskFor { number, shares: shares.clone(), since }
+            Message::AllocateFor { number, shares: shares.clone(), since }
         } else {
-            Message::Ask { number, count }
+            Message::Allocate { number, count }
         };
         self.in_flight.insert(number, shares);
         if !reads.is_empty() {
@@ -355,11 +355,12 @@ impl<W, R> RevisionOracle<W, R> {
     /// had promised this node's ballot when it sent the message.
     pub fn receive(&mut self, from: NodeId, message: Message, confirms: bool, actions: &mut Vec<Action<W, R>>) {
         match message {
-            Message::Ask { number, count } => {
-                self.allocator.ask(Request { from, number, shares: vec![(UNNAMED, count)], since: None }, confirms);
+            Message::Allocate { number, count } => {
+                self.allocator
+                    .on_request(Request { from, number, shares: vec![(UNNAMED, count)], since: None }, confirms);
             }
-            Message::AskFor { number, shares, since } => {
-                self.allocator.ask(Request { from, number, shares, since }, confirms);
+            Message::AllocateFor { number, shares, since } => {
+                self.allocator.on_request(Request { from, number, shares, since }, confirms);
             }
             Message::Time { number, before } => self.on_time(number, before, actions),
             Message::Grants { number, before, epoch, last } => {
@@ -378,7 +379,7 @@ impl<W, R> RevisionOracle<W, R> {
             }
             Message::Settled { number, group, end } => {
                 if let Some(round) = self.rounds.get_mut(&number) {
-                    round.answered(group, end);
+                    round.on_response(group, end);
                 }
             }
         }
@@ -397,7 +398,8 @@ impl<W, R> RevisionOracle<W, R> {
         }
         for (group, count) in shares {
             // The revisions of a partition that was removed meanwhile stay unused.
-            if let Some(requested) = self.partitions.get_mut(&group).and_then(|partition| partition.answered(number)) {
+            if let Some(requested) = self.partitions.get_mut(&group).and_then(|partition| partition.on_response(number))
+            {
                 actions.extend(requested.appends(group, start, before));
             }
             before.0 = before.0.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
@@ -441,7 +443,7 @@ impl<W, R> RevisionOracle<W, R> {
 
     /// Emits the actions that the preceding calls made possible.
     pub fn advance(&mut self, actions: &mut Vec<Action<W, R>>) {
-        let times = self.allocator.answers();
+        let times = self.allocator.take_responses();
         actions.extend(times.into_iter().map(|(to, time)| Action::Send(To::Node(to), time)));
         let all = &mut self.partitions;
         self.busy.retain(|group| {
@@ -487,6 +489,6 @@ impl<W, R> RevisionOracle<W, R> {
 
 /// Asks the leaders of a round's partitions that have not responded.
 fn settle<W, R>(number: u64, round: &Round<R>, actions: &mut Vec<Action<W, R>>) {
-    let requests = round.unanswered().map(|group| (To::Leader(group), Message::Settle { number, group }));
+    let requests = round.pending().map(|group| (To::Leader(group), Message::Settle { number, group }));
     actions.extend(requests.map(|(to, request)| Action::Send(to, request)));
 }

@@ -77,7 +77,7 @@ pub(super) struct Partition<W> {
     waiting: VecDeque<W>,
     /// The waiting prepares of batches.
     blocks: Vec<(Block, W)>,
-    asked: Option<Requested<W>>,
+    requested: Option<Requested<W>>,
     requests: Confirmations<Settle>,
     /// Confirmed requests that wait for the request for revisions that was in flight.
     confirmed: Vec<Settle>,
@@ -95,7 +95,7 @@ impl<W> Partition<W> {
             leads: None,
             waiting: VecDeque::new(),
             blocks: Vec::new(),
-            asked: None,
+            requested: None,
             requests: Confirmations::default(),
             confirmed: Vec::new(),
             applied: End { ballot: Ballot::ZERO, index: Index(0) },
@@ -131,44 +131,45 @@ impl<W> Partition<W> {
 
     /// Whether commands wait for which revisions can be requested now.
     pub(super) fn wants_revisions(&self) -> bool {
-        let is_active = |leads: Leadership| leads.is_active || planted(Defect::AskBeforeEpochStart);
-        self.leads.is_some_and(is_active) && self.asked.is_none() && !self.is_empty()
+        let is_active = |leads: Leadership| leads.is_active || planted(Defect::RequestBeforeEpochStart);
+        self.leads.is_some_and(is_active) && self.requested.is_none() && !self.is_empty()
     }
 
     /// Moves at most `count_max` commands into a request, and returns their number.
-    pub(super) fn ask(&mut self, number: u64, count_max: u64) -> u64 {
+    pub(super) fn request_revisions(&mut self, number: u64, count_max: u64) -> u64 {
         if !self.wants_revisions() || self.waiting.is_empty() || count_max == 0 {
             return 0;
         }
         let count = usize::try_from(count_max).unwrap_or(usize::MAX).min(self.waiting.len());
         let commands = self.waiting.drain(..count).collect();
-        self.asked = Some(Requested { number, commands, blocks: Vec::new() });
+        self.requested = Some(Requested { number, commands, blocks: Vec::new() });
         count as u64
     }
 
     /// The blocks whose prepares may join request `number`. They must not overtake other commands.
     pub(super) fn blocks_for(&self, number: u64) -> impl Iterator<Item = Block> {
-        let is_open = self.asked.as_ref().map_or_else(|| self.wants_revisions(), |asked| asked.number == number);
+        let is_open =
+            self.requested.as_ref().map_or_else(|| self.wants_revisions(), |requested| requested.number == number);
         self.blocks.iter().filter(move |_| is_open && self.waiting.is_empty()).map(|(block, _)| *block)
     }
 
     /// Moves one of those prepares into the request.
-    pub(super) fn ask_block(&mut self, number: u64, placed: Placed) {
+    pub(super) fn request_block(&mut self, number: u64, placed: Placed) {
         let index = self.blocks.iter().position(|(block, _)| *block == placed.block).expect("listed by `blocks_for`");
-        let asked = self.asked.get_or_insert(Requested { number, commands: Vec::new(), blocks: Vec::new() });
-        asked.blocks.push((placed, self.blocks.remove(index).1));
+        let requested = self.requested.get_or_insert(Requested { number, commands: Vec::new(), blocks: Vec::new() });
+        requested.blocks.push((placed, self.blocks.remove(index).1));
     }
 
     /// Takes the commands of a request that has its response, unless it was abandoned or belongs to another ballot.
-    pub(super) fn answered(&mut self, number: u64) -> Option<Requested<W>> {
-        self.asked.take_if(|asked| asked.number == number)
+    pub(super) fn on_response(&mut self, number: u64) -> Option<Requested<W>> {
+        self.requested.take_if(|requested| requested.number == number)
     }
 
     /// Abandons the request in flight. Its commands go into the next one.
     pub(super) fn abandon_request(&mut self) {
-        let Some(asked) = self.asked.take() else { return };
-        asked.commands.into_iter().rev().for_each(|command| self.waiting.push_front(command));
-        self.blocks.extend(asked.blocks.into_iter().map(|(placed, command)| (placed.block, command)));
+        let Some(requested) = self.requested.take() else { return };
+        requested.commands.into_iter().rev().for_each(|command| self.waiting.push_front(command));
+        self.blocks.extend(requested.blocks.into_iter().map(|(placed, command)| (placed.block, command)));
     }
 
     /// Removes and returns the commands that match, wherever they wait.
@@ -177,21 +178,21 @@ impl<W> Partition<W> {
         for command in std::mem::take(&mut self.waiting) {
             if matches(&command) { taken.push(command) } else { self.waiting.push_back(command) }
         }
-        if let Some(asked) = &mut self.asked {
-            taken.extend(asked.commands.extract_if(.., |command| matches(command)));
-            taken.extend(asked.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
+        if let Some(requested) = &mut self.requested {
+            taken.extend(requested.commands.extract_if(.., |command| matches(command)));
+            taken.extend(requested.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         }
         taken.extend(self.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         taken
     }
 
     pub(super) const fn is_requesting(&self) -> bool {
-        self.asked.is_some()
+        self.requested.is_some()
     }
 
     /// Whether no command is in here.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.blocks.is_empty() && self.asked.is_none()
+        self.waiting.is_empty() && self.blocks.is_empty() && self.requested.is_none()
     }
 
     /// Whether neither a command nor a request is pending.
@@ -208,8 +209,8 @@ impl<W> Partition<W> {
         if self.leads.is_none() {
             return;
         }
-        let asked = self.asked.as_ref().map(|asked| asked.number);
-        let after = asked.filter(|_| !planted(Defect::SettleIgnoresAsks));
+        let requested = self.requested.as_ref().map(|requested| requested.number);
+        let after = requested.filter(|_| !planted(Defect::SettleIgnoresRequests));
         let request = Settle { from, number, after };
         if confirms || planted(Defect::SettleWithoutProof) {
             self.confirmed.push(request);
@@ -223,7 +224,7 @@ impl<W> Partition<W> {
     }
 
     pub(super) fn confirming(&mut self, id: ReadId) {
-        self.requests.ask(id);
+        self.requests.on_requested(id);
     }
 
     pub(super) fn confirmed(&mut self, id: ReadId, is_leader: bool) {
@@ -235,8 +236,8 @@ impl<W> Partition<W> {
         if !self.is_active() {
             return Vec::new();
         }
-        let asked = self.asked.as_ref().map(|asked| asked.number);
-        self.confirmed.extract_if(.., |request| request.after.is_none() || request.after != asked).collect()
+        let requested = self.requested.as_ref().map(|requested| requested.number);
+        self.confirmed.extract_if(.., |request| request.after.is_none() || request.after != requested).collect()
     }
 
     /// The state machine moved on; `origin` is the highest up to `index`.

@@ -48,12 +48,12 @@ impl<R> Round<R> {
     }
 
     /// The partitions whose leaders have not responded.
-    pub(super) fn unanswered(&self) -> impl Iterator<Item = GroupId> {
+    pub(super) fn pending(&self) -> impl Iterator<Item = GroupId> {
         self.unsettled.iter().filter(|(_, end)| end.is_none()).map(|(group, _)| *group)
     }
 
     /// Takes a leader's response. Only the first one counts.
-    pub(super) fn answered(&mut self, group: GroupId, end: End) {
+    pub(super) fn on_response(&mut self, group: GroupId, end: End) {
         if let Some(known) = self.unsettled.get_mut(&group) {
             known.get_or_insert(end);
         }

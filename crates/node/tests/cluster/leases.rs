@@ -2,7 +2,7 @@
 
 use base::planted::{Defect, plant};
 use mvcc::{LeaseGrant, LeaseGrantResult};
-use node::{LeaseAsk, LeaseTimes};
+use node::{LeaseRequestKind, LeaseTimes};
 
 use super::*;
 
@@ -12,8 +12,8 @@ impl Cluster {
     fn propose(&mut self, on: NodeId, command: &Command) -> Outcome {
         let ticket = self.request(on, Request::Propose { group: GROUP, payload: command.encode() });
         match self.finished(on, ticket) {
-            Answer::Applied(outcome) => outcome.clone(),
-            Answer::Node(other) => panic!("{command:?}: {other:?}"),
+            Completion::Applied(outcome) => outcome.clone(),
+            Completion::Node(other) => panic!("{command:?}: {other:?}"),
         }
     }
 
@@ -27,16 +27,16 @@ impl Cluster {
         self.propose(on, &Command::Put(Put { key, value: "v".into(), lease, ..Default::default() }));
     }
 
-    fn ask(&mut self, on: NodeId, lease: LeaseId, ask: LeaseAsk) -> Option<LeaseTimes> {
-        let ticket = self.request(on, Request::Lease { group: GROUP, lease, ask });
+    fn request_lease(&mut self, on: NodeId, lease: LeaseId, kind: LeaseRequestKind) -> Option<LeaseTimes> {
+        let ticket = self.request(on, Request::Lease { group: GROUP, lease, kind });
         match self.finished(on, ticket) {
-            Answer::Node(Response::Lease(times)) => *times,
+            Completion::Node(Response::Lease(times)) => *times,
             other => panic!("{other:?}"),
         }
     }
 
     fn keep_alive(&mut self, on: NodeId) -> bool {
-        self.ask(on, LEASE, LeaseAsk::KeepAlive).is_some()
+        self.request_lease(on, LEASE, LeaseRequestKind::KeepAlive).is_some()
     }
 
     /// Runs until the key is gone everywhere; how long that took.
@@ -69,8 +69,8 @@ fn a_lease_that_nobody_renews_ends_with_its_keys_on_every_node() {
     let took = cluster.time_until_gone("a");
     assert!((seconds(4)..seconds(6)).contains(&took), "{took:?}");
     assert_eq!(cluster.get(follower, "b"), None);
-    assert_eq!(cluster.ask(follower, LEASE, LeaseAsk::KeepAlive), None);
-    assert_eq!(cluster.ask(follower, LEASE, LeaseAsk::TimeToLive), None);
+    assert_eq!(cluster.request_lease(follower, LEASE, LeaseRequestKind::KeepAlive), None);
+    assert_eq!(cluster.request_lease(follower, LEASE, LeaseRequestKind::TimeToLive), None);
     let rows: Vec<_> = cluster.hosts.values().map(|host| host.engine.rows()).collect();
     assert!(rows.windows(2).all(|pair| pair[0] == pair[1]), "replicas differ");
 }
@@ -85,13 +85,13 @@ fn renewals_through_any_node_keep_a_lease() {
         cluster.run_for(seconds(2));
         let node = cluster.ids()[round % 3];
         assert_eq!(
-            cluster.ask(node, LEASE, LeaseAsk::KeepAlive),
+            cluster.request_lease(node, LEASE, LeaseRequestKind::KeepAlive),
             Some(LeaseTimes { ttl_s: 5, remaining_s: 5 }),
             "round {round}"
         );
     }
     cluster.run_for(seconds(2));
-    let left = cluster.ask(NodeId(1), LEASE, LeaseAsk::TimeToLive).expect("it lives");
+    let left = cluster.request_lease(NodeId(1), LEASE, LeaseRequestKind::TimeToLive).expect("it lives");
     assert!(left.ttl_s == 5 && (2..=3).contains(&left.remaining_s), "{left:?}");
     assert!(cluster.get(leader, "k").is_some());
     assert_eq!(cluster.entries(leader, is_expiry), 0);
@@ -230,10 +230,13 @@ fn a_long_lease_keeps_its_remaining_ttl_across_leaders() {
     cluster.isolate(old);
     cluster.run_until("a new leader", |c| c.leader().is_some_and(|leader| leader != old));
     let new = cluster.leader().unwrap();
-    let left = cluster.ask(new, LEASE, LeaseAsk::TimeToLive).expect("it lives");
+    let left = cluster.request_lease(new, LEASE, LeaseRequestKind::TimeToLive).expect("it lives");
     assert!((680..=700).contains(&left.remaining_s), "{left:?}");
     // A renewal is answered when what was written down is cleared, so that no later leader goes by it.
-    assert_eq!(cluster.ask(new, LEASE, LeaseAsk::KeepAlive), Some(LeaseTimes { ttl_s: 1000, remaining_s: 1000 }));
+    assert_eq!(
+        cluster.request_lease(new, LEASE, LeaseRequestKind::KeepAlive),
+        Some(LeaseTimes { ttl_s: 1000, remaining_s: 1000 })
+    );
     let lease = mvcc::lease(&*cluster.hosts[&new].engine.view(), LEASE).unwrap().unwrap();
     assert_eq!(lease.remaining_s, 0);
 }
@@ -245,8 +248,9 @@ fn without_a_quorum_no_renewal_is_acknowledged() {
     cluster.grant(leader, LEASE, 60);
     cluster.isolate(leader);
     for on in [leader, leader] {
-        let ticket = cluster.request(on, Request::Lease { group: GROUP, lease: LEASE, ask: LeaseAsk::KeepAlive });
-        assert_eq!(*cluster.finished(on, ticket), Answer::Node(Response::TimedOut));
+        let ticket =
+            cluster.request(on, Request::Lease { group: GROUP, lease: LEASE, kind: LeaseRequestKind::KeepAlive });
+        assert_eq!(*cluster.finished(on, ticket), Completion::Node(Response::TimedOut));
     }
 }
 
@@ -257,11 +261,12 @@ fn a_renewal_is_retried_when_its_connection_to_the_leader_breaks() {
     let leader = cluster.leader().unwrap();
     cluster.grant(follower, LEASE, 60);
     cluster.cut.insert((follower, leader));
-    let ticket = cluster.request(follower, Request::Lease { group: GROUP, lease: LEASE, ask: LeaseAsk::KeepAlive });
+    let ticket =
+        cluster.request(follower, Request::Lease { group: GROUP, lease: LEASE, kind: LeaseRequestKind::KeepAlive });
     cluster.event(follower, Event::PeerLost(leader));
     cluster.heal();
     cluster.event(follower, Event::PeerConnected(leader));
-    let expected = Answer::Node(Response::Lease(Some(LeaseTimes { ttl_s: 60, remaining_s: 60 })));
+    let expected = Completion::Node(Response::Lease(Some(LeaseTimes { ttl_s: 60, remaining_s: 60 })));
     assert_eq!(*cluster.finished(follower, ticket), expected);
 }
 

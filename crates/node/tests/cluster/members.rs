@@ -23,8 +23,8 @@ impl Cluster {
         let leader = self.leads();
         let ticket = self.request(leader, Request::Reconfigure { group: GROUP, change });
         match self.finished(leader, ticket) {
-            Answer::Node(response) => response.clone(),
-            Answer::Applied(outcome) => panic!("{outcome:?}"),
+            Completion::Node(response) => response.clone(),
+            Completion::Applied(outcome) => panic!("{outcome:?}"),
         }
     }
 
@@ -120,8 +120,8 @@ fn only_the_leader_changes_members_and_the_last_one_stays() {
     let follower = cluster.follower();
     let change = Reconfiguration::Remove(NodeId(1));
     let ticket = cluster.request(follower, Request::Reconfigure { group: GROUP, change });
-    let answer = cluster.finished(follower, ticket);
-    assert!(matches!(answer, Answer::Node(Response::Refused(Refusal::NotLeader(_)))), "{answer:?}");
+    let completion = cluster.finished(follower, ticket);
+    assert!(matches!(completion, Completion::Node(Response::Refused(Refusal::NotLeader(_)))), "{completion:?}");
     let mut alone = Cluster::new(1);
     assert!(matches!(alone.change(Reconfiguration::Remove(NodeId(1))), Response::Refused(_)));
     alone.put_done("k");
@@ -142,7 +142,7 @@ fn a_handover_without_a_successor_is_aborted() {
         }
         let before = cluster.now;
         let ticket = cluster.request(leader, Request::TransferLeadership { group: GROUP, to: None });
-        assert_ne!(*cluster.finished(leader, ticket), Answer::Node(Response::Done));
+        assert_ne!(*cluster.finished(leader, ticket), Completion::Node(Response::Done));
         let waited = cluster.now.since(before);
         assert!(waited <= Duration::from_millis(wait_max_ms), "{stopped} stopped, {paused} paused: {waited:?}");
     }

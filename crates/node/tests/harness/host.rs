@@ -20,7 +20,7 @@ use placement::{Factor, Table, Topology};
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Completion {
     Node(Response),
     Applied(Outcome),
 }
@@ -31,7 +31,7 @@ pub(crate) struct Setup {
     pub(crate) protocol: Protocol,
     /// Groups beside group 0.
     pub(crate) partitions: u64,
-    pub(crate) level: ClusterVersion,
+    pub(crate) version: ClusterVersion,
     pub(crate) log_retained_bytes: u64,
     pub(crate) leader_priority: u8,
     pub(crate) leaders: LeaderPolicy,
@@ -47,7 +47,7 @@ impl Setup {
         Self {
             protocol,
             partitions,
-            level: ClusterVersion::FIRST,
+            version: ClusterVersion::FIRST,
             log_retained_bytes: u64::MAX,
             leader_priority: 0,
             leaders: LeaderPolicy::Manual,
@@ -94,7 +94,7 @@ pub(crate) struct Host {
     pub(crate) changes: Vec<(GroupId, Change)>,
     /// The requests that were completed since the cluster last looked.
     pub(super) completed: Vec<Ticket>,
-    pub(crate) answers: BTreeMap<Ticket, Answer>,
+    pub(crate) completions: BTreeMap<Ticket, Completion>,
     pub(crate) snapshots_out: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
     pub(crate) snapshots_in: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
     /// The groups of the snapshots that were opened here, and of those that were installed here, in order.
@@ -164,7 +164,7 @@ impl Host {
             request_timeout: Duration::from_secs(7),
             apply_backlog_max: 1000,
             log_retained_bytes: setup.log_retained_bytes,
-            version_max: setup.level,
+            version_max: setup.version,
             topology: setup.topology().into(),
             zone: String::new(),
             weight: placement::WEIGHT,
@@ -185,7 +185,7 @@ impl Host {
             logs: BTreeMap::new(),
             changes: Vec::new(),
             completed: Vec::new(),
-            answers: BTreeMap::new(),
+            completions: BTreeMap::new(),
             snapshots_out: BTreeMap::new(),
             snapshots_in: BTreeMap::new(),
             snapshots_opened: Vec::new(),
@@ -211,7 +211,7 @@ impl Host {
     pub(crate) fn carry_out(&mut self, effect: Effect, sends: &mut Vec<(NodeId, PeerMessage)>) -> Vec<Event> {
         match effect {
             Effect::Send(to, message) => sends.push((to, message)),
-            Effect::Reply(ticket, response) => self.answer(ticket, Answer::Node(response)),
+            Effect::Reply(ticket, response) => self.complete(ticket, Completion::Node(response)),
             Effect::Persist(lsn, batch) => {
                 for (group, records) in batch {
                     records.into_iter().for_each(|record| self.record(group, record));
@@ -224,7 +224,7 @@ impl Host {
             }
             Effect::Apply { group, commands, mark } => {
                 let Store { engine, machine } = self.stores.get_mut(&group).unwrap();
-                let (level_before, keys_before) = (machine.level(), KeyStatus::of(&machine.state()));
+                let (version_before, keys_before) = (machine.cluster_version(), KeyStatus::of(&machine.state()));
                 let mut apply = machine.begin(engine.view()).unwrap();
                 apply.keep_changes();
                 let mut outcomes = Vec::new();
@@ -235,7 +235,8 @@ impl Host {
                         self.applied.push(Command::decode(task.payload).unwrap());
                     }
                 }
-                let (leases, steps, level) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.level());
+                let (leases, steps, version) =
+                    (apply.take_lease_changes(), apply.take_txn_steps(), apply.cluster_version());
                 let has_topology = apply.topology_changed();
                 let is_reloaded = group == GroupId::META && KeyStatus::of(&apply.state()) != keys_before;
                 let mut encoded = Vec::new();
@@ -244,13 +245,13 @@ impl Host {
                 engine.write(batch).unwrap();
                 self.changes.extend(changes.into_iter().map(|change| (group, change)));
                 for (ticket, outcome) in outcomes {
-                    self.answer(ticket, Answer::Applied(outcome));
+                    self.complete(ticket, Completion::Applied(outcome));
                 }
                 let events = [
                     has_topology.then(|| self.topology_event(group)).flatten(),
                     (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases }),
                     (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps }),
-                    (level > level_before).then_some(Event::ClusterVersionReached { group, version: level }),
+                    (version > version_before).then_some(Event::ClusterVersionReached { group, version }),
                     is_reloaded.then(|| Event::reservation_of(group, &*self.stores[&group].engine.view()).unwrap()),
                     Some(Event::Applied { group, index: mark.position.index }),
                 ];
@@ -344,7 +345,7 @@ impl Host {
     /// Opens the store of a group, and returns the events that describe it.
     fn reopen(&mut self, group: GroupId) -> Vec<Event> {
         let store = Store::open(&self.engine, group);
-        let (view, version) = (store.engine.view(), store.machine.level());
+        let (view, version) = (store.engine.view(), store.machine.cluster_version());
         self.stores.insert(group, store);
         let loaded = [
             Event::LeasesLoaded { group, leases: mvcc::leases(&*view).unwrap() },
@@ -389,8 +390,8 @@ impl Host {
         }
     }
 
-    fn answer(&mut self, ticket: Ticket, answer: Answer) {
-        assert!(self.answers.insert(ticket, answer).is_none(), "{ticket:?} answered twice");
+    fn complete(&mut self, ticket: Ticket, completion: Completion) {
+        assert!(self.completions.insert(ticket, completion).is_none(), "{ticket:?} answered twice");
         self.completed.push(ticket);
     }
 }

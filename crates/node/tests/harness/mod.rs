@@ -13,9 +13,9 @@ use std::time::Duration;
 use base::{GroupId, Index, Instant, NodeId};
 use kernel::Refusal;
 use mvcc::{Command, LeaseStep};
-use node::{Event, ForwardAnswer, LeaseReply, Node, PeerMessage, Request, Ticket};
+use node::{Event, ForwardResult, LeaseReply, Node, PeerMessage, Request, Ticket};
 
-pub(crate) use host::{Answer, Host, Setup, membership};
+pub(crate) use host::{Completion, Host, Setup, membership};
 
 pub(crate) const START: Instant = Instant(1_000_000);
 pub(crate) const STEP: Duration = Duration::from_millis(5);
@@ -69,11 +69,11 @@ fn step(message: &PeerMessage) -> Option<LeaseStep> {
 /// The leader's idea of who leads instead does not travel.
 fn as_it_travels(message: PeerMessage) -> PeerMessage {
     match message {
-        PeerMessage::ForwardReply { id, answer: ForwardAnswer::Refused(Refusal::NotLeader(_)) } => {
-            PeerMessage::ForwardReply { id, answer: ForwardAnswer::Refused(Refusal::NotLeader(None)) }
+        PeerMessage::ForwardReply { id, reply: ForwardResult::Refused(Refusal::NotLeader(_)) } => {
+            PeerMessage::ForwardReply { id, reply: ForwardResult::Refused(Refusal::NotLeader(None)) }
         }
-        PeerMessage::LeaseReply { id, answer: LeaseReply::Refused(Refusal::NotLeader(_)) } => {
-            PeerMessage::LeaseReply { id, answer: LeaseReply::Refused(Refusal::NotLeader(None)) }
+        PeerMessage::LeaseReply { id, reply: LeaseReply::Refused(Refusal::NotLeader(_)) } => {
+            PeerMessage::LeaseReply { id, reply: LeaseReply::Refused(Refusal::NotLeader(None)) }
         }
         message => message,
     }
@@ -163,8 +163,8 @@ impl Cluster {
     /// Delivers or loses the next message; false if there is none.
     pub(crate) fn deliver_one(&mut self) -> bool {
         let Some((from, to, message)) = self.network.pop_front() else { return false };
-        let is_unheard = matches!(&message, PeerMessage::Group(message) if Some(message.group) == self.deaf);
-        if is_unheard || self.cut.contains(&(from, to)) || (self.loses)(&message) {
+        let is_dropped = matches!(&message, PeerMessage::Group(message) if Some(message.group) == self.deaf);
+        if is_dropped || self.cut.contains(&(from, to)) || (self.loses)(&message) {
             return true;
         }
         if self.hosts[&to].frozen {
@@ -281,12 +281,12 @@ impl Cluster {
         ticket
     }
 
-    pub(crate) fn answer(&self, ticket: Ticket) -> Option<&Answer> {
-        self.hosts.values().find_map(|host| host.answers.get(&ticket))
+    pub(crate) fn completion(&self, ticket: Ticket) -> Option<&Completion> {
+        self.hosts.values().find_map(|host| host.completions.get(&ticket))
     }
 
-    pub(crate) fn answered(&mut self, ticket: Ticket) -> Answer {
-        self.run_until("a response", |cluster| cluster.answer(ticket).is_some());
-        self.answer(ticket).unwrap().clone()
+    pub(crate) fn wait_for(&mut self, ticket: Ticket) -> Completion {
+        self.run_until("a response", |cluster| cluster.completion(ticket).is_some());
+        self.completion(ticket).unwrap().clone()
     }
 }

@@ -20,7 +20,7 @@ use base::planted::{Defect, plant};
 use base::{NodeId, Prng, Revision};
 use kernel::Protocol;
 use node::{PeerMessage, Request, Response, Ticket, Transact, TxnPart};
-use world::{Answer, CLOCK, Cluster, partition};
+use world::{CLOCK, Cluster, Completion, partition};
 
 #[test]
 fn revisions_ascend_over_all_partitions_and_nodes() {
@@ -56,9 +56,9 @@ fn a_read_over_partitions_sees_everything_written_before_at_one_revision() {
 fn the_current_revision_can_be_requested_alone() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 2);
     let written = cluster.written(NodeId(1), partition(1));
-    let asked = cluster.request(NodeId(2), Request::ReadPartitions { groups: Vec::new() });
-    cluster.run_until("the revision", |cluster| cluster.answer(asked).is_some());
-    assert_eq!(cluster.answer(asked), Some(&Answer::Node(Response::ReadReadyAt(written))));
+    let ticket = cluster.request(NodeId(2), Request::ReadPartitions { groups: Vec::new() });
+    cluster.run_until("the revision", |cluster| cluster.completion(ticket).is_some());
+    assert_eq!(cluster.completion(ticket), Some(&Completion::Node(Response::ReadReadyAt(written))));
 }
 
 #[test]
@@ -69,15 +69,15 @@ fn a_write_that_arrives_during_a_request_for_revisions_does_not_cancel_the_pause
     cluster.written(leader, partition(1));
     // The first write has a round of its own, and the others request their revisions when that ends.
     let writes: Vec<_> = (0..20).map(|_| cluster.write(leader, partition(1))).collect();
-    while cluster.answer(writes[0]).is_none() {
+    while cluster.completion(writes[0]).is_none() {
         assert!(cluster.deliver_one());
     }
     let late = cluster.write(leader, partition(1));
     cluster.now = cluster.now + Duration::from_micros(500);
     while cluster.deliver_one() {}
-    assert!(writes.iter().all(|write| cluster.answer(*write).is_some()));
-    assert_eq!(cluster.answer(late), None, "it must wait for the next writes of the other clients");
-    cluster.answered(late);
+    assert!(writes.iter().all(|write| cluster.completion(*write).is_some()));
+    assert_eq!(cluster.completion(late), None, "it must wait for the next writes of the other clients");
+    cluster.wait_for(late);
     assert_eq!(cluster.judge(), (22, 0));
 }
 
@@ -94,15 +94,15 @@ fn a_single_node_supports_partitions() {
 fn waiting_requests_share_one_request_to_the_oracle() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 4);
     let node = cluster.elected(CLOCK);
-    let asker = cluster.ids().into_iter().find(|id| *id != node).unwrap();
+    let requester = cluster.ids().into_iter().find(|id| *id != node).unwrap();
     for group in 1..=4 {
-        cluster.leads_at(partition(group), asker);
+        cluster.leads_at(partition(group), requester);
     }
-    cluster.written(asker, partition(1));
+    cluster.written(requester, partition(1));
     cluster.sent.clear();
-    let tickets: Vec<Ticket> = (0..40).map(|n| cluster.write(asker, partition(1 + n % 4))).collect();
-    cluster.run_until("all writes", |c| tickets.iter().all(|ticket| c.answer(*ticket).is_some()));
-    assert!((1..=4).contains(&cluster.questions()), "{} questions for 40 writes", cluster.questions());
+    let tickets: Vec<Ticket> = (0..40).map(|n| cluster.write(requester, partition(1 + n % 4))).collect();
+    cluster.run_until("all writes", |c| tickets.iter().all(|ticket| c.completion(*ticket).is_some()));
+    assert!((1..=4).contains(&cluster.revision_requests()), "{} questions for 40 writes", cluster.revision_requests());
     cluster.judge();
 }
 
@@ -126,7 +126,7 @@ fn without_the_oracle_writes_time_out_and_are_not_applied() {
     ];
     cluster.run_for(Duration::from_secs(8));
     for ticket in tickets {
-        assert_eq!(cluster.answer(ticket), Some(&Answer::Node(Response::TimedOut)), "{ticket:?}");
+        assert_eq!(cluster.completion(ticket), Some(&Completion::Node(Response::TimedOut)), "{ticket:?}");
     }
     cluster.deaf = None;
     cluster.written(others[1], partition(1));
@@ -199,10 +199,10 @@ fn a_cluster_with_one_partition_sends_no_oracle_messages() {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 0);
     cluster.run_for(Duration::from_secs(3));
     let ticket = cluster.write(NodeId(1), CLOCK);
-    cluster.run_until("a write", |c| c.answer(ticket).is_some());
+    cluster.run_until("a write", |c| c.completion(ticket).is_some());
     let refused = cluster.request(NodeId(2), Request::ReadPartitions { groups: vec![CLOCK] });
-    assert!(matches!(cluster.answer(refused), Some(Answer::Node(Response::Refused(_)))));
-    assert_eq!(cluster.questions(), 0);
+    assert!(matches!(cluster.completion(refused), Some(Completion::Node(Response::Refused(_)))));
+    assert_eq!(cluster.revision_requests(), 0);
     assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Oracle { .. })));
     let commands: Vec<_> = cluster.hosts[&NodeId(1)].applied.iter().map(mvcc::Command::encode).collect();
     assert_eq!(commands, [world::put(ticket)], "the command travels as it was given");
@@ -216,7 +216,7 @@ fn all_partitions_together_hold_as_many_writes_as_one() {
     let refused = (0..40).position(|nth| {
         let ticket =
             cluster.request(NodeId(1), Request::Propose { group: partition(1 + nth % 4), payload: payload.clone() });
-        cluster.answer(ticket) == Some(&Answer::Node(Response::Refused(kernel::Refusal::Overloaded)))
+        cluster.completion(ticket) == Some(&Completion::Node(Response::Refused(kernel::Refusal::Overloaded)))
     });
     assert_eq!(refused, Some(33));
 }

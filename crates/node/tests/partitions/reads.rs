@@ -14,8 +14,8 @@ const LEADER: NodeId = NodeId(1);
 const READER: NodeId = NodeId(2);
 
 /// A cluster in which one node leads every group, and another has completed a read.
-fn settled(level: ClusterVersion, partitions: u64) -> Cluster {
-    let mut cluster = Cluster::start(Setup { level, ..Setup::new(Protocol::Raft, partitions) }, 3);
+fn settled(version: ClusterVersion, partitions: u64) -> Cluster {
+    let mut cluster = Cluster::start(Setup { version, ..Setup::new(Protocol::Raft, partitions) }, 3);
     cluster.groups().for_each(|group| cluster.leads_at(group, LEADER));
     cluster.run_for(Duration::from_secs(4));
     cluster.read_done(READER);
@@ -58,14 +58,14 @@ fn a_new_oracle_and_skipped_revisions_settle_every_partition_once() {
     cluster.leads_at(CLOCK, NodeId(3));
     assert_eq!([cost_of_read(&mut cluster).0, cost_of_read(&mut cluster).0], [10, 2]);
     let skip = cluster.request(LEADER, Request::SkipRevisions);
-    cluster.answered(skip);
+    cluster.wait_for(skip);
     assert_eq!([cost_of_read(&mut cluster).0, cost_of_read(&mut cluster).0], [10, 2]);
 }
 
 #[test]
 fn a_revision_that_is_never_logged_settles_its_partition_once() {
     let mut cluster = settled(ClusterVersion::GRANTS, 4);
-    let message = Message::AskFor { number: 0, shares: vec![(partition(3), 1)], since: None };
+    let message = Message::AllocateFor { number: 0, shares: vec![(partition(3), 1)], since: None };
     let promised = cluster.node(LEADER).replica(CLOCK).unwrap().ballot();
     let request = PeerMessage::Oracle { promised, auth_index: base::Index(0), message };
     cluster.event(LEADER, node::Event::Peer(NodeId(3), request));
@@ -80,5 +80,5 @@ fn a_read_does_not_wait_for_a_round_of_writes_to_another_partition() {
     while cluster.deliver_one() {}
     let read = cluster.request(LEADER, Request::ReadPartitions { groups: vec![partition(2)] });
     while cluster.deliver_one() {}
-    assert_eq!([write, read].map(|ticket| cluster.answer(ticket).is_some()), [false, true]);
+    assert_eq!([write, read].map(|ticket| cluster.completion(ticket).is_some()), [false, true]);
 }

@@ -36,7 +36,7 @@ impl Cluster {
             if group == META {
                 let payload = Command::LeaseGrant(LeaseGrant { id: LeaseId(1), ttl_s: 600 }).encode();
                 let ticket = self.request(leader, Request::Propose { group, payload });
-                self.answered(ticket);
+                self.wait_for(ticket);
             } else {
                 (0..writes).for_each(|_| _ = self.written(leader, group));
             }

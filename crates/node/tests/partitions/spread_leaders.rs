@@ -18,7 +18,7 @@ const SETTLE: Duration = Duration::from_secs(6);
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn setup(partitions: u64) -> Setup {
-    Setup { leaders: LeaderPolicy::Spread, level: ClusterVersion::LATEST, ..Setup::new(Protocol::Raft, partitions) }
+    Setup { leaders: LeaderPolicy::Spread, version: ClusterVersion::LATEST, ..Setup::new(Protocol::Raft, partitions) }
 }
 
 /// A settled cluster of three nodes, in which node 1 leads group 0.
@@ -92,7 +92,7 @@ fn idle_traffic_does_not_grow_with_the_number_of_partitions() {
 
 #[test]
 fn leaders_stay_colocated_and_send_no_pings_while_a_member_has_an_older_release() {
-    let cluster = settled(|id| if id == 3 { Setup { level: ClusterVersion::SECOND, ..setup(6) } } else { setup(6) });
+    let cluster = settled(|id| if id == 3 { Setup { version: ClusterVersion::SECOND, ..setup(6) } } else { setup(6) });
     assert_eq!(shares(&cluster), [6, 0, 0]);
     assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Ping | PeerMessage::Pong { .. })));
     assert!(NODES.iter().all(|node| awake(&cluster, *node).is_empty()));

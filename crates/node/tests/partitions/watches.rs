@@ -10,9 +10,9 @@ use base::{GroupId, Instant, NodeId, Prng, Revision};
 use kernel::Protocol;
 use mvcc::{Change, Event, EventBudget, EventKind, KeyValue, State};
 use node::{Request, Response, Ticket};
-use watch_hub::{Config, Create, Hub, Next, Question, ResponseKind, Source, StreamId};
+use watch_hub::{Config, Create, Hub, Next, Query, ResponseKind, Source, StreamId};
 
-use crate::world::{Answer, Cluster, partition};
+use crate::world::{Cluster, Completion, partition};
 
 const STREAM: StreamId = StreamId(1);
 const PARTITIONS: u64 = 3;
@@ -23,7 +23,7 @@ struct Watching {
     hub: Hub,
     /// How far the writes of each partition have been passed on.
     passed: BTreeMap<GroupId, Revision>,
-    questions: Vec<(Question, Ticket)>,
+    queries: Vec<(Query, Ticket)>,
     sent: Vec<Revision>,
 }
 
@@ -42,9 +42,9 @@ impl Watching {
         let create = Create { key: "0".into(), range_end: "\0".into(), ..Create::default() };
         hub.create_in(Source::All, STREAM, &create, &State::FRESH, State::FRESH.revision);
         let passed = (1..=PARTITIONS).map(|number| (partition(number), Revision(0))).collect();
-        let mut watching = Self { at, hub, passed, questions: Vec::new(), sent: Vec::new() };
+        let mut watching = Self { at, hub, passed, queries: Vec::new(), sent: Vec::new() };
         watching.turn(cluster);
-        while !watching.questions.is_empty() {
+        while !watching.queries.is_empty() {
             cluster.run_for(Duration::from_millis(100));
             watching.turn(cluster);
         }
@@ -61,17 +61,17 @@ impl Watching {
                 *passed = revision;
             }
         }
-        for (question, ticket) in std::mem::take(&mut self.questions) {
-            match cluster.answer(ticket) {
-                None => self.questions.push((question, ticket)),
-                Some(Answer::Node(Response::ReadReadyAt(at))) => self.hub.answered(&question, Some(*at), NOW),
-                Some(_) => self.hub.answered(&question, None, NOW),
+        for (query, ticket) in std::mem::take(&mut self.queries) {
+            match cluster.completion(ticket) {
+                None => self.queries.push((query, ticket)),
+                Some(Completion::Node(Response::ReadReadyAt(at))) => self.hub.complete_query(&query, Some(*at), NOW),
+                Some(_) => self.hub.complete_query(&query, None, NOW),
             }
         }
         let partitions: Vec<_> = self.passed.keys().copied().collect();
-        while let Some(question) = self.hub.next_question() {
-            let ticket = cluster.request(self.at, Request::ReadPartitions { groups: question.groups(&partitions) });
-            self.questions.push((question, ticket));
+        while let Some(query) = self.hub.next_query() {
+            let ticket = cluster.request(self.at, Request::ReadPartitions { groups: query.groups(&partitions) });
+            self.queries.push((query, ticket));
         }
         loop {
             match self.hub.next(STREAM) {

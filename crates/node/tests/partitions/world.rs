@@ -8,7 +8,7 @@ use kernel::Protocol;
 use mvcc::{Change, Command, Put};
 use node::{PeerMessage, Request, Response, Ticket};
 
-pub(crate) use crate::harness::{Answer, Cluster};
+pub(crate) use crate::harness::{Cluster, Completion};
 use crate::harness::{Setup, Step};
 
 /// The group that has the clock.
@@ -52,17 +52,17 @@ impl Cluster {
                 Step::Request(ticket) => _ = known_at_start.insert(*ticket, newest),
                 Step::Response(ticket, ..) => {
                     let known = known_at_start[ticket];
-                    match self.answer(*ticket).unwrap() {
-                        Answer::Applied(outcome) => {
+                    match self.completion(*ticket).unwrap() {
+                        Completion::Applied(outcome) => {
                             let revision = outcome.revision;
                             assert!(revision > known, "{ticket:?} is at {revision}, after {known} was known");
                             newest = newest.max(revision);
                         }
-                        Answer::Node(Response::ReadReadyAt(revision)) => {
+                        Completion::Node(Response::ReadReadyAt(revision)) => {
                             assert!(*revision >= known, "{ticket:?} reads at {revision}, after {known} was known");
                             newest = newest.max(*revision);
                         }
-                        Answer::Node(_) => {}
+                        Completion::Node(_) => {}
                     }
                 }
             }
@@ -82,26 +82,26 @@ impl Cluster {
         for step in &self.history {
             let (ticket, node, applied) = match step {
                 Step::Request(ticket) => {
-                    assert!(self.answer(*ticket).is_some(), "{ticket:?} has no response");
+                    assert!(self.completion(*ticket).is_some(), "{ticket:?} has no response");
                     continue;
                 }
                 Step::Response(ticket, node, applied) => (*ticket, node, *applied),
             };
             let key = Bytes::from(ticket.0.to_string());
             let times = truth.values().filter(|found| **found == key).count();
-            match self.answer(ticket).unwrap() {
-                Answer::Applied(outcome) => {
+            match self.completion(ticket).unwrap() {
+                Completion::Applied(outcome) => {
                     written += 1;
                     assert_eq!((times, truth.get(&outcome.revision)), (1, Some(&key)), "{ticket:?}: {outcome:?}");
                 }
-                Answer::Node(Response::ReadReadyAt(revision)) => {
+                Completion::Node(Response::ReadReadyAt(revision)) => {
                     read += 1;
                     let found = writes(&self.hosts[node].changes[..applied]);
                     let is_complete = found.range(..=*revision).eq(truth.range(..=*revision));
                     assert!(is_complete, "{ticket:?} read at {revision}, and more appeared there later");
                 }
-                Answer::Node(Response::Unknown(_)) => assert!(times <= 1, "{ticket:?} is done twice"),
-                Answer::Node(other) => assert_eq!(times, 0, "{ticket:?} is done, and was told {other:?}"),
+                Completion::Node(Response::Unknown(_)) => assert!(times <= 1, "{ticket:?} is done twice"),
+                Completion::Node(other) => assert_eq!(times, 0, "{ticket:?} is done, and was told {other:?}"),
             }
         }
         (written, read)
@@ -126,18 +126,18 @@ impl Cluster {
 
     pub(crate) fn written(&mut self, on: NodeId, group: GroupId) -> Revision {
         let ticket = self.write(on, group);
-        self.run_until("a write", |cluster| cluster.answer(ticket).is_some());
-        match self.answer(ticket) {
-            Some(Answer::Applied(outcome)) => outcome.revision,
+        self.run_until("a write", |cluster| cluster.completion(ticket).is_some());
+        match self.completion(ticket) {
+            Some(Completion::Applied(outcome)) => outcome.revision,
             other => panic!("{other:?}"),
         }
     }
 
     pub(crate) fn read_done(&mut self, on: NodeId) -> Revision {
         let ticket = self.read(on);
-        self.run_until("a read", |cluster| cluster.answer(ticket).is_some());
-        match self.answer(ticket) {
-            Some(Answer::Node(Response::ReadReadyAt(revision))) => *revision,
+        self.run_until("a read", |cluster| cluster.completion(ticket).is_some());
+        match self.completion(ticket) {
+            Some(Completion::Node(Response::ReadReadyAt(revision))) => *revision,
             other => panic!("{other:?}"),
         }
     }
@@ -154,10 +154,10 @@ impl Cluster {
     }
 
     /// Requests for revisions among the messages in `sent`.
-    pub(crate) fn questions(&self) -> usize {
-        let is_question = |message: &&PeerMessage| {
-            matches!(message, PeerMessage::Oracle { message: node::revision_oracle::Message::Ask { .. }, .. })
+    pub(crate) fn revision_requests(&self) -> usize {
+        let is_revision_request = |message: &&PeerMessage| {
+            matches!(message, PeerMessage::Oracle { message: node::revision_oracle::Message::Allocate { .. }, .. })
         };
-        self.sent.iter().filter(is_question).count()
+        self.sent.iter().filter(is_revision_request).count()
     }
 }

@@ -11,13 +11,13 @@ use mvcc::cross_partition::split;
 use mvcc::{Command, LeaseRevoke, OutcomeResult};
 use node::protocol::HolderMessage;
 use node::{
-    Event, LeaderPolicy, LeaseAsk, PeerMessage, Reconfiguration, Request, Response, Ticket, Transact, TxnPart,
+    Event, LeaderPolicy, LeaseRequestKind, PeerMessage, Reconfiguration, Request, Response, Ticket, Transact, TxnPart,
     TxnQuery, Uncertainty,
 };
 use txn::{CommitProtocol, Entry, Message};
 
 use crate::harness::{Host, START, Setup, membership};
-use crate::world::{Answer, Cluster, put};
+use crate::world::{Cluster, Completion, put};
 use crate::{LEASE, partition, seconds};
 
 /// The node without partitions.
@@ -25,8 +25,8 @@ pub(crate) const EMPTY: NodeId = NodeId(6);
 const NO_KEYS: [&str; 0] = [];
 
 pub(crate) fn settled(partitions: u64) -> Cluster {
-    let (leaders, level, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((6, 3)));
-    let mut cluster = Cluster::start(Setup { leaders, level, placed, ..Setup::new(Protocol::Raft, partitions) }, 6);
+    let (leaders, version, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((6, 3)));
+    let mut cluster = Cluster::start(Setup { leaders, version, placed, ..Setup::new(Protocol::Raft, partitions) }, 6);
     cluster.leads_at(GroupId::META, EMPTY);
     cluster.run_for(seconds(7));
     cluster
@@ -44,8 +44,11 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn commit(&mut self, on: NodeId, protocol: CommitProtocol, key: &str) -> Duration {
         let (start, ticket) = (self.now, self.transact(on, protocol, key, &[1, 2]));
-        let answer = self.answered(ticket);
-        assert!(matches!(answer, Answer::Node(Response::Committed { .. })), "{protocol} on {on}: {answer:?}");
+        let completion = self.wait_for(ticket);
+        assert!(
+            matches!(completion, Completion::Node(Response::Committed { .. })),
+            "{protocol} on {on}: {completion:?}"
+        );
         self.now.since(start)
     }
 
@@ -91,25 +94,25 @@ fn a_node_without_partitions_reports_the_revision_and_refuses_what_needs_a_repli
     let mut cluster = settled(3);
     let mut check = |on, request| {
         let ticket = cluster.request(on, request);
-        cluster.answered(ticket)
+        cluster.wait_for(ticket)
     };
-    let Answer::Applied(written) =
+    let Completion::Applied(written) =
         check(NodeId(1), Request::Propose { group: partition(1), payload: put("k", LeaseId(0)).encode() })
     else {
         panic!("not applied")
     };
     let current = check(EMPTY, Request::ReadPartitions { groups: Vec::new() });
-    assert_eq!(current, Answer::Node(Response::ReadReadyAt(written.revision)));
-    let not_here = Answer::Node(Response::Refused(Refusal::NotLeader(None)));
+    assert_eq!(current, Completion::Node(Response::ReadReadyAt(written.revision)));
+    let not_here = Completion::Node(Response::Refused(Refusal::NotLeader(None)));
     assert_eq!(check(NodeId(1), Request::ReadPartitions { groups: vec![partition(1), partition(2)] }), not_here);
-    let ask = LeaseAsk::EnsureCopy { partition: partition(1), newer_than: 0 };
-    assert_eq!(check(EMPTY, Request::Lease { group: GroupId::META, lease: LEASE, ask }), not_here);
+    let kind = LeaseRequestKind::EnsureCopy { partition: partition(1), newer_than: 0 };
+    assert_eq!(check(EMPTY, Request::Lease { group: GroupId::META, lease: LEASE, kind }), not_here);
     let removal = Request::Reconfigure { group: GroupId::META, change: Reconfiguration::Remove(NodeId(5)) };
-    assert_eq!(check(EMPTY, removal), Answer::Node(Response::Refused(Refusal::BadMembership)));
+    assert_eq!(check(EMPTY, removal), Completion::Node(Response::Refused(Refusal::BadMembership)));
     for host in cluster.hosts.values() {
         assert_eq!(host.node.cluster_status().unwrap().membership.voters.len(), 6);
         assert_eq!(host.node.missing_replicas(), []);
-        assert!(host.stores.values().all(|store| store.machine.level() == ClusterVersion::LATEST));
+        assert!(host.stores.values().all(|store| store.machine.cluster_version() == ClusterVersion::LATEST));
     }
 }
 
@@ -118,10 +121,12 @@ fn any_node_coordinates_with_any_protocol_and_waits_for_no_timer() {
     let mut cluster = settled(3);
     for (on, protocol) in cluster.ids().into_iter().flat_map(|on| CommitProtocol::ALL.map(|protocol| (on, protocol))) {
         let (start, ticket) = (cluster.now, cluster.transact(on, protocol, &format!("{on}/{protocol}"), &[1, 2]));
-        let Answer::Node(Response::Committed { revision, .. }) = cluster.answered(ticket) else { panic!("{protocol}") };
+        let Completion::Node(Response::Committed { revision, .. }) = cluster.wait_for(ticket) else {
+            panic!("{protocol}")
+        };
         assert!(cluster.now.since(start) < Duration::from_millis(30), "{protocol} on {on}");
         let query = cluster.request(on, Request::Transactions(TxnQuery::CommittedAt(revision)));
-        let Answer::Node(Response::Transactions(views)) = cluster.answered(query) else { panic!("no report") };
+        let Completion::Node(Response::Transactions(views)) = cluster.wait_for(query) else { panic!("no report") };
         assert_eq!(views[0].txn.protocol(), protocol);
         assert_eq!(views[0].course.unwrap().rounds, if protocol == CommitProtocol::Parallel { 1 } else { 2 });
         let held = [1, 2].map(partition).into_iter().filter(|group| cluster.node(on).status(*group).is_some());
@@ -159,7 +164,7 @@ fn a_transaction_finds_the_successor_of_a_crashed_leader_even_if_its_report_is_l
     cluster.run_until("a new leader", leads);
     cluster.loses = Box::new(|_| false);
     let elected_at = cluster.now;
-    assert!(matches!(cluster.answered(ticket), Answer::Node(Response::Committed { .. })));
+    assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::Committed { .. })));
     assert!(cluster.now.since(elected_at) < Duration::from_millis(150));
 }
 
@@ -171,7 +176,7 @@ fn three_phase_commit_needs_no_acceptor_that_is_lost() {
     cluster.run_for(seconds(3));
     assert!(cluster.commit(EMPTY, CommitProtocol::ThreePhase, "k") < Duration::from_millis(250));
     let ticket = cluster.transact(EMPTY, CommitProtocol::Parallel, "never", &[1, 3]);
-    assert_eq!(cluster.answered(ticket), Answer::Node(Response::TimedOut));
+    assert_eq!(cluster.wait_for(ticket), Completion::Node(Response::TimedOut));
 }
 
 #[test]
@@ -200,7 +205,7 @@ fn a_vote_that_no_coordinator_awaits_starts_a_recovery() {
     };
     cluster.loses = Box::new(is_outcome);
     let ticket = cluster.transact(EMPTY, CommitProtocol::Parallel, "k", &[1, 3]);
-    assert_eq!(cluster.answered(ticket), Answer::Node(Response::Unknown(Uncertainty::Timeout)));
+    assert_eq!(cluster.wait_for(ticket), Completion::Node(Response::Unknown(Uncertainty::Timeout)));
     cluster.run_for(seconds(2));
     cluster.loses = Box::new(|_| false);
     cluster.release();
@@ -284,9 +289,11 @@ fn transactions_are_atomic_and_leases_end_under_message_loss_and_isolation() {
         assert_eq!(keys, cluster.keys(partition(3)), "seed {seed}");
         assert!(keys.len() > 100, "seed {seed}: only {} commits", keys.len());
         for (key, ticket) in tickets {
-            match cluster.answer(ticket).unwrap() {
-                Answer::Node(Response::Unknown(_)) => {}
-                answer => assert_eq!(keys.contains(&key), matches!(answer, Answer::Node(Response::Committed { .. }))),
+            match cluster.completion(ticket).unwrap() {
+                Completion::Node(Response::Unknown(_)) => {}
+                completion => {
+                    assert_eq!(keys.contains(&key), matches!(completion, Completion::Node(Response::Committed { .. })))
+                }
             }
         }
         assert_eq!((cluster.open_transactions(), cluster.leases(GroupId::META).len()), (0, 0), "seed {seed}");
@@ -298,15 +305,15 @@ fn transactions_are_atomic_and_leases_end_under_message_loss_and_isolation() {
 #[test]
 fn no_partition_is_raised_above_the_version_of_a_node_that_does_not_hold_it() {
     let start = |id: u64| {
-        let level = if NodeId(id) == EMPTY { ClusterVersion::PREVIOUS } else { ClusterVersion::LATEST };
+        let version = if NodeId(id) == EMPTY { ClusterVersion::PREVIOUS } else { ClusterVersion::LATEST };
         let setup =
-            Setup { leaders: LeaderPolicy::Spread, level, placed: Some((6, 3)), ..Setup::new(Protocol::Raft, 3) };
+            Setup { leaders: LeaderPolicy::Spread, version, placed: Some((6, 3)), ..Setup::new(Protocol::Raft, 3) };
         (NodeId(id), Host::start(setup, id, |_| membership(1..=6), START))
     };
     let mut cluster = Cluster::of((1..=6).map(start).collect());
     cluster.leads_at(GroupId::META, NodeId(1));
     cluster.run_for(seconds(10));
     let stores = cluster.hosts.values().flat_map(|host| host.stores.values());
-    let versions: BTreeSet<_> = stores.map(|store| store.machine.level()).collect();
+    let versions: BTreeSet<_> = stores.map(|store| store.machine.cluster_version()).collect();
     assert_eq!(versions, [ClusterVersion::PREVIOUS].into());
 }

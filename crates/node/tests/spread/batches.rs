@@ -11,14 +11,14 @@ use txn::{CommitProtocol, Entry, Message};
 
 use crate::harness::Setup;
 use crate::transactions::{ALWAYS, both};
-use crate::world::{Answer, Cluster};
+use crate::world::{Cluster, Completion};
 use crate::{absent, partition, seconds};
 
 const LEADER: NodeId = NodeId(1);
 const GATEWAY: NodeId = NodeId(2);
 
-fn started(level: ClusterVersion) -> Cluster {
-    let mut cluster = Cluster::start(Setup { level, ..Setup::new(Protocol::Raft, 3) }, 3);
+fn started(version: ClusterVersion) -> Cluster {
+    let mut cluster = Cluster::start(Setup { version, ..Setup::new(Protocol::Raft, 3) }, 3);
     cluster.run_for(seconds(7));
     cluster.leads_at(GroupId::META, LEADER);
     cluster.partitions().for_each(|group| cluster.leads_at(group, NodeId(3)));
@@ -43,8 +43,8 @@ fn commit_many(cluster: &mut Cluster, on: NodeId, protocol: CommitProtocol, coun
 
 #[track_caller]
 fn committed(cluster: &mut Cluster, ticket: Ticket) -> base::Revision {
-    match cluster.answered(ticket) {
-        Answer::Node(Response::Committed { revision, .. }) => revision,
+    match cluster.wait_for(ticket) {
+        Completion::Node(Response::Committed { revision, .. }) => revision,
         other => panic!("{other:?}"),
     }
 }
@@ -82,7 +82,7 @@ fn the_revision_of_any_request_finds_its_batch() {
     for ticket in ["a", "b", "c"].map(|key| cluster.request(GATEWAY, both(key, ALWAYS))) {
         let revision = committed(&mut cluster, ticket);
         let query = cluster.request(LEADER, Request::Transactions(TxnQuery::CommittedAt(revision)));
-        assert!(matches!(cluster.answered(query), Answer::Node(Response::Transactions(found)) if found.len() == 1));
+        assert!(matches!(cluster.wait_for(query), Completion::Node(Response::Transactions(found)) if found.len() == 1));
     }
 }
 
@@ -91,9 +91,9 @@ fn a_request_with_outdated_permissions_is_refused_and_the_others_commit() {
     let mut cluster = busy();
     let before = cluster.home_applied(LEADER);
     let changed = cluster.propose(LEADER, GroupId::META, &Command::Auth(AuthChange::Disable));
-    cluster.answered(changed);
+    cluster.wait_for(changed);
     let [first, outdated, last] = [ALWAYS, before, ALWAYS].map(|index| cluster.request(GATEWAY, both("k", index)));
-    assert!(matches!(cluster.answered(outdated), Answer::Node(Response::Aborted { .. })));
+    assert!(matches!(cluster.wait_for(outdated), Completion::Node(Response::Aborted { .. })));
     assert_ne!(committed(&mut cluster, first), committed(&mut cluster, last));
     assert_eq!(version(&mut cluster, "k"), 2);
 }
@@ -108,12 +108,12 @@ fn a_blocked_request_delays_the_others_of_its_batch_for_a_second() {
     let [_, blocked, free] = requests.map(|(key, ids)| cluster.transact(GATEWAY, CommitProtocol::Parallel, key, &ids));
     committed(&mut cluster, free);
     assert_eq!(cluster.now.since(start).as_secs(), 1);
-    assert_eq!(cluster.answered(blocked), Answer::Node(Response::TimedOut));
+    assert_eq!(cluster.wait_for(blocked), Completion::Node(Response::TimedOut));
     assert_eq!(["blocked", "free"].map(|key| version(&mut cluster, key)), [0, 1]);
 }
 
 /// The response to a transaction whose result is lost, and how often it was applied.
-fn with_lost_result(disconnects: bool) -> (Answer, i64) {
+fn with_lost_result(disconnects: bool) -> (Completion, i64) {
     let mut cluster = busy();
     cluster.loses = Box::new(|message| matches!(message, PeerMessage::Batch(BatchMessage::Response { .. })));
     let ticket = cluster.request(GATEWAY, both("k", ALWAYS));
@@ -122,13 +122,13 @@ fn with_lost_result(disconnects: bool) -> (Answer, i64) {
         cluster.event(GATEWAY, Event::PeerLost(LEADER));
         cluster.event(GATEWAY, Event::PeerConnected(LEADER));
     }
-    (cluster.answered(ticket), version(&mut cluster, "k"))
+    (cluster.wait_for(ticket), version(&mut cluster, "k"))
 }
 
 #[test]
 fn a_lost_result_is_unknown_and_x27_a_retry_is_found() {
-    assert_eq!(with_lost_result(false), (Answer::Node(Response::Unknown(Uncertainty::Timeout)), 1));
-    assert_eq!(with_lost_result(true), (Answer::Node(Response::Unknown(Uncertainty::ConnectionLost)), 1));
+    assert_eq!(with_lost_result(false), (Completion::Node(Response::Unknown(Uncertainty::Timeout)), 1));
+    assert_eq!(with_lost_result(true), (Completion::Node(Response::Unknown(Uncertainty::ConnectionLost)), 1));
     plant(Some(Defect::LostDelegationRetried));
     let (_, applied) = with_lost_result(true);
     plant(None);

@@ -7,9 +7,9 @@ use base::planted::{Defect, plant};
 use base::{GroupId, LeaseId, NodeId, Prng};
 use kernel::Protocol;
 use mvcc::{Command, LeaseGrant, LeaseRevoke, OutcomeResult, Reject};
-use node::{LeaseAsk, Request, Response, Ticket};
+use node::{LeaseRequestKind, Request, Response, Ticket};
 
-use super::world::{Answer, Cluster, put};
+use super::world::{Cluster, Completion, put};
 
 /// What a client does with its lease now.
 enum Stage {
@@ -25,7 +25,7 @@ struct Putting {
     key: String,
     ticket: Ticket,
     /// The partition did not know the lease, and the node was asked for it.
-    has_asked: bool,
+    has_requested: bool,
 }
 
 /// Uses one lease id over and over. It alone does.
@@ -49,9 +49,9 @@ impl Client {
     fn step(&mut self, cluster: &mut Cluster, random: &mut Prng) {
         let on = NodeId(1 + random.below(3));
         match &mut self.stage {
-            Stage::Granting(ticket) => match cluster.answer(*ticket) {
+            Stage::Granting(ticket) => match cluster.completion(*ticket) {
                 None => {}
-                Some(Answer::Applied(outcome)) if matches!(outcome.result, OutcomeResult::LeaseGrant(_)) => {
+                Some(Completion::Applied(outcome)) if matches!(outcome.result, OutcomeResult::LeaseGrant(_)) => {
                     self.stage = Stage::Using(Vec::new(), 2 + random.below(6));
                 }
                 // It may be there after all.
@@ -63,7 +63,7 @@ impl Client {
                     let partition = GroupId(1 + random.below(3));
                     let key = format!("{}/{}/{more}", self.id.0, self.round);
                     let ticket = cluster.propose(on, partition, &put(&key, self.id));
-                    puts.push(Putting { partition, key, ticket, has_asked: false });
+                    puts.push(Putting { partition, key, ticket, has_requested: false });
                 }
                 puts.retain_mut(|putting| putting.step(cluster, on, self.id, &mut self.written));
                 if puts.is_empty() && *more == 0 {
@@ -73,23 +73,23 @@ impl Client {
                     self.stage = Stage::Revoking(revoke(cluster, on, self.id));
                 }
             }
-            Stage::Revoking(ticket) => match cluster.answer(*ticket) {
+            Stage::Revoking(ticket) => match cluster.completion(*ticket) {
                 None => {}
-                Some(Answer::Applied(_)) => {
-                    self.stage = Stage::Ending(cluster.ask(on, self.id, LeaseAsk::WaitUntilEnded))
+                Some(Completion::Applied(_)) => {
+                    self.stage = Stage::Ending(cluster.request_lease(on, self.id, LeaseRequestKind::WaitUntilEnded))
                 }
-                Some(Answer::Node(_)) => *ticket = revoke(cluster, on, self.id),
+                Some(Completion::Node(_)) => *ticket = revoke(cluster, on, self.id),
             },
-            Stage::Ending(ticket) => match cluster.answer(*ticket) {
+            Stage::Ending(ticket) => match cluster.completion(*ticket) {
                 None => {}
-                Some(Answer::Node(Response::Lease(_))) => {
+                Some(Completion::Node(Response::Lease(_))) => {
                     let left = cluster.all_keys().into_iter().find(|key| key.starts_with(&format!("{}/", self.id.0)));
                     assert_eq!(left, None, "a key outlives its lease");
                     self.ended += 1;
                     self.round += 1;
                     self.stage = Stage::Granting(grant(cluster, on, self.id));
                 }
-                Some(_) => *ticket = cluster.ask(on, self.id, LeaseAsk::WaitUntilEnded),
+                Some(_) => *ticket = cluster.request_lease(on, self.id, LeaseRequestKind::WaitUntilEnded),
             },
         }
     }
@@ -98,29 +98,32 @@ impl Client {
 impl Putting {
     /// Whether it goes on.
     fn step(&mut self, cluster: &mut Cluster, on: NodeId, id: LeaseId, written: &mut Vec<(GroupId, String)>) -> bool {
-        let Some(answer) = cluster.answer(self.ticket) else { return true };
-        match answer {
-            Answer::Applied(outcome) => match outcome.result {
+        let Some(completion) = cluster.completion(self.ticket) else { return true };
+        match completion {
+            Completion::Applied(outcome) => match outcome.result {
                 OutcomeResult::Put(_) => {
                     written.push((self.partition, std::mem::take(&mut self.key)));
                     false
                 }
-                OutcomeResult::Rejected(Reject::LeaseNotFound) if !self.has_asked => {
-                    self.has_asked = true;
-                    self.ticket =
-                        cluster.ask(on, id, LeaseAsk::EnsureCopy { partition: self.partition, newer_than: 0 });
+                OutcomeResult::Rejected(Reject::LeaseNotFound) if !self.has_requested => {
+                    self.has_requested = true;
+                    self.ticket = cluster.request_lease(
+                        on,
+                        id,
+                        LeaseRequestKind::EnsureCopy { partition: self.partition, newer_than: 0 },
+                    );
                     true
                 }
                 ref other => panic!("{}: {other:?}, while its lease is there", self.key),
             },
-            Answer::Node(Response::Done) => {
+            Completion::Node(Response::Done) => {
                 self.ticket = cluster.propose(on, self.partition, &put(&self.key, id));
                 true
             }
-            Answer::Node(Response::Lease(_)) => panic!("lease {} is there", id.0),
+            Completion::Node(Response::Lease(_)) => panic!("lease {} is there", id.0),
             // An unknown one may come later: the lease must not be granted anew before that.
-            Answer::Node(Response::Unknown(_)) => false,
-            Answer::Node(_) => false,
+            Completion::Node(Response::Unknown(_)) => false,
+            Completion::Node(_) => false,
         }
     }
 }

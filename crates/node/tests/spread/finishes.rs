@@ -9,7 +9,7 @@ use txn::{Entry, Message};
 use crate::harness::STEP;
 use crate::partition;
 use crate::transactions::{ALWAYS, both};
-use crate::world::{Answer, Cluster, put};
+use crate::world::{Cluster, Completion, put};
 
 const LEADER: NodeId = NodeId(1);
 const COORDINATOR: NodeId = NodeId(2);
@@ -25,7 +25,7 @@ fn decided(protocol: Protocol, count: usize) -> Cluster {
     cluster.loses = Box::new(is_finish);
     for key in 0..count {
         let ticket = cluster.request(COORDINATOR, both(&key.to_string(), ALWAYS));
-        cluster.answered(ticket);
+        cluster.wait_for(ticket);
     }
     cluster
 }
@@ -49,7 +49,7 @@ fn a_waiter_is_admitted_before_the_outcome_is_committed_only_with_log_matching()
         deliver_outcomes(&mut cluster);
         let waiting = usize::from(matches!(protocol, Protocol::MultiPaxos | Protocol::PaxosRaft));
         assert_eq!((counts(&cluster).open, counts(&cluster).waiting), (2, waiting), "{protocol}");
-        assert!(matches!(cluster.answered(write), Answer::Applied(_)));
+        assert!(matches!(cluster.wait_for(write), Completion::Applied(_)));
     }
 }
 

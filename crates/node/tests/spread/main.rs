@@ -22,8 +22,8 @@ use base::planted::{Defect, plant};
 use base::{GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::{LeaseStep, OutcomeResult, Reject};
-use node::{LeaseAsk, LeaseTimes, Response};
-use world::{Answer, Cluster};
+use node::{LeaseRequestKind, LeaseTimes, Response};
+use world::{Cluster, Completion};
 
 const LEASE: LeaseId = LeaseId(7);
 const NOT_FOUND: OutcomeResult = OutcomeResult::Rejected(Reject::LeaseNotFound);
@@ -44,7 +44,7 @@ fn granted(partitions: u64) -> Cluster {
 /// Like [`granted`], at the latest cluster version.
 fn granted_at_latest_version(partitions: u64) -> Cluster {
     let setup =
-        harness::Setup { level: base::ClusterVersion::LATEST, ..harness::Setup::new(Protocol::Raft, partitions) };
+        harness::Setup { version: base::ClusterVersion::LATEST, ..harness::Setup::new(Protocol::Raft, partitions) };
     let mut cluster = Cluster::start(setup, 3);
     cluster.run_for(seconds(7));
     with_lease(cluster, partitions)
@@ -93,9 +93,9 @@ fn a_lease_that_nobody_renews_ends_in_all_partitions_and_its_id_is_free() {
     }
     for _ in 0..4 {
         cluster.run_for(seconds(3));
-        let renewed = cluster.ask(NodeId(2), short, LeaseAsk::KeepAlive);
+        let renewed = cluster.request_lease(NodeId(2), short, LeaseRequestKind::KeepAlive);
         let times = LeaseTimes { ttl_s: 5, remaining_s: 5 };
-        assert_eq!(cluster.answered(renewed), Answer::Node(Response::Lease(Some(times))));
+        assert_eq!(cluster.wait_for(renewed), Completion::Node(Response::Lease(Some(times))));
     }
     assert_eq!(cluster.all_keys().len(), 6);
     let before = cluster.now;
@@ -130,13 +130,14 @@ fn an_unknown_lease_is_rejected_in_every_partition() {
     assert_eq!(cluster.put(NodeId(3), partition(1), "k", LeaseId(99)), Err(Reject::LeaseNotFound));
     assert_eq!(cluster.revoke(NodeId(3), LeaseId(99)), NOT_FOUND);
     for unknown in [GroupId::META, partition(3)] {
-        let ticket = cluster.ask(NodeId(1), LEASE, LeaseAsk::EnsureCopy { partition: unknown, newer_than: 0 });
-        assert!(matches!(cluster.answered(ticket), Answer::Node(Response::Refused(_))), "{unknown} holds no keys");
+        let ticket =
+            cluster.request_lease(NodeId(1), LEASE, LeaseRequestKind::EnsureCopy { partition: unknown, newer_than: 0 });
+        assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::Refused(_))), "{unknown} holds no keys");
     }
 }
 
 /// One partition hears nothing while a lease is revoked. Whether the client is told that it is over.
-fn is_told_while_a_partition_stands_still() -> bool {
+fn is_acknowledged_while_a_partition_stalls() -> bool {
     let mut cluster = granted(3);
     for number in 1..=3 {
         cluster.put(NodeId(1), partition(number), "k", LEASE).unwrap();
@@ -144,12 +145,12 @@ fn is_told_while_a_partition_stands_still() -> bool {
     cluster.deaf = Some(partition(2));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
     let revoked = cluster.propose(NodeId(3), GroupId::META, &revoke);
-    assert!(matches!(cluster.answered(revoked), Answer::Applied(_)));
-    let ended = cluster.ask(NodeId(3), LEASE, LeaseAsk::WaitUntilEnded);
-    let times = cluster.ask(NodeId(3), LEASE, LeaseAsk::TimeToLive);
-    assert_eq!(cluster.answered(times), Answer::Node(Response::Lease(None)), "its time is over");
-    let told = cluster.answered(ended);
-    if told != Answer::Node(Response::Unknown(node::Uncertainty::Timeout)) {
+    assert!(matches!(cluster.wait_for(revoked), Completion::Applied(_)));
+    let ended = cluster.request_lease(NodeId(3), LEASE, LeaseRequestKind::WaitUntilEnded);
+    let times = cluster.request_lease(NodeId(3), LEASE, LeaseRequestKind::TimeToLive);
+    assert_eq!(cluster.wait_for(times), Completion::Node(Response::Lease(None)), "its time is over");
+    let completion = cluster.wait_for(ended);
+    if completion != Completion::Node(Response::Unknown(node::Uncertainty::Timeout)) {
         return true;
     }
     assert_eq!(cluster.all_keys(), ["k"], "the other partitions do not wait");
@@ -163,22 +164,26 @@ fn is_told_while_a_partition_stands_still() -> bool {
 
 #[test]
 fn a_lease_ends_only_when_the_last_partition_has_applied_its_end() {
-    assert!(!is_told_while_a_partition_stands_still());
+    assert!(!is_acknowledged_while_a_partition_stalls());
     plant(Some(Defect::RemovedTooSoon));
-    let told = is_told_while_a_partition_stands_still();
+    let completion = is_acknowledged_while_a_partition_stalls();
     plant(None);
-    assert!(told, "{} was not noticed", Defect::RemovedTooSoon.id());
+    assert!(completion, "{} was not noticed", Defect::RemovedTooSoon.id());
 }
 
 /// A copy is held up on its way until its lease is over. The copies after it has come.
 fn late_copies() -> usize {
     let mut cluster = granted(1);
     cluster.holds = |step| matches!(step, LeaseStep::Copy(_));
-    let asked = cluster.ask(NodeId(1), LEASE, LeaseAsk::EnsureCopy { partition: partition(1), newer_than: 0 });
+    let ticket = cluster.request_lease(
+        NodeId(1),
+        LEASE,
+        LeaseRequestKind::EnsureCopy { partition: partition(1), newer_than: 0 },
+    );
     cluster.run_until("the note", |c| !c.leases(GroupId::META)[0].noted.is_empty());
     assert_eq!(cluster.revoke(NodeId(2), LEASE), OutcomeResult::LeaseRevoke);
     cluster.release();
-    assert_eq!(cluster.answered(asked), Answer::Node(Response::Lease(None)), "it ended before it was used");
+    assert_eq!(cluster.wait_for(ticket), Completion::Node(Response::Lease(None)), "it ended before it was used");
     cluster.run_for(seconds(1));
     cluster.leases(partition(1)).len()
 }
@@ -245,15 +250,15 @@ fn a_new_leader_completes_the_lease_ends_of_its_predecessor() {
     cluster.holds = |step| matches!(step, LeaseStep::End(_));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
     let revoked = cluster.propose(NodeId(2), GroupId::META, &revoke);
-    cluster.answered(revoked);
-    let ended = cluster.ask(NodeId(2), LEASE, LeaseAsk::WaitUntilEnded);
+    cluster.wait_for(revoked);
+    let ended = cluster.request_lease(NodeId(2), LEASE, LeaseRequestKind::WaitUntilEnded);
     cluster.run_for(seconds(1));
     assert_eq!(cluster.all_keys().len(), 3);
     // What the old leader has sent is lost with it.
     cluster.holds = |_| false;
     cluster.isolate(NodeId(1));
-    cluster.run_until("the end by the new leader", |c| c.answer(ended).is_some());
-    assert_eq!(cluster.answered(ended), Answer::Node(Response::Lease(None)));
+    cluster.run_until("the end by the new leader", |c| c.completion(ended).is_some());
+    assert_eq!(cluster.wait_for(ended), Completion::Node(Response::Lease(None)));
     assert_eq!(cluster.all_keys(), [] as [&str; 0]);
     cluster.heal();
     cluster.agree();
@@ -267,7 +272,7 @@ fn a_restarted_node_recovers_noted_partitions_and_closing_leases() {
     cluster.holds = |step| matches!(step, LeaseStep::End(_));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
     let revoked = cluster.propose(NodeId(2), GroupId::META, &revoke);
-    cluster.answered(revoked);
+    cluster.wait_for(revoked);
     cluster.run_for(seconds(1));
     cluster.holds = |_| false;
     cluster.reload(NodeId(1));
@@ -282,12 +287,13 @@ fn thousands_of_leases_end_together_and_soon() {
     let ids = || (100..100 + count).map(LeaseId);
     let grants = ids().map(|id| mvcc::Command::LeaseGrant(mvcc::LeaseGrant { id, ttl_s: 20 }));
     let grants: Vec<_> = grants.map(|grant| cluster.propose(NodeId(1), GroupId::META, &grant)).collect();
-    cluster.run_until("all grants", |c| grants.iter().all(|ticket| c.answer(*ticket).is_some()));
-    let uses =
-        |id: LeaseId| [1, 2].map(|number| (id, LeaseAsk::EnsureCopy { partition: partition(number), newer_than: 0 }));
-    let uses: Vec<_> = ids().flat_map(uses).map(|(id, ask)| cluster.ask(NodeId(3), id, ask)).collect();
-    cluster.run_until("all copies", |c| uses.iter().all(|ticket| c.answer(*ticket).is_some()));
-    assert!(uses.iter().all(|ticket| cluster.answer(*ticket) == Some(&Answer::Node(Response::Done))));
+    cluster.run_until("all grants", |c| grants.iter().all(|ticket| c.completion(*ticket).is_some()));
+    let uses = |id: LeaseId| {
+        [1, 2].map(|number| (id, LeaseRequestKind::EnsureCopy { partition: partition(number), newer_than: 0 }))
+    };
+    let uses: Vec<_> = ids().flat_map(uses).map(|(id, kind)| cluster.request_lease(NodeId(3), id, kind)).collect();
+    cluster.run_until("all copies", |c| uses.iter().all(|ticket| c.completion(*ticket).is_some()));
+    assert!(uses.iter().all(|ticket| cluster.completion(*ticket) == Some(&Completion::Node(Response::Done))));
     assert_eq!(cluster.leases(partition(1)).len(), count as usize);
     let before = cluster.now;
     cluster.run_until("all to end", |c| c.leases(GroupId::META).len() == 1);
@@ -300,8 +306,12 @@ fn thousands_of_leases_end_together_and_soon() {
 fn a_bogus_copy_number_costs_one_note() {
     let mut cluster = granted(1);
     let above = u64::MAX;
-    let ticket = cluster.ask(NodeId(3), LEASE, LeaseAsk::EnsureCopy { partition: partition(1), newer_than: above });
-    assert_eq!(cluster.answered(ticket), Answer::Node(Response::Done));
+    let ticket = cluster.request_lease(
+        NodeId(3),
+        LEASE,
+        LeaseRequestKind::EnsureCopy { partition: partition(1), newer_than: above },
+    );
+    assert_eq!(cluster.wait_for(ticket), Completion::Node(Response::Done));
     assert_eq!(cluster.leases(GroupId::META)[0].noted, [(partition(1), 2)]);
 }
 
@@ -316,7 +326,7 @@ fn ends_that_exceed_one_entry_continue_in_the_next_without_delay() {
     let count = base::limits::LEASE_EXPIRE_KEYS_MAX;
     let puts = (0..count).map(|key| world::put(&format!("{key}"), large));
     let puts: Vec<_> = puts.map(|put| cluster.propose(NodeId(1), partition(1), &put)).collect();
-    cluster.run_until("all puts", |c| puts.iter().all(|ticket| c.answer(*ticket).is_some()));
+    cluster.run_until("all puts", |c| puts.iter().all(|ticket| c.completion(*ticket).is_some()));
     assert_eq!(cluster.all_keys().len(), count + 2);
     cluster.run_until("the first lease to go", |c| c.leases(partition(1)).len() < 2);
     let before = cluster.now;

@@ -12,7 +12,7 @@ use placement::{Factor, Topology};
 use txn::CommitProtocol;
 
 use crate::harness::{Host, START, Setup, membership};
-use crate::world::{Answer, Cluster, put};
+use crate::world::{Cluster, Completion, put};
 use crate::{LEASE, partition, seconds};
 
 const PARTITIONS: u64 = 4;
@@ -52,8 +52,11 @@ impl Workload {
         let change =
             TopologyChange { version: next.version, topology: next.encode(), founders: Vec::new(), step: None };
         let ticket = self.cluster.propose(leader, GroupId::META, &Command::Topology(Box::new(change)));
-        let answer = self.cluster.answered(ticket);
-        assert!(matches!(&answer, Answer::Applied(it) if it.result == OutcomeResult::Topology(true)), "{answer:?}");
+        let completion = self.cluster.wait_for(ticket);
+        assert!(
+            matches!(&completion, Completion::Applied(it) if it.result == OutcomeResult::Topology(true)),
+            "{completion:?}"
+        );
     }
 
     fn any_node(&mut self) -> NodeId {
@@ -108,9 +111,9 @@ impl Workload {
             self.step();
         }
         for ticket in std::mem::take(&mut self.tickets) {
-            match self.cluster.answered(ticket) {
-                Answer::Applied(outcome) if matches!(outcome.result, OutcomeResult::Put(_)) => {}
-                Answer::Node(Response::ReadReadyAt(_) | Response::Committed { .. }) => {}
+            match self.cluster.wait_for(ticket) {
+                Completion::Applied(outcome) if matches!(outcome.result, OutcomeResult::Put(_)) => {}
+                Completion::Node(Response::ReadReadyAt(_) | Response::Committed { .. }) => {}
                 other => panic!("{ticket:?} during {what}: {other:?}"),
             }
         }
@@ -136,9 +139,9 @@ impl Workload {
 
 /// Drains a node that leads group 0 and a partition, and lets the partitions return to it.
 fn check_drain_and_return(protocol: Protocol, factor: usize, compacts: bool) {
-    let (leaders, level, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((4, factor)));
+    let (leaders, version, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((4, factor)));
     let setup =
-        Setup { leaders, level, placed, is_paused: false, log_retained_bytes: 0, ..Setup::new(protocol, PARTITIONS) };
+        Setup { leaders, version, placed, is_paused: false, log_retained_bytes: 0, ..Setup::new(protocol, PARTITIONS) };
     let mut workload = Workload::new(Cluster::start(setup, 4), compacts);
     let node = workload.cluster.elected(GroupId::META);
     let founding: Vec<_> = workload.topology().replicas_on(node).map(|(group, _)| group).collect();
@@ -170,9 +173,9 @@ fn partitions_leave_a_node_and_return_by_snapshots() {
 
 #[test]
 fn a_running_cluster_gets_its_first_table_and_leader_priorities_stop_to_apply_to_partitions() {
-    let (leaders, level) = (LeaderPolicy::Colocated, ClusterVersion::LATEST);
+    let (leaders, version) = (LeaderPolicy::Colocated, ClusterVersion::LATEST);
     let setup =
-        |id| Setup { leaders, level, leader_priority: u8::from(id == 1), ..Setup::new(Protocol::Raft, PARTITIONS) };
+        |id| Setup { leaders, version, leader_priority: u8::from(id == 1), ..Setup::new(Protocol::Raft, PARTITIONS) };
     let hosts = (1..=4).map(|id| (NodeId(id), Host::start(setup(id), id, |_| membership(1..=4), START)));
     let mut workload = Workload::new(Cluster::of(hosts.collect()), false);
     (0..8).for_each(|_| workload.step());

@@ -7,17 +7,19 @@ use kernel::{Mark, Position, Protocol, Refusal};
 use mvcc::{Command, LeaseRevoke, OutcomeResult};
 use node::moves::ReplicaChange;
 use node::protocol::HolderMessage;
-use node::{Event, LeaderPolicy, LeaseAsk, PeerMessage, Request, Response, SnapshotId, Ticket, TxnQuery, Uncertainty};
+use node::{
+    Event, LeaderPolicy, LeaseRequestKind, PeerMessage, Request, Response, SnapshotId, Ticket, TxnQuery, Uncertainty,
+};
 use placement::{Recovery, Replica, Row};
 use txn::CommitProtocol;
 
 use crate::absent::{EMPTY, settled};
 use crate::harness::{Host, START, Setup, membership};
-use crate::world::{Answer, Cluster, put};
+use crate::world::{Cluster, Completion, put};
 use crate::{LEASE, partition, seconds};
 
 const FIRST: GroupId = GroupId(1);
-const NOT_HERE: Answer = Answer::Node(Response::Refused(Refusal::NotLeader(None)));
+const NOT_HERE: Completion = Completion::Node(Response::Refused(Refusal::NotLeader(None)));
 
 /// A row with founding voters on these nodes, and with a learner if one is given.
 fn row(voters: &[u64], learner: Option<(u64, NodeId)>) -> Row {
@@ -52,7 +54,7 @@ fn a_dropped_leader_responds_to_every_request_with_what_it_knows() {
     cluster.deaf = Some(FIRST);
     let proposed = cluster.write(leader, "proposed");
     cluster.transact(EMPTY, CommitProtocol::Parallel, "locked", &[1, 2]);
-    let copy = cluster.ask(leader, LEASE, LeaseAsk::EnsureCopy { partition: FIRST, newer_than: 0 });
+    let copy = cluster.request_lease(leader, LEASE, LeaseRequestKind::EnsureCopy { partition: FIRST, newer_than: 0 });
     let settling = cluster.request(leader, Request::ReadPartitions { groups: vec![FIRST] });
     let read = cluster.request(leader, Request::Read { group: FIRST });
     cluster.run_for(seconds(1) / 20);
@@ -62,11 +64,11 @@ fn a_dropped_leader_responds_to_every_request_with_what_it_knows() {
     let transfer = cluster.request(leader, Request::TransferLeadership { group: FIRST, to: None });
     let refused = [copy, settling, read, locked, unstamped, transfer];
     cluster.run_for(seconds(1) / 20);
-    assert!(refused.iter().chain([&proposed]).all(|ticket| cluster.answer(*ticket).is_none()));
+    assert!(refused.iter().chain([&proposed]).all(|ticket| cluster.completion(*ticket).is_none()));
 
     cluster.show_row(leader, row(&[2, 3], None));
-    assert_eq!(cluster.answer(proposed), Some(&Answer::Node(Response::Unknown(Uncertainty::LeaderFailed))));
-    assert_eq!(refused.map(|ticket| cluster.answer(ticket).cloned()), [const { Some(NOT_HERE) }; 6]);
+    assert_eq!(cluster.completion(proposed), Some(&Completion::Node(Response::Unknown(Uncertainty::LeaderFailed))));
+    assert_eq!(refused.map(|ticket| cluster.completion(ticket).cloned()), [const { Some(NOT_HERE) }; 6]);
     assert!(cluster.node(leader).leaders().map(|(group, _)| group).eq([GroupId::META]));
 
     // The harness fails if a timeout responds again.
@@ -82,12 +84,12 @@ fn a_dropped_follower_reports_a_forwarded_write_as_unknown_unless_the_leader_ref
     let mut cluster = settled(3);
     let accepted = cluster.write(NodeId(2), "accepted");
     cluster.show_row(NodeId(2), row(&[1, 3], None));
-    assert_eq!(cluster.answered(accepted), Answer::Node(Response::Unknown(Uncertainty::LeaderFailed)));
+    assert_eq!(cluster.wait_for(accepted), Completion::Node(Response::Unknown(Uncertainty::LeaderFailed)));
 
     let refused = cluster.write(NodeId(3), "refused");
     cluster.event(NodeId(1), Event::PeerLost(EMPTY));
     cluster.show_row(NodeId(3), row(&[1], None));
-    assert_eq!(cluster.answered(refused), NOT_HERE);
+    assert_eq!(cluster.wait_for(refused), NOT_HERE);
 }
 
 #[test]
@@ -97,7 +99,7 @@ fn changes_of_one_partition_run_one_at_a_time_and_late_events_are_ignored() {
     let parked = cluster.write(on, "parked");
     cluster.host(on).slow_change = true;
     cluster.show_row(on, row(&[1, 2], Some((70, on))));
-    assert_eq!(cluster.answer(parked), Some(&NOT_HERE));
+    assert_eq!(cluster.completion(parked), Some(&NOT_HERE));
     cluster.show_row(on, row(&[1, 2], Some((71, on))));
     let (group, index, id) = (FIRST, Index(1000), SnapshotId(1));
     for late in [
@@ -122,15 +124,15 @@ fn changes_of_one_partition_run_one_at_a_time_and_late_events_are_ignored() {
 
 #[test]
 fn dropping_a_group_ends_its_snapshot_transfers_in_both_directions() {
-    let (level, placed) = (ClusterVersion::LATEST, Some((3, 3)));
-    let setup = Setup { level, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 1) };
+    let (version, placed) = (ClusterVersion::LATEST, Some((3, 3)));
+    let setup = Setup { version, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 1) };
     let (mut cluster, leader, behind) = (Cluster::start(setup, 3), NodeId(1), NodeId(3));
     cluster.leads_at(GroupId::META, leader);
     cluster.leads_at(FIRST, leader);
     cluster.isolate(behind);
     for key in ["a", "b", "c"] {
         let ticket = cluster.write(leader, key);
-        cluster.answered(ticket);
+        cluster.wait_for(ticket);
     }
     cluster.event(leader, Event::Checkpointed { group: FIRST, index: Index(u64::MAX) });
     cluster.host(behind).stuck_io = true;
@@ -197,12 +199,12 @@ fn a_replica_that_is_never_filled_holds_up_neither_transactions_nor_leases() {
 #[test]
 fn a_demoted_replica_reports_no_transactions() {
     let (mut cluster, on) = (settled(3), NodeId(3));
-    cluster.loses = Box::new(|message| matches!(message, PeerMessage::Transaction(txn::Message::Answer(..))));
+    cluster.loses = Box::new(|message| matches!(message, PeerMessage::Transaction(txn::Message::Response(..))));
     cluster.transact(EMPTY, CommitProtocol::Parallel, "k", &[1, 2]);
     cluster.run_for(seconds(1) / 10);
     let reported = |cluster: &mut Cluster| {
         let ticket = cluster.request(on, Request::Transactions(TxnQuery::Open));
-        let Answer::Node(Response::Transactions(views)) = cluster.answered(ticket) else { panic!("no report") };
+        let Completion::Node(Response::Transactions(views)) = cluster.wait_for(ticket) else { panic!("no report") };
         views[0].parts.iter().map(|part| part.group.0).collect::<Vec<_>>()
     };
     assert_eq!(reported(&mut cluster), [1, 2]);
@@ -236,10 +238,10 @@ fn transactions_find_a_partition_that_was_founded_again() {
     cluster.crash(NodeId(2));
     cluster.run_for(seconds(3));
     let waiting = cluster.transact(survivor, CommitProtocol::Parallel, "never", &[1, 2]);
-    assert_eq!(cluster.answered(waiting), Answer::Node(Response::TimedOut));
+    assert_eq!(cluster.wait_for(waiting), Completion::Node(Response::TimedOut));
     assert_eq!(cluster.open_transactions(), 0, "a partition without a leader blocks the others");
     let ticket = cluster.request(EMPTY, Request::SkipRevisions);
-    let Answer::Node(Response::ReadReadyAt(revision)) = cluster.answered(ticket) else { panic!("no revision") };
+    let Completion::Node(Response::ReadReadyAt(revision)) = cluster.wait_for(ticket) else { panic!("no revision") };
     let recovery = Recovery { survivor: Some(ReplicaId(3)), revision };
     for on in (3..=6).map(NodeId) {
         cluster.show_row(on, Row::recovered(Index(1 << 20), ReplicaId(70), survivor, recovery));
@@ -254,8 +256,8 @@ fn transactions_find_a_partition_that_was_founded_again() {
 fn with_learners() -> Cluster {
     let mut members = membership(1..=5);
     members.learners = members.voters.split_off(&ReplicaId(4));
-    let (leaders, level, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((5, 3)));
-    let setup = Setup { leaders, level, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 5) };
+    let (leaders, version, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((5, 3)));
+    let setup = Setup { leaders, version, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 5) };
     let mut cluster =
         Cluster::of((1..=5).map(|id| (NodeId(id), Host::start(setup, id, |_| members.clone(), START))).collect());
     cluster.leads_at(GroupId::META, NodeId(1));
@@ -271,15 +273,16 @@ fn a_learner_of_group_0_serves_clients_but_does_not_confirm_its_leader() {
         [
             cluster.request(learner, Request::Read { group: GroupId::META }),
             cluster.request(learner, Request::ReadPartitions { groups: vec![partition(4)] }),
-            cluster.ask(learner, LEASE, LeaseAsk::KeepAlive),
+            cluster.request_lease(learner, LEASE, LeaseRequestKind::KeepAlive),
             cluster.propose(learner, partition(4), &put("k", LeaseId(0))),
         ]
     };
     cluster.grant(learner, LEASE, 600);
     cluster.put(learner, partition(4), "leased", LEASE).unwrap();
     cluster.commit(learner, CommitProtocol::ThreePhase, "k");
-    let served = requests(&mut cluster).map(|ticket| cluster.answered(ticket));
-    let [Answer::Node(read), Answer::Node(settled), Answer::Node(lease), Answer::Applied(_)] = &served else {
+    let served = requests(&mut cluster).map(|ticket| cluster.wait_for(ticket));
+    let [Completion::Node(read), Completion::Node(settled), Completion::Node(lease), Completion::Applied(_)] = &served
+    else {
         panic!("{served:?}")
     };
     assert!(matches!(
@@ -291,7 +294,7 @@ fn a_learner_of_group_0_serves_clients_but_does_not_confirm_its_leader() {
     cluster.cut(NodeId(3), NodeId(1));
     let unconfirmed = requests(&mut cluster);
     cluster.run_for(seconds(1) / 2);
-    assert_eq!(unconfirmed.map(|ticket| cluster.answer(ticket)), [None; 4]);
+    assert_eq!(unconfirmed.map(|ticket| cluster.completion(ticket)), [None; 4]);
 }
 
 #[test]
@@ -324,7 +327,7 @@ fn a_voter_that_applies_nothing_lags_until_it_has_caught_up() {
     };
     cluster.host(behind).keeps_word = true;
     let write = cluster.write(NodeId(1), "missed");
-    cluster.answered(write);
+    cluster.wait_for(write);
     assert_eq!(lagging_after(&mut cluster, 9), []);
     assert_eq!(lagging_after(&mut cluster, 3), [(behind, FIRST)]);
     cluster.host(behind).keeps_word = false;

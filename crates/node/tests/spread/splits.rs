@@ -8,12 +8,12 @@ use mvcc::{
     Command, Engine as _, EventBudget, OutcomeResult, Reject, SourceReader, SplitState, SplitStep, SplitSwitch,
     TopologyChange,
 };
-use node::{LeaseAsk, Request, Response};
+use node::{LeaseRequestKind, Request, Response};
 use placement::{Division, Growth, PartitionMap, Topology};
 
 use crate::harness::Setup;
 use crate::seconds;
-use crate::world::{Answer, Cluster, put};
+use crate::world::{Cluster, Completion, put};
 
 const META: GroupId = GroupId::META;
 const TARGETS: [GroupId; 2] = [GroupId(1), GroupId(2)];
@@ -32,7 +32,7 @@ fn switch(topology: &Topology) -> Command {
 
 impl Cluster {
     fn with_one_partition(protocol: Protocol) -> Self {
-        let mut cluster = Self::start(Setup { level: ClusterVersion::LATEST, ..Setup::new(protocol, 0) }, 3);
+        let mut cluster = Self::start(Setup { version: ClusterVersion::LATEST, ..Setup::new(protocol, 0) }, 3);
         cluster.leads_at(META, LEADER);
         cluster.reach_latest_version();
         cluster
@@ -41,13 +41,13 @@ impl Cluster {
     fn reach_latest_version(&mut self) {
         self.run_until("the cluster version", |cluster| {
             let mut stores = cluster.hosts.values().flat_map(|host| host.stores.values());
-            stores.all(|store| store.machine.level() == ClusterVersion::LATEST)
+            stores.all(|store| store.machine.cluster_version() == ClusterVersion::LATEST)
         });
     }
 
     fn outcome(&mut self, group: GroupId, command: &Command) -> mvcc::Outcome {
         let ticket = self.propose(LEADER, group, command);
-        let Answer::Applied(outcome) = self.answered(ticket) else { panic!("{command:?} was not applied") };
+        let Completion::Applied(outcome) = self.wait_for(ticket) else { panic!("{command:?} was not applied") };
         outcome
     }
 
@@ -114,10 +114,10 @@ fn the_oracle_is_dormant_until_a_switch_succeeds_and_continues_without_a_gap_or_
 
         assert_eq!(cluster.outcome(META, &switch(&switched.next())).result, OutcomeResult::Topology(false));
         cluster.run_for(seconds(1));
-        assert_eq!(cluster.answer(read), None, "{protocol}");
+        assert_eq!(cluster.completion(read), None, "{protocol}");
 
         assert_eq!(cluster.outcome(META, &switch(&switched)).result, OutcomeResult::Topology(true));
-        assert_eq!(cluster.answered(read), Answer::Node(Response::ReadReadyAt(last)), "{protocol}");
+        assert_eq!(cluster.wait_for(read), Completion::Node(Response::ReadReadyAt(last)), "{protocol}");
         assert_eq!(cluster.revision_of_put(TARGETS[1], "z"), Revision(last.0 + 1), "{protocol}");
         assert_eq!(cluster.outcome(META, &put("a", NO_LEASE)).result, OutcomeResult::Rejected(Reject::Moved));
         assert_eq!(cluster.node(LEADER).status(META).unwrap().ballot, ballot, "{protocol}");
@@ -156,8 +156,8 @@ fn a_lease_that_expires_during_the_seal_is_ended_once_and_in_the_targets() {
     let ended = |cluster: &Cluster| cluster.leases(META).is_empty() && cluster.all_keys().is_empty();
     cluster.run_until("the end of the lease", ended);
     assert_eq!(cluster.deleted_at(TARGETS[0]), cluster.deleted_at(TARGETS[1]));
-    let waited = cluster.ask(FOLLOWER, lease, LeaseAsk::WaitUntilEnded);
-    assert_eq!(cluster.answered(waited), Answer::Node(Response::Lease(None)));
+    let waited = cluster.request_lease(FOLLOWER, lease, LeaseRequestKind::WaitUntilEnded);
+    assert_eq!(cluster.wait_for(waited), Completion::Node(Response::Lease(None)));
 }
 
 #[test]

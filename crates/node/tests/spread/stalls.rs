@@ -16,8 +16,8 @@ use crate::{LEASE, partition, seconds};
 const ON: NodeId = NodeId(1);
 const OTHER: LeaseId = LeaseId(8);
 
-fn cluster(level: ClusterVersion) -> Cluster {
-    let mut cluster = Cluster::start(Setup { level, ..Setup::new(Protocol::Raft, 5) }, 3);
+fn cluster(version: ClusterVersion) -> Cluster {
+    let mut cluster = Cluster::start(Setup { version, ..Setup::new(Protocol::Raft, 5) }, 3);
     cluster.leads_at(GroupId::META, ON);
     (1..=5).for_each(|number| cluster.leads_at(partition(number), NodeId(1 + number % 3)));
     cluster.run_for(seconds(7));
@@ -62,8 +62,8 @@ fn recover(cluster: &mut Cluster) {
 #[test]
 fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
     // The previous release cannot apply an end without locks.
-    for (level, left) in [(ClusterVersion::LATEST, &["free"][..]), (ClusterVersion::THIRD, &["free", "leased"])] {
-        let cluster = &mut cluster(level);
+    for (version, left) in [(ClusterVersion::LATEST, &["free"][..]), (ClusterVersion::THIRD, &["free", "leased"])] {
+        let cluster = &mut cluster(version);
         attach(cluster, LEASE, "leased", &[2, 3]);
         attach(cluster, OTHER, "other", &[3, 4]);
         stall(cluster, "locked", LeaseId(0));
@@ -72,12 +72,12 @@ fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
         start_revocation(cluster, OTHER);
         cluster.run_for(seconds(7) / 2);
         [2, 3].into_iter().for_each(|number| check_writable(cluster, number));
-        assert_eq!(cluster.keys(partition(2)), left, "{level}");
-        assert_eq!(cluster.keys(partition(3)), ["free"], "{level}");
+        assert_eq!(cluster.keys(partition(2)), left, "{version}");
+        assert_eq!(cluster.keys(partition(3)), ["free"], "{version}");
         let deleted = cluster.deleted_at(partition(4));
-        assert!(deleted.len() == 1 && deleted.is_subset(&cluster.deleted_at(partition(3))), "{level}: {deleted:?}");
+        assert!(deleted.len() == 1 && deleted.is_subset(&cluster.deleted_at(partition(3))), "{version}: {deleted:?}");
         recover(cluster);
-        assert!(!cluster.all_keys().contains(&"leased".to_owned()), "{level}");
+        assert!(!cluster.all_keys().contains(&"leased".to_owned()), "{version}");
     }
 }
 

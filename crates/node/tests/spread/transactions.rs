@@ -8,7 +8,7 @@ use node::revision_oracle::{Authorization, authorized_at};
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
 
-use crate::world::{Answer, Cluster, put};
+use crate::world::{Cluster, Completion, put};
 use crate::{granted, granted_at_latest_version, partition, seconds};
 
 /// Puts the key into partitions 1 and 2 at once.
@@ -28,12 +28,12 @@ fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
         let mut cluster = granted(2);
         let before = cluster.home_applied(NodeId(1));
         let changed = cluster.propose(NodeId(2), GroupId::META, &Command::Auth(AuthChange::Disable));
-        cluster.answered(changed);
+        cluster.wait_for(changed);
         cluster.leads_at(GroupId::META, clock_moves_to);
         for on in cluster.ids() {
             let (single, joint) = (cluster.request(on, write(before)), cluster.request(on, both("j", before)));
-            assert_eq!(cluster.answered(single), Answer::Node(Response::UsersChanged));
-            let Answer::Node(Response::Aborted { evaluations }) = cluster.answered(joint) else {
+            assert_eq!(cluster.wait_for(single), Completion::Node(Response::UsersChanged));
+            let Completion::Node(Response::Aborted { evaluations }) = cluster.wait_for(joint) else {
                 panic!("not refused")
             };
             assert_eq!(
@@ -79,18 +79,18 @@ fn a_write_that_names_its_user_is_outdated_only_by_changes_of_that_user_and_its_
         let authorization = Authorization::of_user(cluster.home_applied(NodeId(1)), apply.auth(), Some(&alice));
         for change in &changes {
             let changed = cluster.propose(NodeId(1), GroupId::META, &Command::Auth(change.clone()));
-            cluster.answered(changed);
+            cluster.wait_for(changed);
         }
         for on in cluster.ids() {
             let payload = authorization.mark(&put("k", LeaseId(0)).encode());
             let single = cluster.request(on, Request::Propose { group: partition(1), payload });
-            let is_refused = cluster.answered(single) == Answer::Node(Response::UsersChanged);
+            let is_refused = cluster.wait_for(single) == Completion::Node(Response::UsersChanged);
             let Request::Transact(mut transact) = both("j", ALWAYS) else { unreachable!() };
             for part in transact.parts.values_mut() {
                 part.operations = authorization.mark(&node::revision_oracle::split_authorized(&part.operations).1);
             }
             let joint = cluster.request(on, Request::Transact(transact));
-            let is_committed = matches!(cluster.answered(joint), Answer::Node(Response::Committed { .. }));
+            let is_committed = matches!(cluster.wait_for(joint), Completion::Node(Response::Committed { .. }));
             assert_eq!((is_refused, is_committed), (is_outdated, !is_outdated), "after {:?}", changes[0]);
         }
     }
@@ -104,12 +104,12 @@ fn transactions_continue_after_one_that_never_prepared_is_forgotten() {
     let mut cluster = granted(2);
     cluster.holds = |_| true;
     let lost = cluster.request(NodeId(1), both("k", ALWAYS));
-    assert_eq!(cluster.answered(lost), Answer::Node(Response::TimedOut));
+    assert_eq!(cluster.wait_for(lost), Completion::Node(Response::TimedOut));
     cluster.run_for(seconds(35));
     assert_eq!(cluster.remembered(partition(1)), 0);
     cluster.release();
     let next = cluster.request(NodeId(1), both("k", ALWAYS));
-    assert!(matches!(cluster.answered(next), Answer::Node(Response::Committed { .. })));
+    assert!(matches!(cluster.wait_for(next), Completion::Node(Response::Committed { .. })));
 }
 
 #[test]
@@ -134,9 +134,9 @@ fn a_coordinator_that_restarts_before_its_prepare_is_applied_holds_up_no_read() 
     cluster.run_for(seconds(1) / 4);
     cluster.heal();
 
-    let (asked_at, read) = (cluster.now, cluster.request(leader, Request::ReadPartitions { groups }));
-    assert!(matches!(cluster.answered(read), Answer::Node(Response::ReadReadyAt(_))));
-    assert!(cluster.now < asked_at + seconds(1));
+    let (requested_at, read) = (cluster.now, cluster.request(leader, Request::ReadPartitions { groups }));
+    assert!(matches!(cluster.wait_for(read), Completion::Node(Response::ReadReadyAt(_))));
+    assert!(cluster.now < requested_at + seconds(1));
     assert_eq!(cluster.all_keys(), [] as [&str; 0]);
 }
 
@@ -147,7 +147,7 @@ fn a_stuck_transaction_delays_only_reads_of_the_keys_that_it_may_write() {
     cluster.request(NodeId(1), both("locked", ALWAYS));
     cluster.run_for(seconds(1) / 4);
     let write = cluster.propose(NodeId(1), partition(1), &put("free", LeaseId(0)));
-    let Answer::Applied(written) = cluster.answered(write) else { panic!("the put has failed") };
+    let Completion::Applied(written) = cluster.wait_for(write) else { panic!("the put has failed") };
 
     let read = |span| Request::ReadKeys { groups: vec![partition(1)], keys: vec![span] };
     let (locked, mut delayed) = (txn::Span::Key("locked".into()), Vec::new());
@@ -156,18 +156,18 @@ fn a_stuck_transaction_delays_only_reads_of_the_keys_that_it_may_write() {
         let requests = [whole, read(locked.clone()), read(txn::Span::Range("a".into(), None))];
         delayed.extend(requests.map(|request| cluster.request(on, request)));
         let free = cluster.request(on, read(txn::Span::Range("a".into(), Some("locked".into()))));
-        let Answer::Node(Response::KeysReadyAt(revision, open)) = cluster.answered(free) else {
+        let Completion::Node(Response::KeysReadyAt(revision, open)) = cluster.wait_for(free) else {
             panic!("the read on {on} has not passed the transaction")
         };
         assert!(revision >= written.revision, "{revision} misses {}", written.revision);
         assert!(open[0].1.overlaps(std::slice::from_ref(&locked)), "{open:?}");
     }
     cluster.run_for(seconds(1));
-    assert!(delayed.iter().all(|ticket| cluster.answer(*ticket).is_none()));
+    assert!(delayed.iter().all(|ticket| cluster.completion(*ticket).is_none()));
 
     cluster.deaf = None;
     for ticket in delayed {
-        assert!(matches!(cluster.answered(ticket), Answer::Node(Response::ReadReadyAt(_))));
+        assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::ReadReadyAt(_))));
     }
 }
 
@@ -203,6 +203,6 @@ fn a_write_that_waits_on_a_new_leader_survives_a_reload() {
     for event in std::mem::take(&mut host.word) {
         cluster.event(elected, event);
     }
-    assert!(matches!(cluster.answered(write), Answer::Applied(_)));
+    assert!(matches!(cluster.wait_for(write), Completion::Applied(_)));
     assert_eq!(cluster.all_keys(), ["k"]);
 }

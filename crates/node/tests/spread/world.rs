@@ -6,9 +6,9 @@ use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use kernel::Protocol;
 use mvcc::{Command, Engine as _, LeaseGrant, LeaseRevoke, OutcomeResult, Put, RangeRequest, Reject};
-use node::{Event, LeaseAsk, Request, Response, Ticket};
+use node::{Event, LeaseRequestKind, Request, Response, Ticket};
 
-pub(crate) use crate::harness::{Answer, Cluster};
+pub(crate) use crate::harness::{Cluster, Completion};
 use crate::harness::{Host, Setup};
 
 impl Host {
@@ -36,14 +36,14 @@ impl Cluster {
         self.request(on, Request::Propose { group, payload: command.encode() })
     }
 
-    pub(crate) fn ask(&mut self, on: NodeId, lease: LeaseId, ask: LeaseAsk) -> Ticket {
-        self.request(on, Request::Lease { group: GroupId::META, lease, ask })
+    pub(crate) fn request_lease(&mut self, on: NodeId, lease: LeaseId, kind: LeaseRequestKind) -> Ticket {
+        self.request(on, Request::Lease { group: GroupId::META, lease, kind })
     }
 
     fn done(&mut self, ticket: Ticket) -> OutcomeResult {
-        match self.answered(ticket) {
-            Answer::Applied(outcome) => outcome.result,
-            Answer::Node(other) => panic!("no outcome: {other:?}"),
+        match self.wait_for(ticket) {
+            Completion::Applied(outcome) => outcome.result,
+            Completion::Node(other) => panic!("no outcome: {other:?}"),
         }
     }
 
@@ -62,10 +62,10 @@ impl Cluster {
                 OutcomeResult::Rejected(reject) => return Err(reject),
                 other => panic!("{other:?}"),
             }
-            let ticket = self.ask(on, lease, LeaseAsk::EnsureCopy { partition, newer_than: 0 });
-            match self.answered(ticket) {
-                Answer::Node(Response::Done) => {}
-                Answer::Node(Response::Lease(None)) => return Err(Reject::LeaseNotFound),
+            let ticket = self.request_lease(on, lease, LeaseRequestKind::EnsureCopy { partition, newer_than: 0 });
+            match self.wait_for(ticket) {
+                Completion::Node(Response::Done) => {}
+                Completion::Node(Response::Lease(None)) => return Err(Reject::LeaseNotFound),
                 other => panic!("{other:?}"),
             }
         }
@@ -76,8 +76,8 @@ impl Cluster {
     pub(crate) fn revoke(&mut self, on: NodeId, id: LeaseId) -> OutcomeResult {
         let ticket = self.propose(on, GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id }));
         let result = self.done(ticket);
-        let ticket = self.ask(on, id, LeaseAsk::WaitUntilEnded);
-        assert!(matches!(self.answered(ticket), Answer::Node(Response::Lease(_))));
+        let ticket = self.request_lease(on, id, LeaseRequestKind::WaitUntilEnded);
+        assert!(matches!(self.wait_for(ticket), Completion::Node(Response::Lease(_))));
         result
     }
 

@@ -23,7 +23,7 @@ const INFIX: &str = ".removed-";
 pub(super) fn record_instance(data_dir: &Path, instance: Option<&str>) -> Result<(), Fault> {
     match instance {
         Some(instance) if !was_used_by(data_dir, instance)? => {
-            ReserveFile::of(data_dir).make_room_for_start()?;
+            ReserveFile::of(data_dir).release_for_start()?;
             replace_file(&OsDisk::new(data_dir, SyncMode::Durable), "", INSTANCE, instance.as_bytes())
         }
         _ => Ok(()),

@@ -232,6 +232,6 @@ pub(crate) fn loaded(group: GroupId, view: &dyn View) -> Result<[Event; 4], Faul
         Event::LeasesLoaded { group, leases: mvcc::leases(view)? },
         Event::TransactionsLoaded { group, kept: mvcc::txn_records(view)? },
         Event::reservation_of(group, view)?,
-        Event::ClusterVersionReached { group, version: mvcc::level(view)? },
+        Event::ClusterVersionReached { group, version: mvcc::cluster_version(view)? },
     ])
 }

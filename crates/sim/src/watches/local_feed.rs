@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use base::{GroupId, Revision};
 use node::remote::feed::{Feed, Holder, Poll};
-use watch_hub::Question;
+use watch_hub::Query;
 
 /// A node serves feed calls whether or not its own feed is enabled.
 pub(crate) struct LocalFeed {
@@ -15,7 +15,7 @@ pub(crate) struct LocalFeed {
     /// Shared with the procedures that send its calls.
     pub(crate) feed: Rc<RefCell<Feed>>,
     /// The hub's queries that wait for the feed to reach a revision in some partitions.
-    pub(crate) settling: Vec<(Question, Vec<GroupId>, Revision)>,
+    pub(crate) settling: Vec<(Query, Vec<GroupId>, Revision)>,
     /// Whether the next plan is scheduled.
     pub(crate) is_planning: bool,
     /// World time of the last backoff for which a timer was set.

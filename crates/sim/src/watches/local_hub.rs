@@ -22,13 +22,13 @@ pub(crate) struct ClientStream {
     /// When the last response arrives: they do not overtake each other.
     pub(crate) arrives_at: u64,
     /// Whether a create request waits for the current revision. Later requests queue up in `waiting`.
-    pub(crate) is_asking: bool,
+    pub(crate) is_querying: bool,
     pub(crate) waiting: VecDeque<WatchRequest>,
 }
 
 impl ClientStream {
     pub(crate) fn new(client: usize) -> Self {
-        Self { client, is_pumping: false, arrives_at: 0, is_asking: false, waiting: VecDeque::new() }
+        Self { client, is_pumping: false, arrives_at: 0, is_querying: false, waiting: VecDeque::new() }
     }
 }
 

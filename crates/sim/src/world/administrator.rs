@@ -213,7 +213,7 @@ impl World<'_> {
         let is_usable = |machine: &&Machine| {
             let is_current = machine.process.as_ref().is_some_and(|process| {
                 process.topology.version == self.topology.version
-                    && process.groups[GroupId::META].state.level() >= ClusterVersion::TOPOLOGY
+                    && process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::TOPOLOGY
             });
             let serves = self.operator.members.contains(&machine.id) && machine.is_working(now);
             is_current && serves && self.are_connected(&[machine.id, leader])

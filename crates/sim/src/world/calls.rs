@@ -118,7 +118,7 @@ impl World<'_> {
             let all = || Holders::All(state.directory.members.iter().copied().collect());
             let holders = process.topology.table().map_or_else(all, Holders::Table);
             locator.set_readable(process.freshness.readable());
-            locator.update(process.groups[GroupId::META].state.level(), holders);
+            locator.update(process.groups[GroupId::META].state.cluster_version(), holders);
             process.node.update_locator(&mut locator);
         }
         shared

@@ -227,7 +227,7 @@ impl Clients {
         let Some((operation, number)) = self.clients[index].current.take() else { return Next::Nothing };
         let seen = match &reply {
             ClientReply::Outcome(outcome) => outcome.revision,
-            ClientReply::Range(answer) => answer.revision,
+            ClientReply::Range(response) => response.revision,
             ClientReply::Lock(Some(held)) => held.revision,
             ClientReply::Lease(_)
             | ClientReply::Lock(None)
@@ -241,7 +241,7 @@ impl Clients {
         }
         self.learn_of_lock(client, operation, &reply);
         let second = match (std::mem::take(&mut self.clients[index].then), &reply) {
-            (Then::Write, ClientReply::Range(answer)) => Some(self.second_step(client, number, &answer.result.kvs)),
+            (Then::Write, ClientReply::Range(response)) => Some(self.second_step(client, number, &response.result.kvs)),
             (Then::Lock(lock), ClientReply::Outcome(_)) => Some(self.lock(client, lock, 0)),
             _ => None,
         };

@@ -1,19 +1,19 @@
 //! Short descriptions of messages, for the trace.
 
 use kernel::{Body, Message};
-use node::{ForwardAnswer, PeerMessage};
+use node::{ForwardResult, PeerMessage};
 use placement::{Replica, Topology};
-use txn::{Answer, Entry, Outcome};
+use txn::{Entry, Outcome, Response};
 
 /// One line about a message.
 pub(super) fn describe(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Group(Message { group, ballot, body, .. }) => format!("{group} {} {ballot}", describe_body(body)),
         PeerMessage::Forward { id, payload, .. } => format!("forward {id:x} ({} bytes)", payload.len()),
-        PeerMessage::ForwardReply { id, answer } => match answer {
-            ForwardAnswer::UsersChanged => format!("forward {id:x} is to be authorized again"),
-            ForwardAnswer::Accepted { index, origin } => format!("forward {id:x} is at {index} of {origin}"),
-            ForwardAnswer::Refused(refusal) => format!("forward {id:x} refused: {refusal:?}"),
+        PeerMessage::ForwardReply { id, reply } => match reply {
+            ForwardResult::UsersChanged => format!("forward {id:x} is to be authorized again"),
+            ForwardResult::Accepted { index, origin } => format!("forward {id:x} is at {index} of {origin}"),
+            ForwardResult::Refused(refusal) => format!("forward {id:x} refused: {refusal:?}"),
         },
         PeerMessage::SnapshotChunk { id, sequence, mark, last, .. } => {
             let end = if *last { ", the last" } else { "" };
@@ -21,13 +21,15 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         }
         PeerMessage::SnapshotAck { id, next } => format!("snapshot {:x} requests chunk {next}", id.0),
         PeerMessage::SnapshotRefused { id } => format!("snapshot {:x} refused", id.0),
-        PeerMessage::LeaseAsk { id, lease, ask, .. } => format!("request {id:x} for lease {:x}: {ask:?}", lease.0),
-        PeerMessage::LeaseReply { id, answer } => format!("response {id:x}: {answer:?}"),
+        PeerMessage::LeaseRequest { id, lease, kind, .. } => {
+            format!("request {id:x} for lease {:x}: {kind:?}", lease.0)
+        }
+        PeerMessage::LeaseReply { id, reply } => format!("response {id:x}: {reply:?}"),
         PeerMessage::Host(word) => format!("host message {word:x}"),
         PeerMessage::Transaction(txn::Message::Propose(group, entry)) => format!("{group}, {}", describe_entry(entry)),
         PeerMessage::Transaction(txn::Message::Inquire(group, txn)) => format!("{group}, inquire about {}", txn.id),
-        PeerMessage::Transaction(txn::Message::Answer(group, id, answer)) => {
-            format!("{group} on {id}: {}", describe_answer(answer))
+        PeerMessage::Transaction(txn::Message::Response(group, id, reply)) => {
+            format!("{group} on {id}: {}", describe_response(reply))
         }
         PeerMessage::Oracle { promised, message, .. } => format!("revision oracle {promised} {message:?}"),
         PeerMessage::Batch(message) => format!("batch {message:?}"),
@@ -39,7 +41,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         PeerMessage::Quiesced { accepted, awake } => {
             format!("{} groups quiesced, {} awake", accepted.len(), awake.len())
         }
-        PeerMessage::Understands(level) => format!("supports cluster version {level}"),
+        PeerMessage::Understands(version) => format!("supports cluster version {version}"),
     }
 }
 
@@ -79,10 +81,10 @@ pub(super) fn describe_entry(entry: &Entry) -> String {
 }
 
 /// One line about a partition's response to a transaction.
-pub(super) fn describe_answer(answer: &Answer) -> String {
-    match answer {
-        Answer::Prepared(vote) => format!("prepared at {}", vote.revision),
-        answer => format!("{answer:?}"),
+pub(super) fn describe_response(response: &Response) -> String {
+    match response {
+        Response::Prepared(vote) => format!("prepared at {}", vote.revision),
+        response => format!("{response:?}"),
     }
 }
 

@@ -16,7 +16,7 @@ use node::remote::feed::{
     self, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
 };
 use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
-use watch_hub::{PageRead, Question, StreamId, WatcherId};
+use watch_hub::{PageRead, Query, StreamId, WatcherId};
 
 use super::procedure_host::SimHost;
 use super::procedures::Finished;
@@ -194,11 +194,11 @@ impl World<'_> {
     }
 
     /// Completes a query of the hub once the feed has reached the oracle's revision.
-    pub(super) fn settle_by_feed(&mut self, machine: usize, question: Question, revision: Revision) {
-        let groups = question.groups(&self.partitions(machine));
+    pub(super) fn settle_by_feed(&mut self, machine: usize, query: Query, revision: Revision) {
+        let groups = query.groups(&self.partitions(machine));
         let Some(local) = self.local_feed(machine) else { return };
         local.feed.borrow_mut().settle(&groups, revision);
-        local.settling.push((question, groups, revision));
+        local.settling.push((query, groups, revision));
         self.plan_soon(machine);
     }
 
@@ -273,11 +273,11 @@ impl World<'_> {
         {
             self.schedule_feed_step(machine, at - world, FeedStep::Plan);
         }
-        for (question, groups, revision) in settling {
+        for (query, groups, revision) in settling {
             let settlement = feed.borrow_mut().settle(&groups, revision);
             match (settlement, self.local_feed(machine)) {
-                (Settlement::Pending, Some(local)) => local.settling.push((question, groups, revision)),
-                _ => self.answer_question(machine, &question, (settlement == Settlement::Reached).then_some(revision)),
+                (Settlement::Pending, Some(local)) => local.settling.push((query, groups, revision)),
+                _ => self.complete_query(machine, &query, (settlement == Settlement::Reached).then_some(revision)),
             }
         }
     }

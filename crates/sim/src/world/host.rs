@@ -12,7 +12,7 @@ use storage::disk::is_full;
 use storage::wal::Space;
 use txn::{Entry, Message};
 
-use super::describe::{describe_answer, describe_entry};
+use super::describe::{describe_entry, describe_response};
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
@@ -510,7 +510,7 @@ impl World<'_> {
         let before = mvcc::mark(&*store.view())?.map(decode_mark).transpose()?.unwrap_or_default();
         let mut number = settled.number_after(before.position.index);
         let (running, count) = (&mut process.groups[group], commands.len());
-        let (state_before, level_before) = (running.state.state(), running.state.level());
+        let (state_before, version_before) = (running.state.state(), running.state.cluster_version());
         let is_standby = group == GroupId::META && running.state.import().is_some();
         let mut apply = running.state.begin(store.view())?;
         // Sometimes drops the changes, as when a watch starts while the batch is being applied.
@@ -550,7 +550,7 @@ impl World<'_> {
         }
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
         let topology_changed = apply.topology_changed();
-        let (state_after, level) = (apply.state(), apply.level());
+        let (state_after, version) = (apply.state(), apply.cluster_version());
         let (revisions, is_stamped) = (apply.take_revisions(), apply.stamped() == count);
         let (batch, changes) = apply.finish(encode_mark(mark));
         store.write(batch)?;
@@ -619,8 +619,8 @@ impl World<'_> {
         }
         for step in &steps {
             self.trace.note(now, 8 + 16 * machine as u64, || {
-                let answer = step.answer.as_ref().map_or_else(String::new, describe_answer);
-                format!("{node} has applied {group}, {}: {answer}", describe_entry(&step.entry))
+                let response = step.response.as_ref().map_or_else(String::new, describe_response);
+                format!("{node} has applied {group}, {}: {response}", describe_entry(&step.entry))
             });
             let result = self.transactions.step(group, step, now);
             if !self.has_lost_writes() {
@@ -633,24 +633,30 @@ impl World<'_> {
         if group == GroupId::META && KeyStatus::of(&state_before) != KeyStatus::of(&state_after) {
             self.notify(machine, Event::reservation_of(group, &*store.view())?);
         }
-        if level > level_before {
-            self.reach_level(machine, group, level, understood);
+        if version > version_before {
+            self.reach_cluster_version(machine, group, version, understood);
         }
         self.notify_lazily(machine, Event::Applied { group, index });
         Ok(())
     }
 
     /// Checks that a member supports the cluster version that it has reached.
-    fn reach_level(&mut self, machine: usize, group: GroupId, level: ClusterVersion, understood: ClusterVersion) {
+    fn reach_cluster_version(
+        &mut self,
+        machine: usize,
+        group: GroupId,
+        version: ClusterVersion,
+        understood: ClusterVersion,
+    ) {
         self.counters.count(Counter::VersionsReached);
-        if level > understood {
+        if version > understood {
             let node = self.machines[machine].id;
             return self.fail(
                 FailureKind::Agreement,
-                format!("{node} reaches cluster version {level}, but supports {understood}"),
+                format!("{node} reaches cluster version {version}, but supports {understood}"),
             );
         }
-        self.notify_lazily(machine, Event::ClusterVersionReached { group, version: level });
+        self.notify_lazily(machine, Event::ClusterVersionReached { group, version });
     }
 
     /// Checks that all nodes have the same state at this index.

@@ -39,7 +39,7 @@ impl World<'_> {
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::SnapshotRefused { .. }
-            | PeerMessage::LeaseAsk { .. }
+            | PeerMessage::LeaseRequest { .. }
             | PeerMessage::LeaseReply { .. }
             | PeerMessage::Oracle { .. }
             | PeerMessage::Holder(_)
@@ -151,7 +151,7 @@ impl World<'_> {
         let directory = &self.machines[to].directory;
         let welcome = directory.members.contains(&link.0) || directory.removed.contains(&link.0);
         if awake && open && !welcome {
-            self.ask_about(to, link.0);
+            self.query_members_about(to, link.0);
             if known && !self.refer(from, to) {
                 return;
             }
@@ -176,7 +176,7 @@ impl World<'_> {
     /// Handles a connection from an unknown node, which may have been added while `host` was down and may even be the
     /// leader. `host` queries the members that it knows. A member that considers `host` to have lost its data does not
     /// respond.
-    fn ask_about(&mut self, host: usize, stranger: NodeId) {
+    fn query_members_about(&mut self, host: usize, stranger: NodeId) {
         let id = self.machines[host].id;
         let Some(incarnation) = self.machines[host].process.as_ref().map(|process| process.incarnation) else { return };
         let now = self.now();

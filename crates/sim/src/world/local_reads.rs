@@ -89,9 +89,10 @@ impl World<'_> {
     /// Records that the read barrier of a request has passed.
     pub(super) fn confirmed(&mut self, machine: usize, ticket: u64, read: &Reading) {
         let groups = self.groups_of(machine, read);
-        if let (Some(asked_at), Some(process)) = (self.confirming.remove(&ticket), &mut self.machines[machine].process)
+        if let (Some(requested_at), Some(process)) =
+            (self.confirming.remove(&ticket), &mut self.machines[machine].process)
         {
-            process.freshness.confirmed(&groups, asked_at);
+            process.freshness.confirmed(&groups, requested_at);
         }
     }
 }

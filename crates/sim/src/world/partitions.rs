@@ -172,7 +172,7 @@ impl World<'_> {
     /// Records that the node has reported a write at this revision.
     pub(super) fn record_reported(&mut self, machine: usize, groups: &[GroupId], revision: Revision) {
         if let Some(process) = &mut self.machines[machine].process {
-            process.freshness.told(groups, revision);
+            process.freshness.acknowledge(groups, revision);
         }
     }
 }

@@ -14,7 +14,7 @@ use mvcc::{Auth, Command, Outcome, Reject, View};
 use node::procedure::{Decision, Failure, Host, HostError};
 use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
 use node::routing::{MoveWait, Routing};
-use node::{LeaseAsk, Request, Response, TxnPart};
+use node::{LeaseRequestKind, Request, Response, TxnPart};
 
 use super::remote_reads::ReadState;
 use crate::machine::Machine;
@@ -291,8 +291,8 @@ impl Host for SimHost {
         }
     }
 
-    async fn lease(&self, lease: LeaseId, ask: LeaseAsk) -> Result<bool, Error> {
-        match self.step(Step::Request(Request::Lease { group: GroupId::META, lease, ask })).await {
+    async fn lease(&self, lease: LeaseId, kind: LeaseRequestKind) -> Result<bool, Error> {
+        match self.step(Step::Request(Request::Lease { group: GroupId::META, lease, kind })).await {
             Completion::Response(Response::Done) => Ok(true),
             Completion::Response(Response::Lease(_)) => Ok(false),
             other => Err(other.into()),

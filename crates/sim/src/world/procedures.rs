@@ -13,7 +13,7 @@ use mvcc::{Command, Outcome, OutcomeResult, Reject};
 use node::procedure::{self, Failure, Host as _, HostError};
 use node::remote::Reply;
 use node::revision_oracle::{Authorization, split_authorized};
-use node::{Event, LeaseAsk, Request, Response, Ticket, Transact};
+use node::{Event, LeaseRequestKind, Request, Response, Ticket, Transact};
 use txn::CommitProtocol;
 
 use super::clients::{Call, Caller};
@@ -268,7 +268,10 @@ impl World<'_> {
                 self.check(FailureKind::Agreement, result);
                 self.check_read(machine, &groups, *revision);
             }
-            (Some(Request::Lease { ask: LeaseAsk::EnsureCopy { .. }, .. }), Completion::Response(Response::Done)) => {
+            (
+                Some(Request::Lease { kind: LeaseRequestKind::EnsureCopy { .. }, .. }),
+                Completion::Response(Response::Done),
+            ) => {
                 self.counters.count(Counter::LeasesCopied);
             }
             (None, Completion::Reply(result)) => self.count_call(result),

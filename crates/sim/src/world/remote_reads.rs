@@ -111,7 +111,7 @@ impl read::Host for ReadHost<'_> {
     }
 
     fn acknowledge(&self, partitions: &[GroupId], revision: Revision) {
-        self.host.reads.freshness.borrow_mut().told(partitions, revision);
+        self.host.reads.freshness.borrow_mut().acknowledge(partitions, revision);
     }
 
     fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T {
@@ -219,7 +219,7 @@ async fn read_partitions(host: &ReadHost<'_>, reading: &Reading, level: Consiste
             }
         }
         Reading::Txn(txn) => {
-            let recency = Recency { revision: txn.latest_asked_for(), ..Recency::at(level) };
+            let recency = Recency { revision: txn.latest_requested(), ..Recency::at(level) };
             let snapshot = Snapshot::open(host, Subject::Txn(txn), recency).await?;
             match snapshot.txn(host, txn, READ_BYTES_MAX).await {
                 Err(read::Error::Rejected(reject)) => Ok(ClientReply::Rejected(reject)),

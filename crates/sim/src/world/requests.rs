@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use base::{Consistency, GroupId, NodeId};
 use mvcc::{Command, ReadError, View};
-use node::{Event, LeaseAsk, Request, Response, Ticket};
+use node::{Event, LeaseRequestKind, Request, Response, Ticket};
 
 use super::clients::{Call, Caller, Next, Reading, is_conflict};
 use super::procedure_host::Completion;
@@ -98,7 +98,9 @@ impl World<'_> {
                 (Some(Reading::Range(request)), Request::Read { group })
             }
             ClientRequest::ReadTxn(txn) => (Some(Reading::Txn(txn)), Request::Read { group }),
-            ClientRequest::KeepAlive(lease) => (None, Request::Lease { group, lease, ask: LeaseAsk::KeepAlive }),
+            ClientRequest::KeepAlive(lease) => {
+                (None, Request::Lease { group, lease, kind: LeaseRequestKind::KeepAlive })
+            }
             ClientRequest::Write(command) => return self.write(machine, ticket, call, command),
             ClientRequest::Lock { .. } | ClientRequest::Unlock { .. } => {
                 unreachable!("the lock service handles lock requests")
@@ -131,9 +133,9 @@ impl World<'_> {
 
     fn read_range(&mut self, view: &dyn View, request: &mvcc::RangeRequest) -> ClientReply {
         match mvcc::range(view, request) {
-            Ok(answer) => {
-                self.check_count(view, request, answer.result.count);
-                ClientReply::Range(answer)
+            Ok(response) => {
+                self.check_count(view, request, response.result.count);
+                ClientReply::Range(response)
             }
             Err(ReadError::Reject(reject)) => ClientReply::Rejected(reject),
             Err(ReadError::Fault(fault)) => {

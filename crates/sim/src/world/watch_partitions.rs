@@ -7,7 +7,7 @@
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
 use node::{Event, Request, Response, Ticket};
-use watch_hub::{Create, KeyMap as _, Question, Source, StreamId};
+use watch_hub::{Create, KeyMap as _, Query, Source, StreamId};
 
 use super::World;
 use super::clients::{Call, Caller};
@@ -16,7 +16,7 @@ use crate::watches::WatchRequest;
 
 /// What the hub waits for.
 pub(crate) enum HubRequest {
-    Question(Question),
+    Query(Query),
     /// The current revision, for a watch without a start revision, or for any watch on a node with a feed.
     Present(StreamId, Create),
     /// A read barrier of a partition, for the feed calls that the node serves.
@@ -72,7 +72,7 @@ impl World<'_> {
         let is_partitioned = self.machines[machine].is_partitioned();
         let Some(process) = &mut self.machines[machine].process else { return };
         if request != WatchRequest::Close
-            && let Some(on) = process.watches.streams.get_mut(&stream).filter(|on| on.is_asking)
+            && let Some(on) = process.watches.streams.get_mut(&stream).filter(|on| on.is_querying)
         {
             return on.waiting.push_back(request);
         }
@@ -80,7 +80,7 @@ impl World<'_> {
         match request {
             WatchRequest::Create(create) if has_feed || (create.start.0 == 0 && is_partitioned) => {
                 if let Some(on) = process.watches.streams.get_mut(&stream) {
-                    on.is_asking = true;
+                    on.is_querying = true;
                     self.send_for_hub(machine, HubRequest::Present(stream, create), Vec::new());
                 }
             }
@@ -111,12 +111,12 @@ impl World<'_> {
         self.pump_soon(machine, stream, 0);
     }
 
-    pub(super) fn ask_questions(&mut self, machine: usize, questions: Vec<Question>) {
+    pub(super) fn send_queries(&mut self, machine: usize, queries: Vec<Query>) {
         let all = self.partitions(machine);
-        for question in questions {
+        for query in queries {
             // With a feed, the holders settle the partitions once the oracle has responded.
-            let groups = if self.has_feed(machine) { Vec::new() } else { question.groups(&all) };
-            self.send_for_hub(machine, HubRequest::Question(question), groups);
+            let groups = if self.has_feed(machine) { Vec::new() } else { query.groups(&all) };
+            self.send_for_hub(machine, HubRequest::Query(query), groups);
         }
     }
 
@@ -143,10 +143,10 @@ impl World<'_> {
             self.check_read(machine, &groups, revision);
         }
         match (request, revision) {
-            (HubRequest::Question(question), Some(revision)) if self.has_feed(machine) => {
-                self.settle_by_feed(machine, question, revision);
+            (HubRequest::Query(query), Some(revision)) if self.has_feed(machine) => {
+                self.settle_by_feed(machine, query, revision);
             }
-            (HubRequest::Question(question), revision) => self.answer_question(machine, &question, revision),
+            (HubRequest::Query(query), revision) => self.complete_query(machine, &query, revision),
             (HubRequest::Barrier(partition), _) => self.feed_barrier_ended(machine, partition),
             (HubRequest::Present(stream, create), Some(revision)) => {
                 self.create_watch(machine, stream, &create, Some(revision));
@@ -157,10 +157,10 @@ impl World<'_> {
     }
 
     /// Passes the result of a query to the hub, after the steps that precede it.
-    pub(super) fn answer_question(&mut self, machine: usize, question: &Question, settled: Option<Revision>) {
+    pub(super) fn complete_query(&mut self, machine: usize, query: &Query, settled: Option<Revision>) {
         self.take_steps(machine);
         let now = self.machines[machine].clock.read(self.now());
-        self.change_hub(machine, |local| local.hub.answered(question, settled, now));
+        self.change_hub(machine, |local| local.hub.complete_query(query, settled, now));
     }
 
     /// Serves the requests that were queued behind a completed one.
@@ -173,12 +173,12 @@ impl World<'_> {
         if let Some(process) = &mut self.machines[machine].process
             && let Some(waited) = process.watches.streams.get_mut(&stream)
         {
-            waited.is_asking = false;
+            waited.is_querying = false;
         }
         while let Some((client, request)) = on(self) {
             self.watch_request(machine, client, stream, request);
             let streams = self.machines[machine].process.as_ref().map(|process| &process.watches.streams);
-            if streams.and_then(|streams| streams.get(&stream)).is_none_or(|on| on.is_asking) {
+            if streams.and_then(|streams| streams.get(&stream)).is_none_or(|on| on.is_querying) {
                 return;
             }
         }

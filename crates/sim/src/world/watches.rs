@@ -301,7 +301,7 @@ impl World<'_> {
         change(local);
         let has_new_keys = local.update_feed();
         local.rest();
-        let questions: Vec<_> = std::iter::from_fn(|| local.hub.next_question()).collect();
+        let queries: Vec<_> = std::iter::from_fn(|| local.hub.next_query()).collect();
         let woken = local.hub.take_woken();
         let due = local.hub.next_deadline().map(|deadline| state.clock.when(deadline).max(now + 1));
         if let Some(due) = due.filter(|due| *due < local.tick_at) {
@@ -314,8 +314,8 @@ impl World<'_> {
         if has_new_keys {
             self.plan_soon(machine);
         }
-        if !questions.is_empty() {
-            self.ask_questions(machine, questions);
+        if !queries.is_empty() {
+            self.send_queries(machine, queries);
         }
     }
 

@@ -311,12 +311,12 @@ impl World<'_> {
             },
             Purpose::Scan(pool) => {
                 let Some(pools) = work.pools(process, life) else { return };
-                pools.at(pool).on_scan(answer(reply), now_ms);
+                pools.at(pool).on_scan(store_response(reply), now_ms);
                 self.poll_pools(process, life);
             }
             Purpose::Write(pool, number) => {
                 let Some(pools) = work.pools(process, life) else { return };
-                pools.at(pool).on_response(number, answer(reply), now_ms);
+                pools.at(pool).on_response(number, store_response(reply), now_ms);
                 self.poll_pools(process, life);
             }
             Purpose::Grant(..) | Purpose::Open(..) => self.open_session(process, life, purpose, &reply),
@@ -543,7 +543,7 @@ fn done(reply: &ClientReply) -> Option<(Revision, TxnResult)> {
     }
 }
 
-fn answer(reply: ClientReply) -> StoreResponse {
+fn store_response(reply: ClientReply) -> StoreResponse {
     done(&reply).map_or(StoreResponse::Unknown, |(revision, result)| StoreResponse::Done(revision, result))
 }
 

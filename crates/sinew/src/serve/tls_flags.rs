@@ -105,7 +105,7 @@ struct Group<'a> {
     flag: &'static str,
     pair: (&'a Option<PathBuf>, &'a Option<PathBuf>),
     client_certificate: (&'a Option<PathBuf>, &'a Option<PathBuf>),
-    asks_for_certificate: bool,
+    requires_certificate: bool,
     trusted: &'a Option<PathBuf>,
     revoked: &'a Option<PathBuf>,
     allowed: Allowed,
@@ -153,7 +153,7 @@ pub(super) fn settings(
         pair: (&flags.cert_file, &flags.key_file),
         // Members connect only to each other's peer ports.
         client_certificate: (&None, &None),
-        asks_for_certificate: flags.client_cert_auth,
+        requires_certificate: flags.client_cert_auth,
         trusted: &flags.trusted_ca_file,
         revoked: &flags.client_crl_file,
         allowed: hosts(&flags.client_cert_allowed_hostname),
@@ -164,7 +164,7 @@ pub(super) fn settings(
         flag: "--peer-",
         pair: (&flags.peer_cert_file, &flags.peer_key_file),
         client_certificate: (&flags.peer_client_cert_file, &flags.peer_client_key_file),
-        asks_for_certificate: flags.peer_client_cert_auth,
+        requires_certificate: flags.peer_client_cert_auth,
         trusted: &flags.peer_trusted_ca_file,
         revoked: &flags.peer_crl_file,
         allowed: if common_names.is_empty() {
@@ -203,12 +203,12 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
     if group.is_automatic && own.is_some() {
         tracing::warn!("{flag}auto-tls has no effect because {flag}cert-file is set");
     }
-    if is_automatic && (group.asks_for_certificate || group.trusted.is_some()) {
+    if is_automatic && (group.requires_certificate || group.trusted.is_some()) {
         tracing::warn!(
             "{flag}auto-tls accepts any client: {flag}client-cert-auth and {flag}trusted-ca-file require {flag}cert-file"
         );
     }
-    if let (Some(url), true) = (plain, own.is_some() || is_automatic || group.asks_for_certificate) {
+    if let (Some(url), true) = (plain, own.is_some() || is_automatic || group.requires_certificate) {
         let scheme = if url.is_unix() { "unixs" } else { "https" };
         tracing::warn!("{url} is served without TLS despite the certificate flags: only {scheme}:// URLs use TLS");
     }
@@ -230,7 +230,7 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
         certificate,
         client_certificate: other,
         trusted: given(group.trusted),
-        asks_for_certificate: group.asks_for_certificate && !is_automatic,
+        requires_certificate: group.requires_certificate && !is_automatic,
         revoked: given(group.revoked),
         allowed: group.allowed.clone(),
         skip_verify: is_automatic,
@@ -286,9 +286,9 @@ mod tests {
                 Certificate::Files(_) => "files",
                 Certificate::SelfSigned { .. } => "made",
             };
-            let asks = if settings.asks_for_certificate || settings.trusted.is_some() { ", asks" } else { "" };
+            let requires = if settings.requires_certificate || settings.trusted.is_some() { ", asks" } else { "" };
             let believes = if settings.skip_verify { ", believes all" } else { "" };
-            format!("{certificate}{asks}{believes}")
+            format!("{certificate}{requires}{believes}")
         };
         Ok((show(client), show(peer)))
     }

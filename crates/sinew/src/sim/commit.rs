@@ -49,7 +49,7 @@ fn as_text(fault: CommitFault, rows: &[CommitRow]) -> String {
     let mut table = vec![["protocol", "answer", "locked", "done", "unknown"].map(str::to_owned).to_vec()];
     table.extend(rows.iter().filter(|row| row.fault == fault).map(|row| {
         let counts = [format!("{:.1}", row.done), format!("{:.1}", row.unknown)];
-        [row.protocol.to_string(), time(row.answer_us), time(row.locked_us)].into_iter().chain(counts).collect()
+        [row.protocol.to_string(), time(row.latency_us), time(row.locked_us)].into_iter().chain(counts).collect()
     }));
     format!("{}: {}\n{}\n", fault.name(), fault.story(), aligned(&table))
 }
@@ -59,7 +59,7 @@ fn as_json(row: &CommitRow) -> Value {
         "fault": row.fault.name(),
         "protocol": row.protocol.to_string(),
         "runs": row.runs,
-        "answer_us": row.answer_us,
+        "answer_us": row.latency_us,
         "locked_us": row.locked_us,
         "done": row.done,
         "unknown": row.unknown,

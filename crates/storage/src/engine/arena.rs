@@ -52,8 +52,8 @@ impl SpareChunks {
 
     fn give_back(&self, used: impl Iterator<Item = Vec<u8>>) {
         let mut chunks = self.lock();
-        let room = self.chunks_max - chunks.len();
-        chunks.extend(used.filter(|chunk| chunk.capacity() == CHUNK_BYTES_MAX).take(room).map(|mut chunk| {
+        let capacity = self.chunks_max - chunks.len();
+        chunks.extend(used.filter(|chunk| chunk.capacity() == CHUNK_BYTES_MAX).take(capacity).map(|mut chunk| {
             chunk.clear();
             chunk
         }));
@@ -81,8 +81,8 @@ impl Arena {
 
     /// Copies `bytes` into the arena. A piece larger than a chunk gets one of its own.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Piece {
-        let room = self.chunks.last().map_or(0, |chunk| chunk.capacity() - chunk.len());
-        if room < bytes.len() {
+        let capacity = self.chunks.last().map_or(0, |chunk| chunk.capacity() - chunk.len());
+        if capacity < bytes.len() {
             self.grow(bytes.len());
         }
         let number = self.chunks.len().saturating_sub(1);

@@ -228,8 +228,8 @@ impl LsmEngine {
 
     /// Whether the last flush failed because the disk is full.
     #[must_use]
-    pub fn waits_for_room(&self) -> bool {
-        self.store().waits_for_room()
+    pub fn waits_for_space(&self) -> bool {
+        self.store().waits_for_space()
     }
 
     /// Whether a buffer waits to be flushed: time to call [`LsmEngine::maintain`].

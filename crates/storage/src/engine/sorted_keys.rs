@@ -116,7 +116,7 @@ impl SortedKeys {
         }
         self.shorten_prefix(arena, arena.get(key));
         let entry = Entry { hint: hint(&arena.get(key)[self.prefix.len()..]), key, newest };
-        let (leaf, slot) = self.room(at, entry);
+        let (leaf, slot) = self.split_if_full(at, entry);
         let entries = &mut self.leaves[leaf].entries;
         let before = entries.capacity();
         entries.insert(slot, entry);
@@ -159,7 +159,7 @@ impl SortedKeys {
     }
 
     /// Splits a full leaf, and returns the adjusted position.
-    fn room(&mut self, (leaf, slot): Position, entry: Entry) -> Position {
+    fn split_if_full(&mut self, (leaf, slot): Position, entry: Entry) -> Position {
         if self.leaves.is_empty() {
             self.leaves.push(Leaf { floor: entry, entries: Vec::new() });
         }

@@ -551,7 +551,7 @@ impl Store {
 
     fn compact_once(&self) -> Result<bool, Fault> {
         let disk_bytes = self.tree.disk_space();
-        let strategy = if self.disk_full.has_room_for_a_copy(disk_bytes) {
+        let strategy = if self.disk_full.has_space_for_a_copy(disk_bytes) {
             strategy(self.layers().resident.all(), self.extra_seeks.load(Ordering::Relaxed), disk_bytes)
         } else {
             frugal_strategy()
@@ -633,7 +633,7 @@ impl Store {
     }
 
     /// Whether sealed buffers wait for space on the disk.
-    pub(super) fn waits_for_room(&self) -> bool {
+    pub(super) fn waits_for_space(&self) -> bool {
         self.disk_full.refuses_flushes()
     }
 

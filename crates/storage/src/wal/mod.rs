@@ -180,8 +180,8 @@ impl Wal {
 
     /// Bytes that can be written without first making a segment on the spot, which takes long.
     #[must_use]
-    pub fn room(&self) -> u64 {
-        (self.active.size - self.active.offset).max(self.spares.next_room())
+    pub fn capacity(&self) -> u64 {
+        (self.active.size - self.active.offset).max(self.spares.next_capacity())
     }
 
     /// The number for the next turn.

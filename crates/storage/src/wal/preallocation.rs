@@ -84,7 +84,7 @@ impl Spares {
     }
 
     /// Bytes for frames in the next segment, if it is ready.
-    pub(crate) fn next_room(&self) -> u64 {
+    pub(crate) fn next_capacity(&self) -> u64 {
         self.next.as_ref().map_or(0, |(_, size)| size - FIRST_FRAME)
     }
 
@@ -120,7 +120,7 @@ impl Wal {
             None => Space::Ample,
             Some(fault) => {
                 let ready: u64 = self.spares.ready.iter().map(|spare| spare.filled - FIRST_FRAME).sum();
-                let bytes = self.active.size - self.active.offset + self.spares.next_room() + ready;
+                let bytes = self.active.size - self.active.offset + self.spares.next_capacity() + ready;
                 Space::Low { bytes, fault: fault.clone() }
             }
         }
@@ -131,11 +131,11 @@ impl Wal {
     ///
     /// # Errors
     /// As [`Wal::sync`].
-    pub fn make_room(&mut self, bytes: u64) -> Result<bool, Fault> {
+    pub fn ensure_capacity(&mut self, bytes: u64) -> Result<bool, Fault> {
         self.check()?;
         loop {
             let kept = if self.spares.full.is_some() { GC_RESERVE_BYTES } else { 0 };
-            if self.has_room(bytes + kept) {
+            if self.has_capacity(bytes + kept) {
                 return Ok(true);
             }
             match self.fill_spare(u64::MAX) {
@@ -144,7 +144,7 @@ impl Wal {
                     let dropped = self.drop_filling();
                     self.poison_on_error(dropped)?;
                     self.spares.full = Some(fault);
-                    return Ok(self.has_room(bytes + GC_RESERVE_BYTES));
+                    return Ok(self.has_capacity(bytes + GC_RESERVE_BYTES));
                 }
                 Err(fault) => return self.poison_on_error(Err(fault)),
             }
@@ -153,8 +153,8 @@ impl Wal {
 
     /// Whether what is staged can be written without making a file.
     #[must_use]
-    pub fn has_room_for_staged(&self) -> bool {
-        self.has_room(0)
+    pub fn has_space_for_staged(&self) -> bool {
+        self.has_capacity(0)
     }
 
     /// Whether the last attempt to make a file for the log failed, because the disk is full.
@@ -165,15 +165,15 @@ impl Wal {
 
     /// Whether records of so many bytes fit into the segments that exist, beside those that are staged, however they
     /// are divided into frames. A frame that does not fit the rest of a segment leaves that rest empty.
-    fn has_room(&self, bytes: u64) -> bool {
+    fn has_capacity(&self, bytes: u64) -> bool {
         let frame_max = frame_span(frame_bytes_max(self.options.segment_bytes));
         let bytes = bytes + self.staging.bytes() as u64;
         // Each frame has a header and ends at a block.
         let bytes = bytes + (bytes / frame_max + 1) * 2 * BLOCK_BYTES as u64;
         let frame = bytes.min(frame_max);
         let ready = self.spares.ready.iter().map(|spare| spare.filled - FIRST_FRAME);
-        let segments = [self.active.size - self.active.offset, self.spares.next_room()].into_iter().chain(ready);
-        let rests = segments.filter(|room| *room >= frame).map(|room| room - frame);
+        let segments = [self.active.size - self.active.offset, self.spares.next_capacity()].into_iter().chain(ready);
+        let rests = segments.filter(|capacity| *capacity >= frame).map(|capacity| capacity - frame);
         rests.reduce(|one, other| one + other).is_some_and(|rests| bytes <= rests + frame)
     }
 

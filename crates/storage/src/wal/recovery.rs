@@ -254,8 +254,8 @@ fn sort_files(
         }
     }
     // If a next segment exists, the space is better used for recovering from the full disk.
-    let free = free.filter(|_| spares.next_room() == 0);
-    let reserve = segments[end.segment].0.number + 1 + u64::from(spares.next_room() > 0);
+    let free = free.filter(|_| spares.next_capacity() == 0);
+    let reserve = segments[end.segment].0.number + 1 + u64::from(spares.next_capacity() > 0);
     for number in spare_numbers {
         let name = spare_name(*number);
         let file = disk.open(&name)?;

@@ -20,7 +20,7 @@ impl Wal {
     }
 
     /// One bounded step of freeing disk space, including maintenance; returns whether there is more to do right now.
-    /// It may use space that [`Wal::make_room`] has found, and it syncs what is staged.
+    /// It may use space that [`Wal::ensure_capacity`] has found, and it syncs what is staged.
     ///
     /// # Errors
     /// As [`Wal::sync`].
@@ -30,7 +30,7 @@ impl Wal {
             return Ok(false);
         }
         // A segment is free only after the next flush, and no write may come that causes one.
-        if !self.staging.is_empty() && self.has_room_for_staged() {
+        if !self.staging.is_empty() && self.has_space_for_staged() {
             self.sync()?;
             return Ok(true);
         }

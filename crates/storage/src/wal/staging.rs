@@ -48,8 +48,8 @@ pub(crate) struct Staging {
 
 /// Records per frame that the segment size allows.
 pub(crate) fn frame_bytes_max(segment_bytes: u64) -> usize {
-    let room = segment_bytes - FIRST_FRAME - FRAME_HEADER_BYTES as u64;
-    FRAME_BYTES_MAX.min(usize::try_from(room).unwrap_or(FRAME_BYTES_MAX))
+    let capacity = segment_bytes - FIRST_FRAME - FRAME_HEADER_BYTES as u64;
+    FRAME_BYTES_MAX.min(usize::try_from(capacity).unwrap_or(FRAME_BYTES_MAX))
 }
 
 impl Staging {

@@ -46,7 +46,7 @@ impl Drop for Mounted {
 }
 
 /// Retries until there is space, since the engine backs off after a failure.
-fn patiently(mut piece: impl FnMut() -> Result<(), Fault>) {
+fn retry_until_space(mut piece: impl FnMut() -> Result<(), Fault>) {
     for _ in 0..100 {
         match piece() {
             Err(fault) if is_full(&fault) => std::thread::sleep(Duration::from_millis(100)),
@@ -142,10 +142,10 @@ fn fill_and_empty(version: ClusterVersion) {
     let deleted: Vec<_> =
         model.keys().filter(|key| *key != MARK_KEY).skip(300).map(|key| (key.clone(), None)).collect();
     write(&engine, &mut model, deleted);
-    patiently(|| engine.compact_fully());
+    retry_until_space(|| engine.compact_fully());
     assert!(disk.free_bytes() > 40 << 20, "only {} bytes are free", disk.free_bytes());
     write(&engine, &mut model, (0..100).map(row).collect());
-    patiently(|| engine.flush_all());
+    retry_until_space(|| engine.flush_all());
     assert!(rows(&*engine.view()) == expected(&model));
     drop(engine);
     let engine = LsmEngine::open(disk.0.join("engine"), OPTIONS).expect("reopen");

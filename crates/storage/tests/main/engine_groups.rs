@@ -269,10 +269,10 @@ fn after_kill_nine_in_an_installation_every_group_has_the_state_of_its_mark() {
             .expect("start");
         let said = BufReader::new(child.stdout.take().expect("a pipe")).lines().map(|line| line.expect("a line"));
         let said = said.filter(|line| line.starts_with("building") || line.starts_with("installed"));
-        let heard: Vec<_> = said.take(lines).collect();
+        let printed: Vec<_> = said.take(lines).collect();
         child.kill().expect("kill -9");
         child.wait().expect("wait");
-        assert_eq!(heard.len(), lines, "the child ended by itself: {heard:?}");
+        assert_eq!(printed.len(), lines, "the child ended by itself: {printed:?}");
         let engine = Arc::new(open_latest(dir.path(), TINY).expect("open after kill -9"));
         for group in [1, 2] {
             let kept = persisted(&engine, group);
@@ -283,7 +283,7 @@ fn after_kill_nine_in_an_installation_every_group_has_the_state_of_its_mark() {
             );
         }
         let kept = persisted(&engine, 1);
-        let promised = heard.iter().filter(|line| line.starts_with("installed")).count() as u64;
+        let promised = printed.iter().filter(|line| line.starts_with("installed")).count() as u64;
         assert!(kept >= last + promised, "installed up to {}, and {kept} is left", last + promised);
         last = kept;
     }

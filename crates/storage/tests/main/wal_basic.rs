@@ -12,7 +12,7 @@ pub(crate) const IDENTITY: WalIdentity =
     WalIdentity { cluster: ClusterId(1), node: NodeId(2), incarnation: 0x5eed_5eed_5eed_5eed };
 pub(crate) const SMALL: WalOptions = WalOptions { segment_bytes: 32 * 1024, may_create: true };
 /// With space for what a log keeps back on a full disk.
-const ROOMY: WalOptions = WalOptions { segment_bytes: 4 << 20, may_create: true };
+const LARGE_SEGMENTS: WalOptions = WalOptions { segment_bytes: 4 << 20, may_create: true };
 const GROUP: GroupId = GroupId(1);
 
 pub(crate) fn ballot(round: u64) -> Ballot {
@@ -140,15 +140,15 @@ fn a_new_log_is_small_and_its_segments_grow_with_it() {
 #[test]
 fn a_log_reports_a_full_disk_before_it_fails_and_resumes_when_there_is_space() {
     let disk = MemDisk::new(1);
-    let (mut wal, _) = Wal::open(Arc::new(disk.clone()), IDENTITY, ROOMY).expect("create");
+    let (mut wal, _) = Wal::open(Arc::new(disk.clone()), IDENTITY, LARGE_SEGMENTS).expect("create");
     run_maintenance(&mut wal);
     disk.set_capacity(Some(disk.used()));
     let append = |wal: &mut Wal, index: u64| {
-        let has_room = wal.make_room(100_000).expect("a full disk is no error here");
-        if has_room {
+        let has_capacity = wal.ensure_capacity(100_000).expect("a full disk is no error here");
+        if has_capacity {
             write(wal, GROUP, vec![Record::Append(vec![entry(index, 1, 90_000)].into())]);
         }
-        has_room
+        has_capacity
     };
     let fitting = (1..1000).find(|index| !append(&mut wal, *index)).expect("full at some time") - 1;
     assert!(wal.is_full() && fitting > 20, "{fitting} entries");
@@ -166,7 +166,7 @@ fn a_log_reports_a_full_disk_before_it_fails_and_resumes_when_there_is_space() {
     disk.set_capacity(None);
     assert!(append(&mut wal, last + 1), "there is space again");
     drop(wal);
-    let (mut wal, recovered) = Wal::open(Arc::new(disk), IDENTITY, ROOMY).expect("open");
+    let (mut wal, recovered) = Wal::open(Arc::new(disk), IDENTITY, LARGE_SEGMENTS).expect("open");
     let state = recovered.group(&mut wal, GROUP, mark(fitting - 5, 1)).expect("recover");
     assert_eq!(state.last, Index(last + 1));
 }
@@ -178,11 +178,11 @@ fn a_log_without_disk_space_gets_a_small_segment_and_keeps_it_over_a_restart() {
     let open = || Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open");
     let (mut wal, _) = open();
     let append = |wal: &mut Wal, index: u64, bytes: u64| {
-        let has_room = wal.make_room(bytes).expect("a full disk is no error here");
-        if has_room {
+        let has_capacity = wal.ensure_capacity(bytes).expect("a full disk is no error here");
+        if has_capacity {
             write(wal, GROUP, vec![Record::Append(vec![entry(index, 1, bytes as usize)].into())]);
         }
-        has_room
+        has_capacity
     };
     // Its next segment would have the full size.
     (1..=20).for_each(|index| assert!(append(&mut wal, index, 4 << 20)));
@@ -190,7 +190,7 @@ fn a_log_without_disk_space_gets_a_small_segment_and_keeps_it_over_a_restart() {
     let full = |wal: &mut Wal, from: u64, bytes| (from..).find(|index| !append(wal, *index, bytes)).expect("full");
     let next = full(&mut wal, 21, 4 << 20);
     let next = full(&mut wal, next, 1);
-    assert!(!wal.make_room(100).expect("a full disk is no error here"), "not even an election");
+    assert!(!wal.ensure_capacity(100).expect("a full disk is no error here"), "not even an election");
 
     disk.set_capacity(Some(disk.used() + (12 << 20)));
     run_maintenance(&mut wal);

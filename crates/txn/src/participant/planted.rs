@@ -3,8 +3,8 @@
 use base::planted::DefectState;
 use base::{Fault, NodeId, Revision};
 
-use super::{Effect, Participant, Question, QueuePosition, Waiting, Work};
-use crate::entry::{Answer, Entry};
+use super::{Effect, Participant, Query, QueuePosition, Waiting, Work};
+use crate::entry::{Entry, Response};
 use crate::record::{Store, Vote};
 use crate::transaction::{Age, TxnId};
 
@@ -41,7 +41,7 @@ impl<W> Participant<W> {
     ) -> Result<(), Fault> {
         if let Work::Prepare(part) = work {
             let vote = Vote { revision, evaluation: store.evaluate(&part.operations)? };
-            self.answer(part.txn.id, Question::Vote, &Answer::Prepared(vote), effects);
+            self.respond(part.txn.id, Query::Vote, &Response::Prepared(vote), effects);
         }
         Ok(())
     }

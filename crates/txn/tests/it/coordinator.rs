@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use txn::coordinator::Effect;
-use txn::{Answer, Attempt, CommitProtocol, Coordinator, Entry, Message, Outcome, To, TxnId, Verdict, Vote};
+use txn::{Attempt, CommitProtocol, Coordinator, Entry, Message, Outcome, Response, To, TxnId, Verdict, Vote};
 
 use crate::{part, txn};
 
@@ -29,12 +29,12 @@ impl Conversation {
         Self { coordinator, effects }
     }
 
-    fn hears(&mut self, group: u64, answer: Answer) {
-        self.coordinator.receive(GroupId(group), answer, choose_branch, &mut self.effects);
+    fn receive(&mut self, group: u64, response: Response) {
+        self.coordinator.receive(GroupId(group), response, choose_branch, &mut self.effects);
     }
 
     fn votes(&mut self, group: u64, revision: i64, evaluation: &'static str) {
-        self.hears(group, Answer::Prepared(Vote { revision: Revision(revision), evaluation: evaluation.into() }));
+        self.receive(group, Response::Prepared(Vote { revision: Revision(revision), evaluation: evaluation.into() }));
     }
 
     /// What it has sent, by group, and its verdicts.
@@ -66,24 +66,24 @@ fn all_votes_commit_at_the_highest_revision() {
     assert_eq!(verdicts, [Verdict::Decided(committed(9))]);
     let finish = || Entry::Finish(txn(5, CommitProtocol::Parallel), committed(9));
     assert_eq!(sent, [(1, finish()), (2, finish())]);
-    talk.hears(1, Answer::Closed(Some(committed(9))));
+    talk.receive(1, Response::Closed(Some(committed(9))));
     talk.coordinator.repeat(&mut talk.effects);
     assert_eq!(talk.said().0, [(2, finish())], "only groups that have not responded are retried");
-    talk.hears(2, Answer::Closed(Some(committed(9))));
+    talk.receive(2, Response::Closed(Some(committed(9))));
     assert_eq!(talk.effects, [Effect::Over]);
 }
 
 #[test]
 fn one_refusal_aborts_and_so_do_evaluations_that_rule_out_both_branches() {
     let mut refused = Conversation::begin(CommitProtocol::Parallel);
-    refused.hears(2, Answer::Refused { is_late: false });
+    refused.receive(2, Response::Refused { is_late: false });
     assert_eq!(refused.said().1, [Verdict::Decided(Outcome::Aborted)]);
     let mut found = Conversation::begin(CommitProtocol::Parallel);
     found.votes(1, 7, "no");
     found.votes(2, 9, "");
     assert_eq!(found.said().1, [Verdict::Decided(Outcome::Aborted)]);
     let mut late = Conversation::begin(CommitProtocol::Parallel);
-    late.hears(2, Answer::Refused { is_late: true });
+    late.receive(2, Response::Refused { is_late: true });
     assert_eq!(late.said().1, [Verdict::Unknown], "it may have been committed and forgotten");
 }
 
@@ -96,7 +96,7 @@ fn a_decision_counts_when_a_quorum_has_accepted_it() {
         assert_eq!(talk.said().1, []);
         for group in 1..=acceptors {
             assert_eq!(talk.said().1, []);
-            talk.hears(group, Answer::Accepted(Attempt::FIRST));
+            talk.receive(group, Response::Accepted(Attempt::FIRST));
         }
         assert_eq!(talk.said().1, [Verdict::Decided(committed(9))]);
     }
@@ -108,14 +108,14 @@ fn a_coordinator_that_was_outbid_learns_the_outcome() {
     talk.votes(1, 7, "");
     talk.votes(2, 9, "");
     let other = Attempt { round: 2, by: TxnId { node: NodeId(2), number: 1 } };
-    talk.hears(1, Answer::Outbid { attempt: Attempt::FIRST, promised: other });
+    talk.receive(1, Response::Outbid { attempt: Attempt::FIRST, promised: other });
     talk.said();
     talk.coordinator.repeat(&mut talk.effects);
     let (sent, _) = talk.said();
     let [(1, Entry::Promise(_, attempt))] = sent[..] else { panic!("{sent:?}") };
     assert!(attempt > other);
-    talk.hears(1, Answer::Promised { attempt, accepted: Some((other, Outcome::Aborted)), is_late: false });
+    talk.receive(1, Response::Promised { attempt, accepted: Some((other, Outcome::Aborted)), is_late: false });
     assert!(matches!(&talk.said().0[..], [(1, Entry::Accept(_, _, Outcome::Aborted, false))]));
-    talk.hears(1, Answer::Accepted(attempt));
+    talk.receive(1, Response::Accepted(attempt));
     assert_eq!(talk.said().1, [Verdict::Decided(Outcome::Aborted)]);
 }

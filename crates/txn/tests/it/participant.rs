@@ -7,7 +7,7 @@ use base::{Ballot, GroupId, NodeId, Revision};
 use bytes::Bytes;
 use txn::participant::Effect;
 use txn::{
-    Age, Answer, CommitProtocol, Entry, Footprint, Message, OPEN_MAX, Outcome, Participant, Prepare, Role, Span, Txn,
+    Age, CommitProtocol, Entry, Footprint, Message, OPEN_MAX, Outcome, Participant, Prepare, Response, Role, Span, Txn,
     TxnId, Work, apply, complete_to, is_readable,
 };
 
@@ -29,9 +29,9 @@ impl Leader {
         Self { participant, store: Memory::default() }
     }
 
-    fn advance(&mut self, is_asking: bool) -> Vec<Effect<&'static str>> {
+    fn advance(&mut self, is_requesting: bool) -> Vec<Effect<&'static str>> {
         let mut effects = Vec::new();
-        self.participant.advance(is_asking, &mut effects);
+        self.participant.advance(is_requesting, &mut effects);
         effects
     }
 
@@ -58,9 +58,9 @@ impl Leader {
     }
 
     fn apply(&mut self, entry: &Entry, revision: i64) -> Vec<Effect<&'static str>> {
-        let answer = apply(&mut self.store, entry, Revision(revision)).expect("an entry that can be applied");
+        let response = apply(&mut self.store, entry, Revision(revision)).expect("an entry that can be applied");
         let mut effects = Vec::new();
-        self.participant.applied(entry, answer.as_ref(), &self.store, &mut effects);
+        self.participant.applied(entry, response.as_ref(), &self.store, &mut effects);
         effects
     }
 
@@ -90,8 +90,11 @@ fn requests_wait_for_locks_and_the_oldest_is_next() {
     leader.propose(commit(&holder, 7));
     let appended = leader.advance(false);
     assert_eq!(appended, [Effect::Append(commit(&holder, 7))], "an end that is only appended frees nothing");
-    let told = leader.apply(&commit(&holder, 7), 0);
-    assert!(matches!(&told[..], [Effect::Send(_, Message::Answer(_, _, Answer::Closed(Some(_))))]), "{told:?}");
+    let reported = leader.apply(&commit(&holder, 7), 0);
+    assert!(
+        matches!(&reported[..], [Effect::Send(_, Message::Response(_, _, Response::Closed(Some(_))))]),
+        "{reported:?}"
+    );
     assert_eq!(leader.admitted(), ["8"], "the write is younger, and would be in its way");
     assert_eq!(leader.store.data.written, [("a".into(), Revision(7))]);
 }
@@ -183,13 +186,16 @@ fn a_known_transaction_gets_its_response_at_once() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     let known = leader.propose(Entry::Prepare(part(&holder, "a")));
-    assert!(matches!(&known[..], [Effect::Send(_, Message::Answer(_, _, Answer::Prepared(_)))]), "{known:?}");
+    assert!(matches!(&known[..], [Effect::Send(_, Message::Response(_, _, Response::Prepared(_)))]), "{known:?}");
     // One that is ended while it waits is told, and does not go into the log.
     let late = txn(8, CommitProtocol::Parallel);
     leader.propose(Entry::Prepare(part(&late, "a")));
     assert_eq!(leader.admitted(), [""; 0]);
-    let told = leader.apply(&Entry::Veto(late), 0);
-    assert!(matches!(&told[..], [Effect::Send(_, Message::Answer(_, _, Answer::Refused { .. }))]), "{told:?}");
+    let reported = leader.apply(&Entry::Veto(late), 0);
+    assert!(
+        matches!(&reported[..], [Effect::Send(_, Message::Response(_, _, Response::Refused { .. }))]),
+        "{reported:?}"
+    );
     assert_eq!(leader.participant.waiting(), 0);
 }
 

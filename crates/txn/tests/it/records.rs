@@ -2,12 +2,12 @@
 
 use base::{NodeId, Revision};
 use bytes::Bytes;
-use txn::{Answer, Attempt, CommitProtocol, Entry, Outcome, Store, Txn, TxnId, apply};
+use txn::{Attempt, CommitProtocol, Entry, Outcome, Response, Store, Txn, TxnId, apply};
 
 use crate::store::Memory;
 use crate::{part, txn};
 
-fn at(store: &mut Memory, entry: &Entry, revision: i64) -> Option<Answer> {
+fn at(store: &mut Memory, entry: &Entry, revision: i64) -> Option<Response> {
     apply(store, entry, Revision(revision)).expect("an entry that can be applied")
 }
 
@@ -19,7 +19,7 @@ fn commit(txn: &Txn, revision: i64) -> Entry {
 fn a_vote_never_changes() {
     let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::Parallel));
     let first = at(&mut store, &Entry::Prepare(part(&txn, "a")), 7);
-    assert!(matches!(&first, Some(Answer::Prepared(vote)) if vote.revision == Revision(7)));
+    assert!(matches!(&first, Some(Response::Prepared(vote)) if vote.revision == Revision(7)));
     store.data.written.push(("a".into(), Revision(8)));
     assert_eq!(at(&mut store, &Entry::Prepare(part(&txn, "a")), 9), first);
     assert_eq!(at(&mut store, &Entry::Veto(txn.clone()), 0), first);
@@ -36,7 +36,7 @@ fn a_prepare_after_a_veto_or_an_abort_is_refused() {
         let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::Parallel));
         at(&mut store, &end(txn.clone()), 0);
         let late = at(&mut store, &Entry::Prepare(part(&txn, "a")), 7);
-        assert_eq!(late, Some(Answer::Refused { is_late: false }));
+        assert_eq!(late, Some(Response::Refused { is_late: false }));
     }
 }
 
@@ -61,17 +61,17 @@ fn a_forgotten_transaction_is_refused_as_late() {
     assert!(store.record(open.id).unwrap().is_some(), "an open transaction is not forgotten");
     assert_eq!(store.floor(), Revision(5));
 
-    let late = Some(Answer::Refused { is_late: true });
+    let late = Some(Response::Refused { is_late: true });
     assert_eq!(at(&mut store, &Entry::Prepare(part(&old, "a")), 9), late);
     assert_eq!(at(&mut store, &Entry::Veto(old.clone()), 0), late);
-    assert_eq!(at(&mut store, &commit(&old, 7), 0), Some(Answer::Closed(None)));
+    assert_eq!(at(&mut store, &commit(&old, 7), 0), Some(Response::Closed(None)));
     assert!(store.data.written.is_empty());
     // Its coordinator cannot decide any more. Others can, and are told that it proves nothing.
     let first = at(&mut store, &Entry::Accept(old.clone(), Attempt::FIRST, Outcome::Aborted, false), 0);
-    assert!(matches!(first, Some(Answer::Outbid { .. })), "{first:?}");
+    assert!(matches!(first, Some(Response::Outbid { .. })), "{first:?}");
     let attempt = Attempt { round: 2, by: TxnId { node: NodeId(2), number: 1 } };
     let promised = at(&mut store, &Entry::Promise(old, attempt), 0);
-    assert_eq!(promised, Some(Answer::Promised { attempt, accepted: None, is_late: true }));
+    assert_eq!(promised, Some(Response::Promised { attempt, accepted: None, is_late: true }));
 }
 
 #[test]
@@ -80,14 +80,14 @@ fn a_decision_record_refuses_lower_attempts_and_returns_the_last_value() {
     let by = |round| Attempt { round, by: TxnId { node: NodeId(2), number: round } };
     let commit = Outcome::Committed { revision: Revision(7), branch: Bytes::new() };
     let accept = |attempt, outcome| Entry::Accept(txn.clone(), attempt, outcome, false);
-    assert_eq!(at(&mut store, &accept(Attempt::FIRST, commit.clone()), 0), Some(Answer::Accepted(Attempt::FIRST)));
+    assert_eq!(at(&mut store, &accept(Attempt::FIRST, commit.clone()), 0), Some(Response::Accepted(Attempt::FIRST)));
     let accepted = Some((Attempt::FIRST, commit.clone()));
-    let promised = Answer::Promised { attempt: by(3), accepted, is_late: false };
+    let promised = Response::Promised { attempt: by(3), accepted, is_late: false };
     assert_eq!(at(&mut store, &Entry::Promise(txn.clone(), by(3)), 0), Some(promised));
-    let outbid = Some(Answer::Outbid { attempt: by(2), promised: by(3) });
+    let outbid = Some(Response::Outbid { attempt: by(2), promised: by(3) });
     assert_eq!(at(&mut store, &Entry::Promise(txn.clone(), by(2)), 0), outbid);
     assert_eq!(at(&mut store, &accept(by(2), Outcome::Aborted), 0), outbid);
-    assert_eq!(at(&mut store, &accept(by(3), commit), 0), Some(Answer::Accepted(by(3))));
+    assert_eq!(at(&mut store, &accept(by(3), commit), 0), Some(Response::Accepted(by(3))));
 }
 
 #[test]
@@ -96,6 +96,6 @@ fn an_outcome_that_was_found_too_late_proves_nothing_to_others_either() {
     let by = |round| Attempt { round, by: TxnId { node: NodeId(2), number: round } };
     at(&mut store, &Entry::Accept(txn.clone(), by(2), Outcome::Aborted, true), 0);
     let accepted = Some((by(2), Outcome::Aborted));
-    let promised = Answer::Promised { attempt: by(3), accepted, is_late: true };
+    let promised = Response::Promised { attempt: by(3), accepted, is_late: true };
     assert_eq!(at(&mut store, &Entry::Promise(txn, by(3)), 0), Some(promised));
 }

@@ -28,9 +28,9 @@ pub(crate) struct Client {
     /// Records by the watch's number.
     pub(crate) watches: BTreeMap<i64, usize>,
     /// Creations whose response is still to come, in order.
-    pub(crate) asked: VecDeque<Create>,
+    pub(crate) requested: VecDeque<Create>,
     /// The newest revision anywhere when it asked how far it is, for each time.
-    asked_at: VecDeque<Revision>,
+    requested_at: VecDeque<Revision>,
     /// One in this many steps it takes a response.
     pace: u64,
 }
@@ -56,8 +56,8 @@ impl Clients {
     }
 
     /// The client asks how far it is, while the newest revision anywhere is `now`.
-    pub(crate) fn asks_progress(&mut self, stream: StreamId, now: Revision) {
-        self.open.get_mut(&stream).unwrap().asked_at.push_back(now);
+    pub(crate) fn requests_progress(&mut self, stream: StreamId, now: Revision) {
+        self.open.get_mut(&stream).unwrap().requested_at.push_back(now);
     }
 
     /// The watches that a client has to ask for again elsewhere, to continue behind the last event it got.
@@ -107,25 +107,25 @@ impl Clients {
         let client = self.open.get_mut(&stream).unwrap();
         match &response.kind {
             ResponseKind::Created => {
-                let create = client.asked.pop_front().unwrap();
+                let create = client.requested.pop_front().unwrap();
                 let start = if create.start.0 == 0 { Revision(response.revision.0 + 1) } else { create.start };
                 let key = if create.key.is_empty() { Bytes::from_static(b"\0") } else { create.key.clone() };
                 let span = Span::new(&key, &create.range_end);
                 client.watches.insert(response.id, self.records.len());
-                let (messages, asked_at) = (Vec::new(), Revision(0));
-                self.records.push(Record { create, span, start, messages, asked_at, complete: false });
+                let (messages, requested_at) = (Vec::new(), Revision(0));
+                self.records.push(Record { create, span, start, messages, requested_at, complete: false });
             }
             ResponseKind::Refused(_) => {
                 assert_eq!(response.id, NO_WATCH);
-                client.asked.pop_front().unwrap();
+                client.requested.pop_front().unwrap();
                 return;
             }
             ResponseKind::Events { .. } => seen.responses += 1,
             ResponseKind::Progress => {
                 seen.progress += 1;
                 if response.id == NO_WATCH {
-                    let asked_at = client.asked_at.pop_front().expect("it has asked");
-                    client.watches.values().for_each(|record| self.records[*record].asked_at = asked_at);
+                    let requested_at = client.requested_at.pop_front().expect("it has asked");
+                    client.watches.values().for_each(|record| self.records[*record].requested_at = requested_at);
                 }
             }
             ResponseKind::Compacted(_) => seen.compacted += 1,

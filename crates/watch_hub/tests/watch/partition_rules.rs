@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::{Defect, GroupId, Instant, Revision};
 use mvcc::{Change, Event, EventBudget, EventKind, KeyValue, Span, State};
-use watch_hub::{Config, Create, Hub, KeyMap, NO_WATCH, Next, Question, ResponseKind, Source, StreamId};
+use watch_hub::{Config, Create, Hub, KeyMap, NO_WATCH, Next, Query, ResponseKind, Source, StreamId};
 
 const STREAM: StreamId = StreamId(1);
 const FIRST: GroupId = GroupId(1);
@@ -59,17 +59,17 @@ fn drain(hub: &mut Hub) -> Vec<(i64, Vec<i64>)> {
     found
 }
 
-fn questions(hub: &mut Hub) -> Vec<Question> {
-    std::iter::from_fn(|| hub.next_question()).collect()
+fn queries(hub: &mut Hub) -> Vec<Query> {
+    std::iter::from_fn(|| hub.next_query()).collect()
 }
 
-fn groups(question: &Question) -> Vec<GroupId> {
-    question.groups(&[FIRST, SECOND])
+fn groups(query: &Query) -> Vec<GroupId> {
+    query.groups(&[FIRST, SECOND])
 }
 
-fn answer(hub: &mut Hub, revision: i64) {
-    for question in questions(hub) {
-        hub.answered(&question, Some(Revision(revision)), NOW);
+fn complete_queries(hub: &mut Hub, revision: i64) {
+    for query in queries(hub) {
+        hub.complete_query(&query, Some(Revision(revision)), NOW);
     }
 }
 
@@ -100,7 +100,7 @@ fn sent_beside_a_stalled_partition() -> usize {
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     watch(&mut hub, Source::All, "a", "c");
     hub.progress(STREAM, Revision(9));
-    assert!(!questions(&mut hub).is_empty());
+    assert!(!queries(&mut hub).is_empty());
     for revision in 10..20 {
         put(&mut hub, FIRST, revision - 1, revision, "a");
     }
@@ -120,18 +120,18 @@ fn a_stalled_partition_stops_only_the_watches_that_need_it() {
 fn changes_of_several_partitions_come_in_one_order_once_they_are_settled() {
     let mut hub = hub();
     watch(&mut hub, Source::All, "a", "c");
-    answer(&mut hub, 9);
+    complete_queries(&mut hub, 9);
     put(&mut hub, SECOND, 1, 11, "b");
     put(&mut hub, SECOND, 11, 13, "b");
     assert_eq!(drain(&mut hub), []);
-    let asked = questions(&mut hub);
-    assert_eq!(asked.iter().map(groups).collect::<Vec<_>>(), [[FIRST, SECOND]]);
+    let sent = queries(&mut hub);
+    assert_eq!(sent.iter().map(groups).collect::<Vec<_>>(), [[FIRST, SECOND]]);
     put(&mut hub, FIRST, 1, 10, "a");
     put(&mut hub, FIRST, 10, 11, "a");
-    assert_eq!(questions(&mut hub), [], "one question at a time");
-    hub.answered(&asked[0], Some(Revision(12)), NOW);
+    assert_eq!(queries(&mut hub), [], "one question at a time");
+    hub.complete_query(&sent[0], Some(Revision(12)), NOW);
     assert_eq!(drain(&mut hub), [(0, vec![10, 11, 11])]);
-    answer(&mut hub, 13);
+    complete_queries(&mut hub, 13);
     assert_eq!(drain(&mut hub), [(0, vec![13])]);
 }
 
@@ -143,13 +143,13 @@ fn a_watch_continues_when_one_partition_becomes_several() {
     assert_eq!(drain(&mut hub), [(0, vec![10])]);
     split(&mut hub, 10);
     assert_eq!(hub.sources().collect::<Vec<_>>(), [Source::All]);
-    assert_eq!((hub.next(STREAM), questions(&mut hub)), (Next::Wait, vec![]), "it needs no history");
+    assert_eq!((hub.next(STREAM), queries(&mut hub)), (Next::Wait, vec![]), "it needs no history");
     put(&mut hub, SECOND, 10, 12, "b");
     put(&mut hub, FIRST, 10, 11, "a");
-    answer(&mut hub, 12);
+    complete_queries(&mut hub, 12);
     assert_eq!(drain(&mut hub), [(0, vec![11, 12])]);
     hub.progress(STREAM, Revision(12));
-    answer(&mut hub, 50);
+    complete_queries(&mut hub, 50);
     assert_eq!(drain(&mut hub), [(NO_WATCH, vec![50])], "progress is that of the whole store");
 }
 
@@ -160,7 +160,7 @@ fn a_watch_follows_the_one_target_that_has_its_keys() {
     split(&mut hub, 9);
     assert_eq!(hub.sources().collect::<Vec<_>>(), [Source::Partition(SECOND)]);
     put(&mut hub, SECOND, 9, 12, "b");
-    assert_eq!((drain(&mut hub), questions(&mut hub)), (vec![(0, vec![12])], vec![]));
+    assert_eq!((drain(&mut hub), queries(&mut hub)), (vec![(0, vec![12])], vec![]));
 }
 
 #[test]
@@ -191,20 +191,20 @@ fn no_query_is_sent_while_no_stream_waits() {
     let mut hub = hub();
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     put(&mut hub, FIRST, 9, 10, "a");
-    assert_eq!(questions(&mut hub), [], "a watch of one partition asks nobody");
+    assert_eq!(queries(&mut hub), [], "a watch of one partition asks nobody");
 }
 
 #[test]
 fn changes_of_unwatched_keys_can_wait() {
     let mut hub = hub();
     watch(&mut hub, Source::All, "b", "d");
-    answer(&mut hub, 9);
+    complete_queries(&mut hub, 9);
     put(&mut hub, FIRST, 9, 10, "a");
-    assert_eq!(questions(&mut hub), []);
+    assert_eq!(queries(&mut hub), []);
     put(&mut hub, SECOND, 1, 11, "b");
-    answer(&mut hub, 11);
+    complete_queries(&mut hub, 11);
     assert_eq!(drain(&mut hub), [(0, vec![11])]);
-    assert_eq!(questions(&mut hub), []);
+    assert_eq!(queries(&mut hub), []);
 }
 
 #[test]
@@ -212,10 +212,10 @@ fn progress_of_one_partition_reaches_the_current_revision_of_the_store() {
     let mut hub = hub();
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     hub.progress(STREAM, Revision(9));
-    let asked = questions(&mut hub);
-    assert_eq!(asked.iter().map(groups).collect::<Vec<_>>(), [[FIRST]], "nobody else is asked");
+    let sent = queries(&mut hub);
+    assert_eq!(sent.iter().map(groups).collect::<Vec<_>>(), [[FIRST]], "nobody else is asked");
     assert_eq!(drain(&mut hub), []);
-    hub.answered(&asked[0], Some(Revision(50)), NOW);
+    hub.complete_query(&sent[0], Some(Revision(50)), NOW);
     assert!(hub.take_woken().contains(&STREAM));
     assert_eq!(drain(&mut hub), [(NO_WATCH, vec![50])]);
 }
@@ -226,10 +226,10 @@ fn an_idle_watch_receives_the_current_revision_of_the_store() {
     let state = State { revision: Revision(9), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: "a".into(), progress_notify: true, ..Create::default() };
     hub.create_in(Source::Partition(FIRST), STREAM, &create, &state, state.revision);
-    assert_eq!(questions(&mut hub), []);
+    assert_eq!(queries(&mut hub), []);
     hub.tick(hub.next_deadline().expect("the time for the next notice"));
     assert_eq!(drain(&mut hub), []);
-    answer(&mut hub, 50);
+    complete_queries(&mut hub, 50);
     assert_eq!(drain(&mut hub), [(0, vec![50])]);
 }
 
@@ -237,15 +237,15 @@ fn an_idle_watch_receives_the_current_revision_of_the_store() {
 fn the_result_of_a_query_from_before_the_watch_is_ignored() {
     let mut hub = hub();
     watch(&mut hub, Source::All, "a", "c");
-    let asked = questions(&mut hub);
+    let sent = queries(&mut hub);
     hub.cancel(STREAM, 0, Revision(9));
     // Now nobody watches: revision 10 is written, and not passed on.
     let state = State { revision: Revision(10), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: "a".into(), range_end: "c".into(), start: Revision(10), ..Create::default() };
     hub.create_in(Source::All, STREAM, &create, &state, state.revision);
     assert_eq!(drain(&mut hub), []);
-    hub.answered(&asked[0], Some(Revision(9)), NOW);
-    answer(&mut hub, 10);
+    hub.complete_query(&sent[0], Some(Revision(9)), NOW);
+    complete_queries(&mut hub, 10);
     assert!(matches!(hub.next(STREAM), Next::Read(_)), "it is read from history");
 }
 
@@ -255,20 +255,20 @@ fn progress_waits_a_bounded_time_for_all_watches_to_reach_one_revision() {
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     watch(&mut hub, Source::Partition(SECOND), "b", "");
     hub.progress(STREAM, Revision(9));
-    let asked = questions(&mut hub);
+    let sent = queries(&mut hub);
     put(&mut hub, FIRST, 9, 12, "a");
     assert_eq!(drain(&mut hub), [(0, vec![12])]);
-    hub.answered(&asked[0], Some(Revision(11)), NOW);
+    hub.complete_query(&sent[0], Some(Revision(11)), NOW);
     assert_eq!(drain(&mut hub), [], "11 would be less than what was sent");
-    let asked = questions(&mut hub);
-    assert_eq!(asked.iter().map(groups).collect::<Vec<_>>(), [[SECOND]]);
+    let sent = queries(&mut hub);
+    assert_eq!(sent.iter().map(groups).collect::<Vec<_>>(), [[SECOND]]);
     put(&mut hub, FIRST, 12, 13, "a");
     assert_eq!(drain(&mut hub), [], "else one would always be ahead of the other");
     // The second partition has lost its leader.
     hub.tick(hub.next_deadline().expect("it may not wait for ever"));
     assert_eq!(drain(&mut hub), [(0, vec![13])]);
-    hub.answered(&asked[0], None, NOW);
-    answer(&mut hub, 14);
+    hub.complete_query(&sent[0], None, NOW);
+    complete_queries(&mut hub, 14);
     assert_eq!(drain(&mut hub), [(NO_WATCH, vec![14])]);
 }
 
@@ -278,16 +278,16 @@ fn a_late_result_of_an_older_query_does_not_lower_progress() {
     watch(&mut hub, Source::Partition(FIRST), "a", "");
     watch(&mut hub, Source::All, "a", "c");
     hub.progress(STREAM, Revision(9));
-    let older = questions(&mut hub);
+    let older = queries(&mut hub);
     hub.cancel(STREAM, 1, Revision(9));
     hub.progress(STREAM, Revision(9));
-    let newer = questions(&mut hub);
+    let newer = queries(&mut hub);
     assert_eq!(
-        [&older, &newer].map(|asked| asked.iter().map(groups).collect::<Vec<_>>()),
+        [&older, &newer].map(|sent| sent.iter().map(groups).collect::<Vec<_>>()),
         [vec![vec![FIRST, SECOND]], vec![vec![FIRST]]]
     );
-    hub.answered(&newer[0], Some(Revision(12)), NOW);
+    hub.complete_query(&newer[0], Some(Revision(12)), NOW);
     assert_eq!(drain(&mut hub), [(NO_WATCH, vec![12])]);
-    hub.answered(&older[0], Some(Revision(10)), NOW);
+    hub.complete_query(&older[0], Some(Revision(10)), NOW);
     assert!(drain(&mut hub).iter().all(|(_, revisions)| *revisions >= vec![12]));
 }

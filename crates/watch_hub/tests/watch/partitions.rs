@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mvcc::{
     Change, Command, Compact, DeleteRange, Engine, EventPage, GroupEngine, Machine, MemEngine, Put, Space, State,
 };
-use watch_hub::{Create, Hub, PageRead, Question, Source, StreamId};
+use watch_hub::{Create, Hub, PageRead, Query, Source, StreamId};
 
 use crate::clients::Seen;
 use crate::record::{Record, Truth};
@@ -56,7 +56,7 @@ pub(crate) struct Partitions {
     clock: Revision,
     mail: VecDeque<Batch>,
     /// Queries in flight, with the oracle's revision.
-    questions: Vec<(Question, Revision)>,
+    queries: Vec<(Query, Revision)>,
 }
 
 impl Partitions {
@@ -107,7 +107,7 @@ impl World<Partitions> {
             Partition { group, engine, machine, log: VecDeque::new(), is_stalled: false, changes: Vec::new() }
         };
         let partitions = (1..=PARTITIONS).map(GroupId).map(partition).collect();
-        let store = Partitions { partitions, clock: Revision(1), mail: VecDeque::new(), questions: Vec::new() };
+        let store = Partitions { partitions, clock: Revision(1), mail: VecDeque::new(), queries: Vec::new() };
         Self::over(store, Hub::over_partitions, seed)
     }
 
@@ -144,7 +144,7 @@ impl World<Partitions> {
             0..7 => self.write(),
             7..13 => self.apply(),
             13..17 => self.deliver(seen),
-            17..20 => self.answer(seen),
+            17..20 => self.complete_query(seen),
             20 => self.stall(),
             21..23 => self.join(),
             23..26 => self.create(seen),
@@ -154,8 +154,8 @@ impl World<Partitions> {
             _ => self.leave(seen),
         }
         self.take(seen);
-        while let Some(question) = self.hub.next_question() {
-            self.store.questions.push((question, self.store.clock));
+        while let Some(query) = self.hub.next_query() {
+            self.store.queries.push((query, self.store.clock));
         }
         self.hub.take_woken();
     }
@@ -225,14 +225,14 @@ impl World<Partitions> {
     }
 
     /// Answers one of the questions, if its partitions have applied as much; sometimes nobody could tell.
-    fn answer(&mut self, seen: &mut Seen) {
-        if self.store.questions.is_empty() {
+    fn complete_query(&mut self, seen: &mut Seen) {
+        if self.store.queries.is_empty() {
             return;
         }
-        let at = self.prng.below(self.store.questions.len() as u64) as usize;
-        let (question, revision) = &self.store.questions[at];
+        let at = self.prng.below(self.store.queries.len() as u64) as usize;
+        let (query, revision) = &self.store.queries[at];
         let all: Vec<_> = self.store.partitions.iter().map(|partition| partition.group).collect();
-        let groups = question.groups(&all);
+        let groups = query.groups(&all);
         let concerned = self.store.partitions.iter().filter(|partition| groups.contains(&partition.group));
         let is_settled = concerned.into_iter().all(|partition| partition.has_applied(*revision));
         let settled = is_settled.then_some(*revision);
@@ -242,8 +242,8 @@ impl World<Partitions> {
         while !self.store.mail.is_empty() {
             self.deliver(seen);
         }
-        let (question, _) = self.store.questions.swap_remove(at);
-        self.hub.answered(&question, settled, self.now);
+        let (query, _) = self.store.queries.swap_remove(at);
+        self.hub.complete_query(&query, settled, self.now);
     }
 
     fn create(&mut self, seen: &mut Seen) {
@@ -275,17 +275,17 @@ impl World<Partitions> {
                 self.read(seen);
                 busy = true;
             }
-            while let Some(question) = self.hub.next_question() {
-                self.store.questions.push((question, self.store.clock));
+            while let Some(query) = self.hub.next_query() {
+                self.store.queries.push((query, self.store.clock));
             }
-            while !self.store.questions.is_empty() {
-                self.answer(seen);
+            while !self.store.queries.is_empty() {
+                self.complete_query(seen);
                 busy = true;
             }
             if !busy {
                 self.clients.leave_complete(&mut self.hub);
                 assert_eq!(self.hub.sources().count(), 0, "nobody watches");
-                assert_eq!(self.hub.next_question(), None, "nobody waits");
+                assert_eq!(self.hub.next_query(), None, "nobody waits");
                 return;
             }
         }

@@ -75,20 +75,20 @@ fn atomic(record: &Record, _: &Truth) -> Result<(), String> {
 /// events does not cover an unsent event either.
 fn bookmarkable(record: &Record, truth: &Truth) -> Result<(), String> {
     let wanted = truth.of_interest(record);
-    let (mut told, mut sent, mut last) = (Revision(0), 0, Revision(0));
+    let (mut reported, mut sent, mut last) = (Revision(0), 0, Revision(0));
     for (at, kind) in &record.messages {
         match kind {
             ResponseKind::Events { events, .. } => {
                 sent += events.len();
                 last = events.last().map_or(last, revision);
-                let late = events.iter().find(|event| revision(event) <= told);
-                ensure(late.is_none(), || format!("{late:?} after progress {told}"))?;
+                let late = events.iter().find(|event| revision(event) <= reported);
+                ensure(late.is_none(), || format!("{late:?} after progress {reported}"))?;
                 let due = wanted.iter().filter(|(revision, _)| revision <= at).count();
                 ensure(sent >= due, || format!("header {at} after {sent} of {due} events"))?;
             }
             ResponseKind::Progress => {
-                ensure(*at >= told.max(last), || format!("progress {at} after {last}"))?;
-                told = *at;
+                ensure(*at >= reported.max(last), || format!("progress {at} after {last}"))?;
+                reported = *at;
                 let due = wanted.iter().filter(|(revision, _)| revision <= at).count();
                 ensure(sent >= due, || format!("progress {at} after {sent} of {due} events"))?;
                 let is_early = *at < record.create.start || at.0 + 1 < record.start.0;
@@ -102,9 +102,9 @@ fn bookmarkable(record: &Record, truth: &Truth) -> Result<(), String> {
 
 /// Progress that a client asks for reaches what there was when it asked.
 fn present(record: &Record, _: &Truth) -> Result<(), String> {
-    let told = record.messages.iter().filter(|(_, kind)| *kind == ResponseKind::Progress).map(|(at, _)| *at).max();
-    let is_late = told.is_some_and(|told| told < record.asked_at);
-    ensure(!is_late, || format!("told {told:?}, asked when there was {}", record.asked_at))
+    let reported = record.messages.iter().filter(|(_, kind)| *kind == ResponseKind::Progress).map(|(at, _)| *at).max();
+    let is_late = reported.is_some_and(|reported| reported < record.requested_at);
+    ensure(!is_late, || format!("told {reported:?}, asked when there was {}", record.requested_at))
 }
 
 /// The first event is the first one at or behind the start.
@@ -210,8 +210,8 @@ fn sound() -> (Record, Truth) {
         message(3),
     ];
     let create = Create { prev_kv: true, start: Revision(3), ..Create::default() };
-    let (start, asked_at) = (Revision(3), Revision(4));
-    (Record { create, span: Span::all(), start, messages, asked_at, complete: true }, truth)
+    let (start, requested_at) = (Revision(3), Revision(4));
+    (Record { create, span: Span::all(), start, messages, requested_at, complete: true }, truth)
 }
 
 fn events(record: &mut Record, at: usize) -> &mut Vec<Event> {
@@ -238,7 +238,7 @@ fn every_predicate_accepts_correct_records_and_rejects_its_violation() {
         ("bookmarkable", |record| record.messages[1].0 = Revision(4)),
         ("bookmarkable", |record| record.messages.swap(2, 3)),
         ("bookmarkable", |record| record.messages[3].0 = Revision(3)),
-        ("present", |record| record.asked_at = Revision(5)),
+        ("present", |record| record.requested_at = Revision(5)),
         ("resumable", |record| drop(record.messages.remove(1))),
         ("is-create", |record| events(record, 1)[1].kv.create_revision = Revision(2)),
         ("reliable", |record| drop(record.messages.remove(2))),

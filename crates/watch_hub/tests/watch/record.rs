@@ -51,7 +51,7 @@ pub(crate) struct Record {
     /// What it was sent, with the header's revision. Progress of the whole stream is noted for each of its watches.
     pub(crate) messages: Vec<(Revision, ResponseKind)>,
     /// The newest revision anywhere when the client asked for the last progress that it was told.
-    pub(crate) asked_at: Revision,
+    pub(crate) requested_at: Revision,
     /// Everything was drained at the end, so nothing may be missing.
     pub(crate) complete: bool,
 }

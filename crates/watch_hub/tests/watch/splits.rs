@@ -8,7 +8,7 @@ use std::time::Duration;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Change, Command, Compact, DeleteRange, Engine, EventPage, Machine, MemEngine, Put, Span, State};
-use watch_hub::{Create, Hub, Interest, KeyMap, PageRead, Question, Source, StreamId};
+use watch_hub::{Create, Hub, Interest, KeyMap, PageRead, Query, Source, StreamId};
 
 use crate::clients::Seen;
 use crate::record::{Record, Truth};
@@ -45,7 +45,7 @@ pub(crate) struct Splits {
     /// The end of the last step of each live partition.
     cursors: BTreeMap<GroupId, Revision>,
     /// Queries in flight, with the revision at which they were sent.
-    questions: Vec<(Question, Revision)>,
+    queries: Vec<(Query, Revision)>,
 }
 
 impl Store for Splits {
@@ -84,8 +84,8 @@ impl World<Splits> {
     pub(crate) fn splits(seed: u64) -> Self {
         let engine = MemEngine::new();
         let (machine, cursors) = (Machine::open(&engine).unwrap(), [(GroupId(0), State::FRESH.revision)].into());
-        let (changes, map, questions) = Default::default();
-        Self::over(Splits { engine, machine, changes, map, cursors, questions }, Hub::new, seed)
+        let (changes, map, queries) = Default::default();
+        Self::over(Splits { engine, machine, changes, map, cursors, queries }, Hub::new, seed)
     }
 
     /// Runs until every client has received everything.
@@ -118,7 +118,7 @@ impl World<Splits> {
             _ => self.leave(seen),
         }
         self.take(seen);
-        self.send_questions();
+        self.send_queries();
         self.hub.take_woken();
     }
 
@@ -177,19 +177,19 @@ impl World<Splits> {
         self.hub.switch(&self.store.map, &self.store.cursors);
     }
 
-    fn send_questions(&mut self) {
+    fn send_queries(&mut self) {
         let now = self.store.applied();
-        self.store.questions.extend(std::iter::from_fn(|| self.hub.next_question()).map(|question| (question, now)));
+        self.store.queries.extend(std::iter::from_fn(|| self.hub.next_query()).map(|query| (query, now)));
     }
 
     /// Completes the queries whose partitions have come far enough, and fails those about a retired one.
     fn respond(&mut self) {
         let live: Vec<_> = self.store.cursors.keys().copied().collect();
-        for (question, revision) in std::mem::take(&mut self.store.questions) {
-            let reached = question.groups(&live).iter().map(|group| self.store.cursors.get(group)).min().flatten();
+        for (query, revision) in std::mem::take(&mut self.store.queries) {
+            let reached = query.groups(&live).iter().map(|group| self.store.cursors.get(group)).min().flatten();
             match reached {
-                Some(reached) if *reached < revision => self.store.questions.push((question, revision)),
-                _ => self.hub.answered(&question, reached.map(|_| revision), self.now),
+                Some(reached) if *reached < revision => self.store.queries.push((query, revision)),
+                _ => self.hub.complete_query(&query, reached.map(|_| revision), self.now),
             }
         }
     }
@@ -214,8 +214,8 @@ impl World<Splits> {
         }
         for _ in 0..1000 {
             let has_sent = self.clients.take_all(&mut self.hub, &mut self.reads, seen);
-            self.send_questions();
-            if !has_sent && self.reads.is_empty() && self.store.questions.is_empty() {
+            self.send_queries();
+            if !has_sent && self.reads.is_empty() && self.store.queries.is_empty() {
                 self.clients.leave_complete(&mut self.hub);
                 return assert_eq!(self.hub.sources().count(), 0, "no watch is left");
             }

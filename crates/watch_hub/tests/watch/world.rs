@@ -86,13 +86,13 @@ impl<S: Store> World<S> {
             progress_notify: self.chance(2),
             fragment: false,
         };
-        self.ask(stream, create);
+        self.request_watch(stream, create);
     }
 
-    pub(crate) fn ask(&mut self, stream: StreamId, create: Create) {
-        if self.hub.has_room(stream) {
+    pub(crate) fn request_watch(&mut self, stream: StreamId, create: Create) {
+        if self.hub.has_capacity(stream) {
             self.store.create(&mut self.hub, stream, &create);
-            self.clients.open.get_mut(&stream).unwrap().asked.push_back(create);
+            self.clients.open.get_mut(&stream).unwrap().requested.push_back(create);
         }
     }
 
@@ -104,7 +104,7 @@ impl<S: Store> World<S> {
             Some(id) if self.chance(3) => self.hub.cancel(stream, *id, revision),
             _ => {
                 self.hub.progress(stream, revision);
-                self.clients.asks_progress(stream, self.store.decided());
+                self.clients.requests_progress(stream, self.store.decided());
             }
         }
     }
@@ -122,7 +122,7 @@ impl<S: Store> World<S> {
         }
         let elsewhere = self.clients.connect(&mut self.hub, 1, self.now);
         for create in self.clients.resumed(&client) {
-            self.ask(elsewhere, create);
+            self.request_watch(elsewhere, create);
             seen.resumed += 1;
         }
     }

@@ -19,7 +19,7 @@ use etcd_client::{
 /// Checks made so far; the first that fails ends the run.
 struct Checks {
     made: u32,
-    answers: Option<File>,
+    responses: Option<File>,
 }
 
 impl Checks {
@@ -29,11 +29,11 @@ impl Checks {
     }
 
     /// Writes an answer down and passes it on.
-    fn show<T: Debug>(&mut self, name: &str, answer: T) -> T {
-        if let Some(answers) = &mut self.answers {
-            writeln!(answers, "== {name}\n{answer:#?}").expect("the answers are written");
+    fn show<T: Debug>(&mut self, name: &str, response: T) -> T {
+        if let Some(responses) = &mut self.responses {
+            writeln!(responses, "== {name}\n{response:#?}").expect("the answers are written");
         }
-        answer
+        response
     }
 
     fn refused<T: Debug>(&mut self, name: &str, text: &str, result: Result<T, Error>) {
@@ -79,8 +79,8 @@ async fn main() -> Result<(), Error> {
     let (options, scheme) = security();
     let endpoints: Vec<String> = endpoints.split(',').map(|endpoint| format!("{scheme}://{endpoint}")).collect();
     let mut client = Client::connect(&endpoints, Some(options)).await?;
-    let answers = std::env::var_os("ANSWERS").map(|path| File::create(path).expect("a file for the answers"));
-    let mut checks = Checks { made: 0, answers };
+    let responses = std::env::var_os("ANSWERS").map(|path| File::create(path).expect("a file for the answers"));
+    let mut checks = Checks { made: 0, responses };
     tokio::time::timeout(Duration::from_secs(120), async {
         keys(&mut client, &mut checks).await?;
         transactions(&mut client, &mut checks).await?;
@@ -177,7 +177,7 @@ async fn leases(client: &mut Client, checks: &mut Checks) -> Result<(), Error> {
     let (mut keeper, mut kept) = client.lease_keep_alive(lease.id()).await?;
     keeper.keep_alive().await?;
     let kept = checks.show("keep alive", kept.message().await?);
-    checks.same("kept alive", Some(60), kept.map(|answer| answer.ttl()));
+    checks.same("kept alive", Some(60), kept.map(|response| response.ttl()));
     let left = client.lease_time_to_live(lease.id(), None).await?;
     checks.same("time to live", 60, left.granted_ttl());
     checks.same("listed", true, client.leases().await?.leases().iter().any(|found| found.id() == lease.id()));

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use base::limits::ANSWERS_BYTES_MAX;
+use base::limits::RESPONSES_BYTES_MAX;
 use bytes::Bytes;
 
 /// The bytes in use. Its clones share them.
@@ -16,7 +16,7 @@ impl Budget {
     /// Takes a share, unless the budget does not cover it.
     pub(super) fn reserve(&self, bytes: usize) -> Option<Charge> {
         let charge = self.charge(bytes);
-        (self.0.load(Ordering::Relaxed) <= ANSWERS_BYTES_MAX).then_some(charge)
+        (self.0.load(Ordering::Relaxed) <= RESPONSES_BYTES_MAX).then_some(charge)
     }
 
     /// Counts encoded replies until the connection drops them. Their calls have been executed, so they are sent even if

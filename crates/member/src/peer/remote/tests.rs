@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::ANSWERS_BYTES_MAX;
+use base::limits::RESPONSES_BYTES_MAX;
 use base::{GroupId, NodeId};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
@@ -219,7 +219,7 @@ async fn an_open_stream_sends_no_call_after_the_holder_announces_its_shutdown() 
     tokio::spawn(connection);
     let (stream, mut queue) = CallerStream::open(sender.clone()).unwrap();
     let mut holder = h2::server::handshake(inbound).await.unwrap();
-    let _unanswered = holder.accept().await.unwrap().unwrap();
+    let _pending = holder.accept().await.unwrap().unwrap();
     holder.graceful_shutdown();
     tokio::spawn(async move { holder.accept().await });
     while sender.clone().ready().await.is_ok() {
@@ -296,8 +296,8 @@ async fn a_refusal_does_not_apply_to_a_call_that_has_started() {
     let pair = Pair::connected(LONG).await;
     let refused = async {
         pair.echo.held.notified().await;
-        assert!(pair.budget.reserve(ANSWERS_BYTES_MAX).is_none(), "the running call is not counted");
-        let everything = pair.budget.hold(vec![0; ANSWERS_BYTES_MAX]);
+        assert!(pair.budget.reserve(RESPONSES_BYTES_MAX).is_none(), "the running call is not counted");
+        let everything = pair.budget.hold(vec![0; RESPONSES_BYTES_MAX]);
         let overloaded = Ok(Err(HolderError::Overloaded));
         assert_eq!(tokio::join!(pair.call("a"), pair.call("b")), (overloaded.clone(), overloaded));
         drop(everything);

@@ -49,17 +49,17 @@ pub fn build_response(command: &Command, evaluations: &[Evaluation], revision: R
 fn run(txn: &Txn, evaluations: &[Evaluation], chosen: &Chosen, revision: Revision) -> Result<OutcomeResult, Fault> {
     let mut path = Path { chosen, levels: 0, succeeded: Vec::new() };
     let mut alone = path.choose(txn);
-    let mut past = Past { evaluations, stores: BTreeMap::new(), budget: Budget::new(limits::ANSWER_BYTES_MAX) };
+    let mut past = Past { evaluations, stores: BTreeMap::new(), budget: Budget::new(limits::RESPONSE_BYTES_MAX) };
     let mut ranges = Vec::new();
     past.read(&mut alone, &mut ranges)?;
     if !past.budget.is_open() {
-        return Ok(OutcomeResult::AnswerTooLarge);
+        return Ok(OutcomeResult::ResponseTooLarge);
     }
     let engine = store(evaluations.iter().flat_map(|evaluation| &evaluation.pairs), Revision(revision.0 - 1))?;
     engine.write(leases(&alone))?;
     let mut machine = Machine::open(&engine)?;
     let mut apply = machine.begin(engine.view())?;
-    apply.bound_answers(past.budget.left());
+    apply.bound_responses(past.budget.left());
     let outcome = apply.execute(&Command::Txn(alone), true)?;
     let mut result = outcome.expect("the outcome was requested").result;
     if let OutcomeResult::Txn(result) = &mut result {

@@ -108,7 +108,7 @@ impl Apply<'_> {
     /// transactions first, but not for one that is stalled.
     fn end_unused_copies(&mut self, leases: &[LeaseInstance]) -> Result<u64, Fault> {
         let mut unused = leases.to_vec();
-        if self.level() >= ClusterVersion::UNLOCKED_LEASE_ENDS && !planted(Defect::EndIgnoresLocks) {
+        if self.cluster_version() >= ClusterVersion::UNLOCKED_LEASE_ENDS && !planted(Defect::EndIgnoresLocks) {
             let used = self.used_by_transactions(leases)?;
             unused.retain(|end| !used.contains(&end.id));
             if unused.is_empty() && !used.is_empty() {

@@ -137,7 +137,7 @@ impl Machine {
 
     /// The cluster version after the last finished batch.
     #[must_use]
-    pub fn level(&self) -> ClusterVersion {
+    pub fn cluster_version(&self) -> ClusterVersion {
         self.versions.current()
     }
 
@@ -165,7 +165,7 @@ impl Machine {
         let shown = state(&*view)?;
         assert!(shown == self.state, "the view shows {shown:?}, the machine is at {:?}", self.state);
         let state = self.state;
-        let response_bytes_left = limits::ANSWERS_BYTES_MAX;
+        let response_bytes_left = limits::RESPONSES_BYTES_MAX;
         let mut staged = Staged::new(self.buckets.over(view));
         if state.is_retired() {
             staged.hide_keys();
@@ -269,7 +269,7 @@ impl Apply<'_> {
 
     /// The cluster version after the commands so far.
     #[must_use]
-    pub fn level(&self) -> ClusterVersion {
+    pub fn cluster_version(&self) -> ClusterVersion {
         self.versions.as_ref().unwrap_or(&self.machine.versions).current()
     }
 
@@ -286,8 +286,8 @@ impl Apply<'_> {
     }
 
     /// Limits the remaining responses of this batch to this many bytes of pairs in total, instead of
-    /// [`limits::ANSWERS_BYTES_MAX`].
-    pub fn bound_answers(&mut self, bytes_max: usize) {
+    /// [`limits::RESPONSES_BYTES_MAX`].
+    pub fn bound_responses(&mut self, bytes_max: usize) {
         self.response_bytes_left = bytes_max;
     }
 
@@ -298,7 +298,7 @@ impl Apply<'_> {
     }
 
     /// Applies one log entry. With `want_outcome` the response is returned; without it, reads inside transactions are
-    /// skipped. A response above [`limits::ANSWER_BYTES_MAX`] becomes [`OutcomeResult::AnswerTooLarge`].
+    /// skipped. A response above [`limits::RESPONSE_BYTES_MAX`] becomes [`OutcomeResult::ResponseTooLarge`].
     pub fn command(&mut self, payload: &Bytes, want_outcome: bool) -> Result<Option<Outcome>, Fault> {
         let command = Command::decode(payload.clone())
             .map_err(|error| Fault::Corrupt { place: "log entry".into(), detail: error.to_string() })?;
@@ -308,10 +308,10 @@ impl Apply<'_> {
     /// Applies one command, like [`command`](Self::command) without the bytes.
     pub fn execute(&mut self, command: &Command, want_outcome: bool) -> Result<Option<Outcome>, Fault> {
         assert!(!self.broken, "a batch was continued after a fault");
-        let granted = if want_outcome { self.response_bytes_left.min(limits::ANSWER_BYTES_MAX) } else { 0 };
+        let granted = if want_outcome { self.response_bytes_left.min(limits::RESPONSE_BYTES_MAX) } else { 0 };
         let mut budget = if want_outcome { Budget::new(granted) } else { Budget::none() };
         let result = match self.at_its_revision(command, &mut budget) {
-            Ok(_) if !budget.is_open() => OutcomeResult::AnswerTooLarge,
+            Ok(_) if !budget.is_open() => OutcomeResult::ResponseTooLarge,
             Ok(result) => result,
             Err(ReadError::Reject(reject)) => OutcomeResult::Rejected(reject),
             Err(ReadError::Fault(fault)) => {
@@ -399,7 +399,7 @@ impl Apply<'_> {
     /// The identity at the current auth revision, if it is older and the check here is complete. That of a revocation
     /// is not: the lease may have keys in other groups, which were checked under the older permissions.
     fn carry_over(&self, who: &Identity, command: &Command) -> Option<Identity> {
-        if who.revision >= self.auth.revision() || self.level() < ClusterVersion::UNRELATED_AUTH_CHANGES {
+        if who.revision >= self.auth.revision() || self.cluster_version() < ClusterVersion::UNRELATED_AUTH_CHANGES {
             return None;
         }
         let is_revocation = matches!(command, Command::LeaseRevoke(_) | Command::LeaseStep(_));
@@ -415,7 +415,8 @@ impl Apply<'_> {
         if !alarm::is_out_of_space(&self.alarms) {
             return Ok(0);
         }
-        let reserve = if self.level() >= ClusterVersion::RESERVED_SPACE { self.reserve } else { Reserve::NONE };
+        let reserve =
+            if self.cluster_version() >= ClusterVersion::RESERVED_SPACE { self.reserve } else { Reserve::NONE };
         reserve.admit(command.space_bytes())
     }
 
@@ -434,7 +435,7 @@ impl Apply<'_> {
             Command::Alarm(change) => OutcomeResult::Alarm(self.alarm(*change)),
             Command::Member(change) => self.member(change)?,
             Command::Topology(change) => OutcomeResult::Topology(self.replace_topology(change)?),
-            Command::ClusterVersion(level) => self.raise_cluster_version(*level)?,
+            Command::ClusterVersion(version) => self.raise_cluster_version(*version)?,
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut self.staged, *until)?,
             Command::Auth(change) => self.change_auth(change)?,
             Command::Import(step) => OutcomeResult::Import(self.step_import(step)?),

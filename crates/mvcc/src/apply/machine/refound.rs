@@ -19,7 +19,7 @@ use crate::model::reject::ReadError;
 use crate::model::response_budget::Budget;
 use crate::model::rule_step::RuleStep;
 use crate::model::span::{Span, end_of_prefix};
-use crate::store::cluster_version::level;
+use crate::store::cluster_version::cluster_version;
 use crate::store::engine::View;
 use crate::store::keys;
 
@@ -34,7 +34,7 @@ impl Apply<'_> {
         assert!(!self.machine.space.is_first(), "group 0 is recovered offline");
         // A leader without a majority may have appended writes with later revisions before it stepped down.
         let revision = revision.max(self.state.newest()).max(self.state.compacted);
-        self.raise_cluster_version(level(cluster)?)?;
+        self.raise_cluster_version(cluster_version(cluster)?)?;
         if retired_groups(cluster)?.contains(&self.machine.space.group()) {
             // Even the seal may be lost. Members with an outdated map must not use the store again.
             self.retire()?;

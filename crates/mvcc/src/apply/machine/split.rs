@@ -162,7 +162,7 @@ impl Apply<'_> {
         }
         let rules = AddedRules::decode(opening.rules.clone()).map_err(|_| Reject::ImportMalformed)?;
         let mut versions = VersionHistory::decode(opening.versions.clone()).map_err(|_| Reject::ImportMalformed)?;
-        versions.raise(self.level().max(versions.current()), opening.revision)?;
+        versions.raise(self.cluster_version().max(versions.current()), opening.revision)?;
         self.set_versions(versions);
         if rules.count() > 0 {
             self.staged.put(Bytes::from_static(keys::RULES), rules.encode());

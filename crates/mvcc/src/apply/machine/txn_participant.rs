@@ -36,7 +36,7 @@ pub struct TxnStep {
     /// The entry.
     pub entry: Entry,
     /// The group's response to it.
-    pub answer: Option<txn::Answer>,
+    pub response: Option<txn::Response>,
     /// The record of the transaction after it.
     pub record: Option<Arc<Record>>,
     /// The [`Store::floor`] after it.
@@ -120,10 +120,10 @@ impl Apply<'_> {
             let padding = 1..=i64::from(BatchPart::padding_of(&part.operations));
             self.revisions.extend(padding.map(|offset| Revision(revision.0 + offset)));
         }
-        let answer = txn::apply(&mut Records(self), entry, revision)?;
+        let response = txn::apply(&mut Records(self), entry, revision)?;
         let record = entry.txn().map(|txn| Records(self).record(txn.id)).transpose()?.flatten();
         let floor = Records(self).floor();
-        self.txn_steps.push(TxnStep { entry: entry.clone(), answer, record, floor });
+        self.txn_steps.push(TxnStep { entry: entry.clone(), response, record, floor });
         self.drain(None);
         if self.stamp.is_none() {
             self.place(self.state.newest());

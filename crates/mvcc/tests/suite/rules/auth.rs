@@ -143,7 +143,7 @@ fn a_command_is_applied_only_if_its_user_may_do_all_of_it() {
     let exists = |key| compare(key, CompareResult::Greater, CompareTarget::Version(0));
     let plain =
         |key: &str, end: &str| Command::DeleteRange(mvcc::DeleteRange { prev_kv: false, ..delete_of(key, end) });
-    let answered = |key| Command::Put(Put { prev_kv: true, ..put_of(key, "x") });
+    let with_prev_kv = |key| Command::Put(Put { prev_kv: true, ..put_of(key, "x") });
     for (command, allowed) in [
         (put("w1", "x"), true),
         (put("b1", "x"), true),
@@ -151,8 +151,8 @@ fn a_command_is_applied_only_if_its_user_may_do_all_of_it() {
         (put("one1", "x"), false),
         (put("r1", "x"), false),
         (put("secret", "x"), false),
-        (answered("b1"), true),
-        (answered("w1"), false),
+        (with_prev_kv("b1"), true),
+        (with_prev_kv("w1"), false),
         (plain("w", "x"), true),
         (plain("w", "y"), false),
         (plain("w", "\0"), false),
@@ -175,12 +175,12 @@ fn a_command_is_applied_only_if_its_user_may_do_all_of_it() {
         if !matches!(command, Command::Compact(_)) {
             assert_eq!(store.reject(&command), Reject::UserEmpty, "nobody: {command:?}");
         }
-        let asked = by(&store, "u", command.clone());
+        let outcome = by(&store, "u", command.clone());
         if allowed {
-            let result = store.apply(&asked).result;
+            let result = store.apply(&outcome).result;
             assert!(!matches!(result, OutcomeResult::Rejected(_)), "{result:?}: {command:?}");
         } else {
-            assert_eq!(store.reject(&asked), Reject::PermissionDenied, "{command:?}");
+            assert_eq!(store.reject(&outcome), Reject::PermissionDenied, "{command:?}");
         }
     }
     assert!(store.get("secret").is_some());

@@ -43,21 +43,21 @@ impl Counted {
     fn check(&self, random: &mut Prng) {
         let (revision, keys) = &self.past[random.below(self.past.len() as u64) as usize];
         let (from, to) = (random.below(KEYS), random.below(KEYS + 1));
-        let asked = at(*revision, if to == KEYS { span(&name(from), "\0") } else { span(&name(from), &name(to)) });
+        let requested = at(*revision, if to == KEYS { span(&name(from), "\0") } else { span(&name(from), &name(to)) });
         let expected = if from < to { keys.range(from..to).count() as i64 } else { 0 };
-        let asked = match random.below(2) {
-            0 => RangeRequest { limit: 1 + random.below(100) as i64, ..asked },
-            _ => RangeRequest { count_only: true, ..asked },
+        let requested = match random.below(2) {
+            0 => RangeRequest { limit: 1 + random.below(100) as i64, ..requested },
+            _ => RangeRequest { count_only: true, ..requested },
         };
-        let found = self.store.range(&asked).unwrap().result;
-        assert_eq!(found.count, expected, "{asked:?}");
+        let found = self.store.range(&requested).unwrap().result;
+        assert_eq!(found.count, expected, "{requested:?}");
         let view = self.store.engine.view();
-        let mut stream = RangeStream::open(&*view, asked.clone()).unwrap();
+        let mut stream = RangeStream::open(&*view, requested.clone()).unwrap();
         let mut end = None;
         while let Some(chunk) = stream.chunk(&*view, 10, usize::MAX).unwrap() {
             end = chunk.end;
         }
-        assert_eq!(end.unwrap().count, expected, "streamed: {asked:?}");
+        assert_eq!(end.unwrap().count, expected, "streamed: {requested:?}");
     }
 }
 

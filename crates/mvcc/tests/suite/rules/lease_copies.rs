@@ -272,19 +272,19 @@ fn a_copy_with_more_keys_than_fit_in_memory_ends_in_parts() {
 #[test]
 fn changes_of_lease_copies_are_reported() {
     let mut groups = Groups::new();
-    let told = |group: &mut Group, commands: &[Command]| {
+    let reported = |group: &mut Group, commands: &[Command]| {
         let mut apply = group.machine.begin(mvcc::Engine::view(&group.engine)).unwrap();
         commands.iter().for_each(|command| drop(apply.execute(command, false).unwrap()));
         apply.take_lease_changes()
     };
-    let first = told(&mut groups.first, &[grant(7), note(instance(7, 1)), revoke(7), remove(instance(7, 1))]);
+    let first = reported(&mut groups.first, &[grant(7), note(instance(7, 1)), revoke(7), remove(instance(7, 1))]);
     let id = LeaseId(7);
     let noted = Lease { id, instance: 1, ttl_s: 60, noted: vec![(PARTITION, 2)], ..Lease::default() };
     let closing = Lease { is_closing: true, ..noted.clone() };
     assert_eq!(first[1..], [LeaseChange::Noted(noted), LeaseChange::Closing(closing), LeaseChange::Gone(id)]);
     let end = stamped(9, Command::LeaseStep(LeaseStep::End(vec![instance(7, 2)])));
     let late = copy(instance(7, 2));
-    let changes = told(&mut groups.partition, &[copy(instance(7, 2)), copy(instance(7, 1)), end, late]);
+    let changes = reported(&mut groups.partition, &[copy(instance(7, 2)), copy(instance(7, 1)), end, late]);
     let copied = Lease { id, instance: 2, ..Lease::default() };
     let expected = [LeaseChange::Granted(copied), LeaseChange::Gone(id), LeaseChange::Ended(2), LeaseChange::Ended(2)];
     assert_eq!(changes, expected);

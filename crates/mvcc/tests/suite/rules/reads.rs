@@ -183,8 +183,8 @@ fn a_byte_limited_read_stops_at_a_key_and_resumes_there() {
     assert_eq!((second.result.kvs.len(), second.result.more, stop), (2, false, None));
     // The limit comes first.
     let limited = RangeRequest { limit: 2, ..span("a", "z") };
-    let (answer, stop) = mvcc::range_within(&*view, &limited, 250).unwrap();
-    assert_eq!((answer.result.kvs.len(), answer.result.more, stop), (2, true, None));
+    let (response, stop) = mvcc::range_within(&*view, &limited, 250).unwrap();
+    assert_eq!((response.result.kvs.len(), response.result.more, stop), (2, true, None));
 }
 
 #[test]

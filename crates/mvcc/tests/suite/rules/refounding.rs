@@ -92,7 +92,7 @@ fn the_keys_stay_and_their_history_is_compacted() {
     cluster.refound(100);
     let state = cluster.survivor.machine.state();
     assert_eq!((state.revision.0, state.compacted.0, cluster.keys().as_str()), (100, 100, "a"));
-    assert_eq!(cluster.survivor.machine.level(), ClusterVersion::LATEST);
+    assert_eq!(cluster.survivor.machine.cluster_version(), ClusterVersion::LATEST);
     let past = mvcc::range(&*cluster.survivor.view(), &at(99, span("a", "b")));
     assert!(matches!(past, Err(ReadError::Reject(Reject::Compacted))));
     cluster.survivor.apply_at(101, put("b", "1"));

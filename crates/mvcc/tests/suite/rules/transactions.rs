@@ -357,7 +357,7 @@ fn an_oversized_response_is_omitted_and_the_writes_are_kept() {
     let bounded = |store: &mut Store, command: &Command, bytes| {
         store.applied += 1;
         let mut apply = store.machine.begin(store.engine.view()).unwrap();
-        apply.bound_answers(bytes);
+        apply.bound_responses(bytes);
         let outcome = apply.execute(command, true).unwrap().unwrap();
         // Earlier responses reduce the batch's remaining budget.
         let next = apply.execute(&Command::Txn(success(vec![Op::Range(get("z"))])), true).unwrap().unwrap();
@@ -368,16 +368,16 @@ fn an_oversized_response_is_omitted_and_the_writes_are_kept() {
     };
     let reads = success(vec![Op::Range(span("a", "z")), put("d", "1")]);
     let outcome = bounded(&mut store, &Command::Txn(reads.clone()), 200);
-    assert_eq!((outcome.revision, outcome.result), (Revision(5), OutcomeResult::AnswerTooLarge));
+    assert_eq!((outcome.revision, outcome.result), (Revision(5), OutcomeResult::ResponseTooLarge));
     assert_eq!(store.get("d").unwrap().mod_revision, Revision(5));
     let outcome = bounded(&mut store, &Command::Txn(reads), 1000);
     assert!(matches!(outcome.result, OutcomeResult::Txn(_)), "{outcome:?}");
 
     let replace = Command::Put(Put { prev_kv: true, ..put_of("a", "2") });
-    assert_eq!(bounded(&mut store, &replace, 100).result, OutcomeResult::AnswerTooLarge);
+    assert_eq!(bounded(&mut store, &replace, 100).result, OutcomeResult::ResponseTooLarge);
     assert_eq!(&store.get("a").unwrap().value[..], b"2");
     let all = Command::DeleteRange(DeleteRange { prev_kv: true, ..delete_of("a", "z") });
-    assert_eq!(bounded(&mut store, &all, 200).result, OutcomeResult::AnswerTooLarge);
+    assert_eq!(bounded(&mut store, &all, 200).result, OutcomeResult::ResponseTooLarge);
     assert_eq!(store.keys(&span("a", "z")), [""; 0]);
 }
 
@@ -391,8 +391,8 @@ fn a_read_only_transaction_stops_at_its_byte_limit_even_when_it_sorts() {
         let range =
             RangeRequest { limit, sort_target: SortTarget::Value, sort_order: SortOrder::Descend, ..span("k", "l") };
         let txn = success(vec![Op::Range(range)]);
-        let answer = |bytes| mvcc::read_txn(&*store.engine.view(), &txn, bytes).unwrap().result;
-        assert_eq!(answer(400), OutcomeResult::AnswerTooLarge, "limit {limit}");
-        assert!(matches!(answer(20_000), OutcomeResult::Txn(_)), "limit {limit}");
+        let response = |bytes| mvcc::read_txn(&*store.engine.view(), &txn, bytes).unwrap().result;
+        assert_eq!(response(400), OutcomeResult::ResponseTooLarge, "limit {limit}");
+        assert!(matches!(response(20_000), OutcomeResult::Txn(_)), "limit {limit}");
     }
 }

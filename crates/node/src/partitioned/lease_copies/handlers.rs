@@ -14,7 +14,7 @@ use super::remote_ends::RemoteEnds;
 use crate::lease::{LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::partitioned::transactions::{ELECTIONS_AWAITED, Transactions};
-use crate::protocol::{LeaseAsk, LeaseReply, NO_REPLY, PeerMessage, ReplyTo, Response};
+use crate::protocol::{LeaseReply, LeaseRequestKind, NO_REPLY, PeerMessage, ReplyTo, Response};
 use crate::turn::Turn;
 
 impl LeaseCopies {
@@ -83,7 +83,7 @@ impl LeaseCopies {
 
     /// Responds to a request, unless it is a local client's that must now wait for its copy to be applied.
     pub(crate) fn respond(&mut self, turn: &mut Turn, request: LeaseRequest, reply: LeaseReply) {
-        if let (ReplyTo::Local(_), LeaseAsk::EnsureCopy { partition, .. }) = (request.reply, request.kind)
+        if let (ReplyTo::Local(_), LeaseRequestKind::EnsureCopy { partition, .. }) = (request.reply, request.kind)
             && let LeaseReply::Noted(number) = reply
             && let Some(copies) = self.partitions.get_mut(&partition)
         {
@@ -147,7 +147,7 @@ impl LeaseCopies {
             match (request.kind, leases.instance(id)) {
                 // Group 0 would ignore the note.
                 _ if request.is_for_retired(turn) => replies.push((request, NOT_HERE)),
-                (LeaseAsk::EnsureCopy { partition, newer_than }, Some(instance)) => {
+                (LeaseRequestKind::EnsureCopy { partition, newer_than }, Some(instance)) => {
                     let number = self.registry.number(id, partition).filter(|number| *number > newer_than);
                     let number = if planted(Defect::CopyWithoutNote) { Some(instance) } else { number };
                     if let Some(number) = number {
@@ -156,7 +156,9 @@ impl LeaseCopies {
                         self.registry.arrive(overflow);
                     }
                 }
-                (LeaseAsk::WaitUntilEnded, None) if self.registry.is_closing(id) => self.registry.wait_for_end(request),
+                (LeaseRequestKind::WaitUntilEnded, None) if self.registry.is_closing(id) => {
+                    self.registry.wait_for_end(request)
+                }
                 _ => replies.push((request, leases.time_to_live(turn.now, id))),
             }
         }
@@ -240,7 +242,7 @@ impl LeaseCopies {
             }
             if !settled.late.is_empty() {
                 let retry = |(request, newer_than)| LeaseRequest {
-                    kind: LeaseAsk::EnsureCopy { partition, newer_than },
+                    kind: LeaseRequestKind::EnsureCopy { partition, newer_than },
                     ..request
                 };
                 leases.resume(settled.late.into_iter().map(retry).collect());

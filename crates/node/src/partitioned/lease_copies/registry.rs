@@ -10,7 +10,7 @@ use base::{GroupId, Index, Instant, LeaseId};
 use mvcc::{Lease, LeaseChange, LeaseInstance};
 
 use crate::lease::LeaseRequest;
-use crate::protocol::LeaseAsk;
+use crate::protocol::LeaseRequestKind;
 
 /// The noted leases, and the requests about them.
 #[derive(Debug, Default)]
@@ -82,10 +82,12 @@ impl Registry {
         if let Some((_, requests)) = self.noting.take_if(|(index, _)| *index <= applied) {
             // The number is new, so it is above every one that they can have meant.
             self.arrived.extend(requests.into_iter().map(|request| match request.kind {
-                LeaseAsk::EnsureCopy { partition, .. } => {
-                    LeaseRequest { kind: LeaseAsk::EnsureCopy { partition, newer_than: 0 }, ..request }
+                LeaseRequestKind::EnsureCopy { partition, .. } => {
+                    LeaseRequest { kind: LeaseRequestKind::EnsureCopy { partition, newer_than: 0 }, ..request }
                 }
-                LeaseAsk::KeepAlive | LeaseAsk::TimeToLive | LeaseAsk::WaitUntilEnded => request,
+                LeaseRequestKind::KeepAlive | LeaseRequestKind::TimeToLive | LeaseRequestKind::WaitUntilEnded => {
+                    request
+                }
             }));
         }
         if self.noting.is_some() { Vec::new() } else { std::mem::take(&mut self.arrived) }

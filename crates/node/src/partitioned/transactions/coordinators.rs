@@ -11,7 +11,7 @@ use base::{GroupId, Instant, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::batch::BatchPart;
 use txn::coordinator::Effect;
-use txn::{Answer, Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
+use txn::{Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 
 use super::counts::TxnCounts;
 use super::stalls;
@@ -197,12 +197,12 @@ impl Coordinators {
         now: Instant,
         group: GroupId,
         id: TxnId,
-        answer: Answer,
+        response: txn::Response,
         actions: &mut Vec<Action>,
     ) {
         let Some(running) = self.running.get_mut(&id) else { return };
         let mut effects = Vec::new();
-        running.coordinator.receive(group, answer, choose_branches, &mut effects);
+        running.coordinator.receive(group, response, choose_branches, &mut effects);
         self.collect(now, id, effects, actions);
     }
 

@@ -80,7 +80,7 @@ impl Transactions {
     /// Delivers a message, which may come from this node, to its coordinator or participant.
     pub(super) fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: Message) {
         let group = match message {
-            Message::Answer(group, id, txn::Answer::Prepared(_))
+            Message::Response(group, id, txn::Response::Prepared(_))
                 if id.node == self.me && !self.coordinators.has(id) =>
             {
                 // Recovery needs the record, so it runs where that is.
@@ -89,14 +89,14 @@ impl Transactions {
                     false => self.on_abandoned(turn.now, id),
                 };
             }
-            Message::Answer(group, id, answer) => {
-                if let txn::Answer::Prepared(vote) = &answer
+            Message::Response(group, id, response) => {
+                if let txn::Response::Prepared(vote) = &response
                     && turn.is_absent(group)
                 {
                     self.newest = self.newest.max(vote.revision);
                 }
                 let mut actions = Vec::new();
-                self.coordinators.receive(turn.now, group, id, answer, &mut actions);
+                self.coordinators.receive(turn.now, group, id, response, &mut actions);
                 return self.run_actions(turn, actions);
             }
             Message::Propose(group, _) | Message::Inquire(group, _) => group,
@@ -216,11 +216,11 @@ impl Transactions {
         let Some(site) = self.sites.get_mut(&group) else { return };
         let mut effects = Vec::new();
         for step in steps {
-            if let Some(txn::Answer::Prepared(vote)) = &step.answer {
+            if let Some(txn::Response::Prepared(vote)) = &step.response {
                 self.newest = self.newest.max(vote.revision);
             }
             site.applied(step, now);
-            site.participant.applied(&step.entry, step.answer.as_ref(), &site.known, &mut effects);
+            site.participant.applied(&step.entry, step.response.as_ref(), &site.known, &mut effects);
         }
         // A partition refuses a transaction that began at or below its floor, even if nothing has prepared since.
         self.newest = self.newest.max(Revision(site.known.floor.0 + 1));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base::{Instant, Revision};
 use mvcc::{TxnRecords, TxnStep};
-use txn::{Answer, Entry, IdMap, Lookup, Outcome, Record, Status, Summary, Txn, TxnId};
+use txn::{Entry, IdMap, Lookup, Outcome, Record, Response, Status, Summary, Txn, TxnId};
 
 /// The transactions that a partition has not forgotten.
 #[derive(Debug, Default)]
@@ -38,8 +38,8 @@ impl Records {
             self.on_record(now, record);
         } else if let Entry::Forget(ids) = &step.entry {
             ids.iter().for_each(|id| self.retained.remove(*id));
-        } else if let (Some(txn), Some(Answer::Promised { .. } | Answer::Accepted(_))) =
-            (step.entry.txn(), &step.answer)
+        } else if let (Some(txn), Some(Response::Promised { .. } | Response::Accepted(_))) =
+            (step.entry.txn(), &step.response)
         {
             self.on_decision(now, txn);
         }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     fn step(entry: Entry) -> TxnStep {
-        TxnStep { entry, answer: None, record: None, floor: Revision(0) }
+        TxnStep { entry, response: None, record: None, floor: Revision(0) }
     }
 
     fn second(number: u64) -> Instant {
@@ -183,7 +183,7 @@ mod tests {
     fn a_decision_record_is_retained_but_is_not_an_outcome() {
         let (mut records, txn) = (Records::default(), numbered(1));
         let accept = step(Entry::Accept(txn.clone(), Attempt::FIRST, Outcome::Aborted, false));
-        records.follow(second(0), &TxnStep { answer: Some(Answer::Accepted(Attempt::FIRST)), ..accept });
+        records.follow(second(0), &TxnStep { response: Some(Response::Accepted(Attempt::FIRST)), ..accept });
         assert!(matches!(records.status(txn.id), Status::Absent));
         assert_eq!(expired(&mut records, 30, 1), [1]);
         commit(&mut records, 1);

@@ -8,7 +8,7 @@ use base::planted::plant;
 use base::{Defect, GroupId, Prng, Revision};
 use futures_util::FutureExt as _;
 use mvcc::{EventBudget, Span, State};
-use watch_hub::{Config, Create, Hub, KeyMap as _, Next, PageRead, Question, ResponseKind, Step, StreamId};
+use watch_hub::{Config, Create, Hub, KeyMap as _, Next, PageRead, Query, ResponseKind, Step, StreamId};
 
 use super::test_cluster::{Cluster, HOLDERS, KEYS, PARTITIONS};
 use super::{Fetch, Fetched, Poll, Settlement, page};
@@ -40,7 +40,7 @@ struct Walk {
     watches: Vec<Watch>,
     polls: Vec<(Fetch, Poll)>,
     responses: Vec<Fetched>,
-    questions: Vec<(Question, Revision)>,
+    queries: Vec<(Query, Revision)>,
     /// The end of each partition's last step.
     cursors: BTreeMap<GroupId, Revision>,
 }
@@ -55,9 +55,9 @@ impl Walk {
             budget: EventBudget { events_max: 4, bytes_max: 1000 },
             seed,
         };
-        let (writes, watches, polls, responses, questions, cursors) = Default::default();
+        let (writes, watches, polls, responses, queries, cursors) = Default::default();
         let (prng, cluster, hub) = (Prng::new(seed), Cluster::new(), new_hub(config));
-        Self { prng, has_splits: seed % 2 == 1, cluster, hub, writes, watches, polls, responses, questions, cursors }
+        Self { prng, has_splits: seed % 2 == 1, cluster, hub, writes, watches, polls, responses, queries, cursors }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -216,15 +216,15 @@ impl Walk {
 
     /// Serves the hub's queries, and sends the watches all that it has for them.
     fn deliver(&mut self) {
-        while let Some(question) = self.hub.next_question() {
-            self.questions.push((question, self.cluster.oracle.get()));
+        while let Some(query) = self.hub.next_query() {
+            self.queries.push((query, self.cluster.oracle.get()));
         }
-        for (question, revision) in std::mem::take(&mut self.questions) {
-            let groups = question.groups(&self.cluster.followed.borrow().live());
+        for (query, revision) in std::mem::take(&mut self.queries) {
+            let groups = query.groups(&self.cluster.followed.borrow().live());
             match self.cluster.feed.borrow_mut().settle(&groups, revision) {
-                Settlement::Reached => self.hub.answered(&question, Some(revision), self.cluster.now.get()),
-                Settlement::Abandoned => self.hub.answered(&question, None, self.cluster.now.get()),
-                Settlement::Pending => self.questions.push((question, revision)),
+                Settlement::Reached => self.hub.complete_query(&query, Some(revision), self.cluster.now.get()),
+                Settlement::Abandoned => self.hub.complete_query(&query, None, self.cluster.now.get()),
+                Settlement::Pending => self.queries.push((query, revision)),
             }
         }
         (0..self.watches.len()).for_each(|number| self.drain(number));

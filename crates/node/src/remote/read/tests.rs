@@ -34,7 +34,7 @@ fn ready<T>(future: impl Future<Output = T>) -> T {
 fn open(member: &Member<'_>, subject: Subject<'_>, level: Consistency) -> Result<Snapshot, Failed> {
     let revision = match subject {
         Subject::Range(request) => request.revision,
-        Subject::Txn(txn) => txn.latest_asked_for(),
+        Subject::Txn(txn) => txn.latest_requested(),
     };
     ready(Snapshot::open(member, subject, Recency { revision, ..Recency::at(level) }))
 }
@@ -187,7 +187,7 @@ fn check_txn(cluster: &Cluster, member: &Member<'_>, txn: &Txn, bytes_max: usize
     let expected = match outcome.result {
         OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
         OutcomeResult::Rejected(reject) => Err(Error::Rejected(reject)),
-        OutcomeResult::AnswerTooLarge => Err(Error::TooLarge),
+        OutcomeResult::ResponseTooLarge => Err(Error::TooLarge),
         other => panic!("a read-only transaction returns {other:?}"),
     };
     compare(txn, ready(open(member, Subject::Txn(txn), STRONG).unwrap().txn(member, txn, bytes_max)), expected)

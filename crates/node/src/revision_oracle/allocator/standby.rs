@@ -25,7 +25,7 @@ pub(super) struct Standby {
 impl Standby {
     /// Takes newly confirmed requests, and returns the responses that can be sent now. A request for revisions is
     /// dropped; its sender resends it.
-    pub(super) fn answers(&mut self, confirmed: impl Iterator<Item = Request>) -> Vec<(NodeId, Message)> {
+    pub(super) fn take_responses(&mut self, confirmed: impl Iterator<Item = Request>) -> Vec<(NodeId, Message)> {
         self.waiting.extend(confirmed.map(|request| (self.appended, request)));
         let due = self.waiting.extract_if(.., |(end, _)| *end <= self.applied || planted(Defect::StaleImportCursor));
         due.filter(|(_, request)| request.count() == 0 || planted(Defect::RevisionsWhileImporting))

@@ -27,7 +27,7 @@ fn a_full_log_with_a_released_segment_recovers_without_a_flush_when_the_disk_gro
         wal.append(wal.next_lsn(), &[(GroupId(1), records)]).expect("append");
         wal.sync().expect("sync");
     }
-    while wal.spares.next_room() == 0 {
+    while wal.spares.next_capacity() == 0 {
         wal.maintain().expect("maintenance");
     }
     disk.set_capacity(Some(disk.used() + SMALL.segment_bytes / 2));
@@ -76,5 +76,5 @@ fn a_log_shrinks_without_writes_and_keeps_the_entries_of_an_idle_group() {
     for index in 8..=10 {
         write(&mut wal, busy, Record::Append(vec![kernel::Entry { index: Index(index), ..payload.clone() }].into()));
     }
-    assert!(wal.active.size < 12 * MIB && wal.spares.next_room() < 12 * MIB);
+    assert!(wal.active.size < 12 * MIB && wal.spares.next_capacity() < 12 * MIB);
 }

@@ -13,12 +13,12 @@ use super::feed::Source;
 /// A query for a revision at or below which these sources will produce nothing more, and up to which all their changes
 /// were forwarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Question {
+pub struct Query {
     /// Not empty. If it contains [`Source::All`], it contains nothing else.
     pub(crate) sources: Vec<Source>,
 }
 
-impl Question {
+impl Query {
     /// The groups of the partitions that it is about; `all` are those of the cluster.
     #[must_use]
     pub fn groups(&self, all: &[GroupId]) -> Vec<GroupId> {
@@ -49,12 +49,12 @@ pub(crate) enum Purpose {
 type Waiting = BTreeSet<(StreamId, Purpose)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Questions {
+pub(crate) struct Queries {
     wanted: BTreeMap<Vec<Source>, Waiting>,
-    asked: BTreeMap<Vec<Source>, Waiting>,
+    in_flight: BTreeMap<Vec<Source>, Waiting>,
 }
 
-impl Questions {
+impl Queries {
     /// The stream waits for the next question about these sources.
     pub(crate) fn want(&mut self, sources: impl IntoIterator<Item = Source>, stream: StreamId, purpose: Purpose) {
         let mut sources: Vec<_> = sources.into_iter().collect();
@@ -75,19 +75,19 @@ impl Questions {
     }
 
     /// The next query to send. The merge buffer may need one for all partitions even if no stream does.
-    pub(crate) fn next(&mut self, is_merge_waiting: bool) -> Option<Question> {
+    pub(crate) fn next(&mut self, is_merge_waiting: bool) -> Option<Query> {
         let all = [Source::All];
-        if is_merge_waiting && !self.asked.contains_key(&all[..]) {
+        if is_merge_waiting && !self.in_flight.contains_key(&all[..]) {
             self.wanted.entry(all.to_vec()).or_default();
         }
-        let sources = self.wanted.keys().find(|sources| !self.asked.contains_key(*sources))?.clone();
+        let sources = self.wanted.keys().find(|sources| !self.in_flight.contains_key(*sources))?.clone();
         let waiting = self.wanted.remove(&sources)?;
-        self.asked.insert(sources.clone(), waiting);
-        Some(Question { sources })
+        self.in_flight.insert(sources.clone(), waiting);
+        Some(Query { sources })
     }
 
     /// Completes a query, and returns the streams that waited for it.
-    pub(crate) fn answered(&mut self, question: &Question) -> Waiting {
-        self.asked.remove(&question.sources).unwrap_or_default()
+    pub(crate) fn complete(&mut self, query: &Query) -> Waiting {
+        self.in_flight.remove(&query.sources).unwrap_or_default()
     }
 }

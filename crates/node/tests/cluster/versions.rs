@@ -7,21 +7,21 @@ use super::*;
 impl Cluster {
     /// Stops a node and starts it as a release that understands this much. Its disk is empty then, which these tests
     /// can do with: the others have everything.
-    fn replace_by(&mut self, id: u64, level: ClusterVersion) {
+    fn replace_by(&mut self, id: u64, version: ClusterVersion) {
         let size = self.hosts.len() as u64;
-        self.hosts.insert(NodeId(id), Host::of_release(level, id, size, self.now));
+        self.hosts.insert(NodeId(id), Host::of_release(version, id, size, self.now));
         for other in self.ids().into_iter().filter(|other| *other != NodeId(id)) {
             self.event(NodeId(id), Event::PeerConnected(other));
             self.event(other, Event::PeerConnected(NodeId(id)));
         }
     }
 
-    fn level_of(&self, id: NodeId) -> ClusterVersion {
-        self.hosts[&id].stores[&GROUP].machine.level()
+    fn version_of(&self, id: NodeId) -> ClusterVersion {
+        self.hosts[&id].stores[&GROUP].machine.cluster_version()
     }
 
-    fn reaches(&mut self, level: ClusterVersion) {
-        self.run_until("the level", |cluster| cluster.ids().iter().all(|id| cluster.level_of(*id) == level));
+    fn reaches(&mut self, version: ClusterVersion) {
+        self.run_until("the level", |cluster| cluster.ids().iter().all(|id| cluster.version_of(*id) == version));
     }
 }
 
@@ -47,7 +47,7 @@ fn a_member_of_an_older_release_holds_back_the_version_even_while_it_is_down() {
     cluster.leads_at(GROUP, NodeId(3));
     cluster.isolate(NodeId(3));
     cluster.run_for(Duration::from_secs(10));
-    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(ClusterVersion::FIRST));
+    assert_eq!(cluster.ids().iter().map(|id| cluster.version_of(*id)).max(), Some(ClusterVersion::FIRST));
     cluster.heal();
     cluster.replace_by(3, ClusterVersion::LATEST);
     cluster.reaches(ClusterVersion::LATEST);
@@ -66,7 +66,7 @@ fn a_downgraded_member_holds_back_the_version() {
     cluster.replace_by(3, ClusterVersion::FIRST);
     cluster.replace_by(2, ClusterVersion::LATEST);
     cluster.run_for(Duration::from_secs(10));
-    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(ClusterVersion::FIRST));
+    assert_eq!(cluster.ids().iter().map(|id| cluster.version_of(*id)).max(), Some(ClusterVersion::FIRST));
 }
 
 #[test]
@@ -82,10 +82,10 @@ fn a_learner_of_an_older_release_holds_back_the_version() {
     let leader = cluster.elect();
     let change = Reconfiguration::AddLearner(NodeId(4));
     let ticket = cluster.request(leader, Request::Reconfigure { group: GROUP, change });
-    assert_eq!(*cluster.finished(leader, ticket), Answer::Node(Response::Done));
+    assert_eq!(*cluster.finished(leader, ticket), Completion::Node(Response::Done));
     cluster.replace_by(3, ClusterVersion::LATEST);
     cluster.run_for(Duration::from_secs(10));
-    assert_eq!(cluster.ids().iter().map(|id| cluster.level_of(*id)).max(), Some(ClusterVersion::FIRST));
+    assert_eq!(cluster.ids().iter().map(|id| cluster.version_of(*id)).max(), Some(ClusterVersion::FIRST));
 }
 
 fn command_of_version_3() -> Command {
@@ -102,7 +102,7 @@ fn a_command_above_the_cluster_version_is_not_applied() {
     cluster.event(NodeId(1), Event::Peer(NodeId(2), PeerMessage::Forward { id: 7, group: GROUP, payload }));
     for on in [NodeId(1), NodeId(2)] {
         let ticket = cluster.request(on, Request::Propose { group: GROUP, payload: command_of_version_3().encode() });
-        assert_eq!(*cluster.finished(on, ticket), Answer::Node(Response::TimedOut));
+        assert_eq!(*cluster.finished(on, ticket), Completion::Node(Response::TimedOut));
     }
     assert!(cluster.hosts.values().all(|host| !host.applied.contains(&command_of_version_3())));
 }
@@ -112,7 +112,7 @@ fn a_command_waits_for_its_cluster_version() {
     let mut cluster = Cluster::new(3);
     let ticket =
         cluster.request(NodeId(2), Request::Propose { group: GROUP, payload: command_of_version_3().encode() });
-    assert!(matches!(cluster.finished(NodeId(2), ticket), Answer::Applied(_)));
+    assert!(matches!(cluster.finished(NodeId(2), ticket), Completion::Applied(_)));
     let expected = [Command::ClusterVersion(ClusterVersion::LATEST), command_of_version_3()];
     assert_eq!(cluster.hosts[&NodeId(2)].applied, expected);
 }

@@ -8,7 +8,7 @@ use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::rc::Rc;
 
 /// 128 bits of a value's hash.
-pub(crate) type Fingerprint = [u64; 2];
+pub(crate) type Hash128 = [u64; 2];
 
 /// Longer byte strings are hashed by length and prefix only. They are the payloads of large entries, which the model
 /// distinguishes by their first byte.
@@ -16,7 +16,7 @@ const LONG_BYTES: usize = 4096;
 
 /// Two lanes of multiply-and-fold, each over all input.
 pub(crate) struct Fingerprinter {
-    lanes: Fingerprint,
+    lanes: Hash128,
 }
 
 impl Default for Fingerprinter {
@@ -37,7 +37,7 @@ impl Fingerprinter {
     }
 
     /// The fingerprint of everything written.
-    pub(crate) fn fingerprint(mut self) -> Fingerprint {
+    pub(crate) fn hash128(mut self) -> Hash128 {
         self.mix(0xA076_1D64_78BD_642F);
         self.mix(0xE703_7ED1_A0B4_28DB);
         self.lanes
@@ -77,10 +77,10 @@ impl Hasher for Fingerprinter {
 }
 
 /// The fingerprint of `value`.
-pub(crate) fn fingerprint(value: &impl Hash) -> Fingerprint {
+pub(crate) fn hash128(value: &impl Hash) -> Hash128 {
     let mut hasher = Fingerprinter::default();
     value.hash(&mut hasher);
-    hasher.fingerprint()
+    hasher.hash128()
 }
 
 /// A hash map whose order is the same in every run; nothing iterates over it anyway.
@@ -88,7 +88,7 @@ pub(crate) type FixedMap<K, V> = HashMap<K, V, BuildHasherDefault<Fingerprinter>
 
 /// Gives equal values the same number, counted from zero in the order of their appearance.
 pub(crate) struct Interner<T> {
-    numbers: FixedMap<Fingerprint, u32>,
+    numbers: FixedMap<Hash128, u32>,
     values: Vec<Rc<T>>,
 }
 
@@ -99,7 +99,7 @@ impl<T: Hash> Interner<T> {
 
     pub(crate) fn intern(&mut self, value: T) -> u32 {
         let values = &mut self.values;
-        *self.numbers.entry(fingerprint(&value)).or_insert_with(|| {
+        *self.numbers.entry(hash128(&value)).or_insert_with(|| {
             values.push(Rc::new(value));
             u32::try_from(values.len() - 1).expect("fewer than 2^32 distinct values fit in memory")
         })
@@ -134,7 +134,7 @@ mod tests {
         let mut lanes = [BTreeSet::new(), BTreeSet::new()];
         for a in 0..300u32 {
             for b in 0..300u32 {
-                let print = fingerprint(&[a, b, 0]);
+                let print = hash128(&[a, b, 0]);
                 lanes[0].insert(print[0]);
                 lanes[1].insert(print[1]);
             }
