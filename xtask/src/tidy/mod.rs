@@ -7,6 +7,7 @@
 pub mod attest;
 pub mod contents;
 pub mod dependencies;
+pub mod identifiers;
 pub mod import_cycles;
 pub mod links;
 pub mod markdown;
@@ -66,6 +67,7 @@ pub fn run(root: &Path) -> Result<(), String> {
             violations.extend(shape::check(&file));
             violations.extend(purity::check(&file));
             violations.extend(attest::check(&file));
+            violations.extend(identifiers::check(&file));
             sources.push(file);
         }
     }
