@@ -164,6 +164,14 @@ fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
         for _ in 0..170 {
             assert!(!client.txn(create_request("kept", vec![7; LARGE])).await.expect("a transaction").succeeded);
         }
+        let directory = cluster.nodes[0].data_dir.join("wal");
+        let log_mib = || {
+            let files = fs::read_dir(&directory).expect("the log");
+            files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>() >> 20
+        };
+        // The next segment is allocated in the background. Without it, the log could not free enough to end the alarm.
+        let is_large = || async { if log_mib() >= 130 { Ok(()) } else { Err(format!("{} MiB", log_mib())) } };
+        eventually("a log of 130 MiB", is_large).await;
         // After a restart, the node does not know how much log it retains.
         cluster.terminate(0);
         cluster.wait_exit(0).await;
@@ -186,9 +194,7 @@ fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
         // While the disk stays short, the log also gives up the entries that it has retained.
         eventually("a log of three small segments", || async {
             leave_free(40 << 20);
-            let files = fs::read_dir(cluster.nodes[0].data_dir.join("wal")).expect("the log");
-            let bytes: u64 = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
-            if bytes < 36 << 20 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+            if log_mib() < 36 { Ok(()) } else { Err(format!("{} MiB", log_mib())) }
         })
         .await;
         cluster.kill(0);
