@@ -97,8 +97,8 @@ impl World<'_> {
         };
         self.trace.note(now, 31 + 16 * index as u64, || format!("{} < {} {}", link.1, link.0, describe(&message)));
         self.counters.count(Counter::Delivered);
-        // A removed member no longer holds the cluster version back, and real peers close its connections.
-        if !self.machines[self.index_of(link.0)].directory.removed.contains(&link.1) {
+        // A member stops holding the cluster version back when it leaves group 0, even if it is still in a partition.
+        if !self.machines[index].injected.removed {
             let supported = check_version(&message, self.machines[index].understands(&self.plan.shape));
             self.check(FailureKind::Agreement, supported.map_err(|detail| format!("{} {detail}", link.1)));
         }
