@@ -46,7 +46,6 @@ mod inspection;
 mod kv;
 mod lease_ids;
 mod leases;
-mod managed_members;
 mod members;
 mod moved;
 mod node_client;
@@ -113,7 +112,7 @@ use admission::Admission;
 use backups::PinnedViews;
 use insight::LastStored;
 use lease_ids::LeaseIds;
-use managed_members::ManagedMembers;
+use members::planned::ManagedMembers;
 use write_authorizer::WriteAuthorizer;
 use write_limits::WriteLimits;
 

@@ -1,10 +1,12 @@
 //! Adds, promotes, updates and removes members of a running cluster. Runs on the leader, unless the cluster is
-//! managed: then [`super::managed_members`] changes the topology instead.
+//! managed: then [`planned`] changes the topology instead.
 //!
 //! Invariant: the log records a member's address before the member joins the group, and deletes it after the member has
 //! left, so the group never contains a node with an unknown address. A new member starts as a learner, so that it
 //! cannot block decisions, and votes as soon as it has caught up. A change that could cost the cluster its quorum is
 //! refused.
+
+pub(super) mod planned;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +18,6 @@ use mvcc::{Command, MemberChange, MemberRecord, MemberStep};
 use node::{Reconfiguration, Response, Uncertainty};
 use tracing::info;
 
-use super::managed_members::ManagedMembers;
 use super::{Context, NodeClient, Writer};
 use crate::clock::random;
 use crate::errors::{self, Error};
@@ -24,6 +25,7 @@ use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::{learns, votes};
 use crate::shared::peer_url::{self, PeerUrl};
 use crate::state::MemberState;
+use planned::ManagedMembers;
 
 /// How long a change may take to be decided.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(7);

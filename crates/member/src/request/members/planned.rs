@@ -10,9 +10,9 @@ use mvcc::{MemberRecord, MemberStep};
 use placement::admin::{Cluster, Refusal};
 use placement::{Intent, Topology};
 
-use super::topology::{Proposal, Reports};
-use super::{Context, TopologyEditor};
 use crate::errors::{self, Error};
+use crate::request::topology::{Proposal, Reports};
+use crate::request::{Context, TopologyEditor};
 use crate::state::MemberState;
 
 /// How long a removal waits for the planner. A forwarded call must end within the timeout of calls between members.
@@ -20,19 +20,19 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(7);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Adds, promotes and removes the members of a managed cluster.
-pub(super) struct ManagedMembers {
-    pub(super) state: Arc<MemberState>,
-    pub(super) editor: Arc<TopologyEditor>,
+pub(crate) struct ManagedMembers {
+    pub(crate) state: Arc<MemberState>,
+    pub(crate) editor: Arc<TopologyEditor>,
 }
 
 impl ManagedMembers {
     /// Whether the cluster is managed, as far as this member knows.
-    pub(super) fn applies(&self) -> bool {
+    pub(crate) fn applies(&self) -> bool {
         self.editor.current().is_managed
     }
 
     /// Announces a node. It gets replicas once it has started.
-    pub(super) async fn add(&self, context: &Context, record: MemberRecord) -> Result<(), Error> {
+    pub(crate) async fn add(&self, context: &Context, record: MemberRecord) -> Result<(), Error> {
         self.editor.catch_up().await?;
         let is_learner = !record.promotes;
         let decide = |cluster: &Cluster| {
@@ -47,12 +47,12 @@ impl ManagedMembers {
     }
 
     /// Lets a learner serve clients and hold replicas.
-    pub(super) async fn promote(&self, context: &Context, id: NodeId) -> Result<(), Error> {
+    pub(crate) async fn promote(&self, context: &Context, id: NodeId) -> Result<(), Error> {
         self.change(context, |cluster| cluster.promote(id)).await
     }
 
     /// Removes a member without draining it, and waits until it is shut out. Its replicas are rebuilt afterwards.
-    pub(super) async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
+    pub(crate) async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
         self.change(context, |cluster| cluster.remove_at_once(id)).await?;
         let removed = async {
             while self.editor.current().nodes.contains_key(&id) || self.state.member_list.contains(id) {
