@@ -11,7 +11,6 @@ pub mod auto_compaction;
 pub mod certificates;
 mod copiers;
 mod disk_full_handover;
-mod learners;
 mod member_comparison;
 mod peer_address;
 mod quota_advice;
@@ -33,7 +32,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
         tokio::spawn(keys.keep_current(stop.clone()));
     }
     tokio::spawn(copiers::run(Arc::clone(&path.split), Arc::clone(&state.stores), stop.clone()));
-    tokio::spawn(learners::Promoter::new(path).run(stop.clone()));
+    tokio::spawn(Arc::clone(&path.members).promote_new_members(stop.clone()));
     if let Some(policy) = config.auto_compaction {
         tokio::spawn(auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));
     }

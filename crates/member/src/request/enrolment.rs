@@ -207,7 +207,7 @@ fn validate(request: &AdmitRequest) -> Result<Vec<String>, String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return Err(format!("--name must have 1 to {NAME_BYTES_MAX} bytes, and no control character"));
     }
-    let urls = members::checked(&request.peer_urls).ok().filter(|urls| urls.len() <= PEER_URLS_MAX);
+    let urls = members::peer_urls::checked(&request.peer_urls).ok().filter(|urls| urls.len() <= PEER_URLS_MAX);
     urls.ok_or_else(|| {
         format!("--initial-advertise-peer-urls must be 1 to {PEER_URLS_MAX} URLs that other members can connect to")
     })

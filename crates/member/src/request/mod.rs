@@ -1,4 +1,4 @@
-//! The request path: from a decoded request to its result, independent of the wire protocol.
+//! The request path: from a decoded request to its result.
 //!
 //! Each type has one responsibility, and uses only types further down in this table. [`RequestPath`] wires them
 //! together for one client thread. Everything specific to one request is passed in its [`Context`].
@@ -78,7 +78,7 @@ pub use insight::{Insight, Inspector, Size, Stored};
 pub use inspection::Inspection;
 pub use kv::Kv;
 pub use leases::Leases;
-pub use members::Members;
+pub use members::{ListedMember, Members};
 pub(crate) use moved::retry_moved;
 pub use node_client::{NodeClient, OnLearner};
 pub use other_member::{FORWARDED, OtherMember, Peers};
@@ -112,7 +112,6 @@ use admission::Admission;
 use backups::PinnedViews;
 use insight::LastStored;
 use lease_ids::LeaseIds;
-use members::planned::ManagedMembers;
 use write_authorizer::WriteAuthorizer;
 use write_limits::WriteLimits;
 
@@ -243,7 +242,6 @@ impl RequestPath {
             writer: writer.clone(),
             peers: peers.clone(),
         });
-        let managed = ManagedMembers { state: state(), editor: editor.clone() };
         Self {
             kv: Arc::new(Kv { state: state(), reader: reader.clone(), writer: writer.clone() }),
             leases: Arc::new(Leases {
@@ -256,7 +254,7 @@ impl RequestPath {
                 blocking: blocking(),
             }),
             enrolment: Arc::new(Enrolment { state: state(), editor: editor.clone(), writer: writer.clone() }),
-            members: Arc::new(Members { state: state(), node: node.clone(), writer: writer.clone(), managed }),
+            members: Arc::new(Members::new(&editor)),
             importer: Arc::new(Importer { state: state(), node: node.clone(), writer: writer.clone() }),
             authenticator: Arc::new(Authenticator {
                 state: state(),

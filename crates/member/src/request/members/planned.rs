@@ -1,4 +1,4 @@
-//! etcd's membership changes under a managed topology. Runs on any member.
+//! The controller of a managed cluster. Runs on any member.
 //!
 //! Invariant: these calls only record an intent. The planner changes the members of group 0 and of the partitions.
 
@@ -8,31 +8,58 @@ use std::time::Duration;
 use base::{GroupId, NodeId};
 use mvcc::{MemberRecord, MemberStep};
 use placement::admin::{Cluster, Refusal};
-use placement::{Intent, Topology};
+use placement::{Intent, NodeRecord, Topology};
+use tracing::info;
 
+use super::{Controller, ListedMember};
 use crate::errors::{self, Error};
 use crate::request::topology::{Proposal, Reports};
-use crate::request::{Context, TopologyEditor};
+use crate::request::{Context, OtherMember, TopologyEditor};
+use crate::shared::member_list::Member;
 use crate::state::MemberState;
 
 /// How long a removal waits for the planner. A forwarded call must end within the timeout of calls between members.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(7);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Adds, promotes and removes the members of a managed cluster.
-pub(crate) struct ManagedMembers {
-    pub(crate) state: Arc<MemberState>,
-    pub(crate) editor: Arc<TopologyEditor>,
+pub(super) struct Planned {
+    pub(super) state: Arc<MemberState>,
+    pub(super) editor: Arc<TopologyEditor>,
 }
 
-impl ManagedMembers {
-    /// Whether the cluster is managed, as far as this member knows.
-    pub(crate) fn applies(&self) -> bool {
-        self.editor.current().is_managed
+#[tonic::async_trait]
+impl Controller for Planned {
+    fn list(&self) -> Vec<ListedMember> {
+        let topology = self.editor.current();
+        let listed = |member: Member| {
+            let node = topology.nodes.get(&member.id)?;
+            Some(ListedMember { member, is_learner: node.intent == Intent::Learn || !node.has_started })
+        };
+        self.state.member_list.members().into_iter().filter_map(listed).collect()
+    }
+
+    async fn executor(&self, _: bool, removes_me: bool) -> Result<Option<OtherMember>, Error> {
+        // This member would stop before it could confirm its own removal.
+        if !removes_me {
+            return Ok(None);
+        }
+        let (topology, me) = (self.state.topology.get(), self.state.me);
+        let serves =
+            |(id, node): &(&NodeId, &NodeRecord)| **id != me && node.intent == Intent::Serve && node.has_started;
+        let mut others: Vec<NodeId> = topology.nodes.iter().filter(serves).map(|(id, _)| *id).collect();
+        // The leader is known to run.
+        let leader = self.state.node_status.look(|status| status.leader);
+        others.sort_by_key(|id| Some(*id) != leader);
+        for id in others {
+            if let Ok(other) = self.editor.peers.connect(id).await {
+                return Ok(Some(other));
+            }
+        }
+        Err(errors::not_enough_started())
     }
 
     /// Announces a node. It gets replicas once it has started.
-    pub(crate) async fn add(&self, context: &Context, record: MemberRecord) -> Result<(), Error> {
+    async fn add(&self, context: &Context, record: MemberRecord) -> Result<(), Error> {
         self.editor.catch_up().await?;
         let is_learner = !record.promotes;
         let decide = |cluster: &Cluster| {
@@ -43,16 +70,18 @@ impl ManagedMembers {
             let topology = cluster.announce(record.id, is_learner).map_err(etcd_error)?;
             Ok(Proposal { topology, step: Some(MemberStep::Add(record.clone())), detail: () })
         };
-        self.editor.change(context, Reports::new(), decide).await.map(drop)
+        self.editor.change(context, Reports::new(), decide).await?;
+        info!(id = %format_args!("{:x}", record.id.0), "member added");
+        Ok(())
     }
 
     /// Lets a learner serve clients and hold replicas.
-    pub(crate) async fn promote(&self, context: &Context, id: NodeId) -> Result<(), Error> {
+    async fn promote(&self, context: &Context, id: NodeId) -> Result<(), Error> {
         self.change(context, |cluster| cluster.promote(id)).await
     }
 
     /// Removes a member without draining it, and waits until it is shut out. Its replicas are rebuilt afterwards.
-    pub(crate) async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
+    async fn remove(&self, context: &Context, id: NodeId) -> Result<(), Error> {
         self.change(context, |cluster| cluster.remove_at_once(id)).await?;
         let removed = async {
             while self.editor.current().nodes.contains_key(&id) || self.state.member_list.contains(id) {
@@ -64,9 +93,13 @@ impl ManagedMembers {
                 "sinew: the removal of member {:x} is recorded, but not complete: follow it with `sinew node list`",
                 id.0
             ))
-        })
+        })?;
+        info!(id = %format_args!("{:x}", id.0), "member removed");
+        Ok(())
     }
+}
 
+impl Planned {
     async fn change(
         &self,
         context: &Context,
