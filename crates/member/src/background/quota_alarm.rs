@@ -156,7 +156,7 @@ impl QuotaAlarm {
         match self.writer.write(&Context::MEMBER, &Command::Alarm(AlarmChange { alarm, raise })).await {
             Ok(_) if raise && disk > SpaceLevel::Ample => warn!(
                 member = %format_args!("{member:x}"),
-                "disk nearly full: all members refuse writes until space is freed"
+                "disk nearly full: the alarm NOSPACE is raised until space is freed"
             ),
             Ok(_) if raise => warn!(
                 member = %format_args!("{member:x}"),
