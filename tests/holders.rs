@@ -10,6 +10,8 @@ use crate::eventually;
 #[derive(Debug)]
 pub(crate) struct Holders {
     pub(crate) leaders: Vec<usize>,
+    /// The nodes that lack each partition.
+    pub(crate) absent: Vec<Vec<usize>>,
     /// The nodes that hold no partition.
     pub(crate) empty: Vec<usize>,
 }
@@ -22,7 +24,11 @@ impl Cluster {
             let name = &listed.nodes.iter().find(|node| node.id == id).expect("a member").name;
             self.nodes.iter().position(|node| node.name == *name).expect("a node of the test")
         };
+        let absent = |voters: &[u64]| {
+            listed.nodes.iter().filter(|node| !voters.contains(&node.id)).map(|node| position(node.id)).collect()
+        };
         Holders {
+            absent: listed.partitions.iter().map(|partition| absent(&partition.voters)).collect(),
             leaders: listed.partitions.iter().map(|partition| position(partition.leader)).collect(),
             empty: listed.nodes.iter().filter(|node| node.replicas == 0).map(|node| position(node.id)).collect(),
         }

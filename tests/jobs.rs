@@ -169,7 +169,7 @@ fn workers_outlive_the_death_of_the_server() {
 #[test]
 fn the_job_service_delivers_tasks_while_workers_are_killed() {
     run(async {
-        let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--spread-partitions"]].concat()).await;
+        let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         let tasks: String = (0..120).map(|at| format!("{at}\n")).collect();
         done(&cluster, &["submit", "served", "-f", path(&file(&tasks)), "--pause", "50ms"]);
         let work = ["work", "served", "--parallel", "4", "--", "sh", "-c", "sleep 0.1; cat"];

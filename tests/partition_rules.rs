@@ -57,7 +57,7 @@ async fn write_beside_the_past(client: &Client, past: RangeRequest) {
 #[test]
 fn a_rule_for_a_running_cluster_spreads_new_keys_and_loses_nothing() {
     run(async {
-        let mut cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--spread-partitions"]].concat()).await;
+        let mut cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         let clients = cluster.clients();
         let mut watches = Vec::new();
         for client in &clients {

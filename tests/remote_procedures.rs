@@ -92,7 +92,7 @@ fn members_without_replicas_serve_transactions_leases_compaction_and_rules() {
     run(async {
         let mut cluster =
             Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--quota-backend-bytes=1000000"]].concat()).await;
-        let (clients, Holders { leaders, empty }) = (cluster.clients(), cluster.holders().await);
+        let (clients, Holders { leaders, empty, .. }) = (cluster.clients(), cluster.holders().await);
         let (holder, without_replicas) = (leaders[0], &clients[empty[0]]);
         eventually("both partitions have leaders", || async {
             count(without_replicas, "t", 0).await.map_err(|code| code.to_string())

@@ -1,4 +1,4 @@
-//! Reads through members that treat most partitions as remote return what a cluster with one partition returns.
+//! Reads through members that lack some partitions return what a cluster with one partition returns.
 
 use api::authpb::permission::Type;
 use api::etcdserverpb as pb;
@@ -160,38 +160,28 @@ fn all_kinds_of_read_equal_those_of_one_partition_even_after_a_holder_is_killed(
     run(async {
         let (single, mut cluster) = tokio::join!(
             Cluster::start_with(1, &["--partitions=1"]),
-            Cluster::start_with(3, &["--partitions=16", "--spread-partitions", "--bcrypt-cost=4"]),
+            Cluster::start_with(5, &["--partitions=16", "--replication-factor=3", "--bcrypt-cost=4"]),
         );
         let (reference, clients) = (single.client(0), cluster.clients());
         let (reference_revisions, revisions) = tokio::join!(fill(&reference), fill(&clients[0]));
         let expected = read_all(&reference, &reference_revisions).await;
         assert_eq!((expected[0].0.len(), expected.len()), (KEYS, 38), "the transaction takes the branch with reads");
 
-        // Remote calls start at cluster version 3. One member may lead all partitions, and need none.
-        let callers = eventually("two members call holders", || async {
-            let mut callers = Vec::new();
-            for (at, client) in clients.iter().enumerate() {
-                let count = pb::RangeRequest { count_only: true, ..prefix_request("k") };
-                client.range(count).await.map_err(|status| status.to_string())?;
-                callers.push(counter(&cluster, at, "sinew_remote_calls_total").await);
-            }
-            let is_remote = callers.iter().filter(|calls| **calls > 0.0).count() >= 2;
-            if is_remote { Ok(callers) } else { Err(format!("calls: {callers:?}")) }
-        })
-        .await;
-        let (mut calls, mut served) = (-callers.iter().sum::<f64>(), Vec::new());
-        for (at, client) in clients.iter().enumerate() {
+        let mut calls = 0.0;
+        for (at, client) in clients.iter().enumerate().take(3) {
+            let before = counter(&cluster, at, "sinew_remote_calls_total").await;
             assert_eq!(read_all(client, &revisions).await, expected, "member {at}");
-            calls += counter(&cluster, at, "sinew_remote_calls_total").await;
+            calls += counter(&cluster, at, "sinew_remote_calls_total").await - before;
         }
         assert!(calls >= 40.0, "only {calls} calls were remote");
 
-        for at in 0..3 {
+        let mut served = Vec::new();
+        for at in 0..5 {
             served.push(counter(&cluster, at, "sinew_remote_calls_served_total").await as u64);
         }
-        let holder = (0..3).max_by_key(|at| served[*at]).expect("three members");
+        let holder = (0..5).max_by_key(|at| served[*at]).expect("five members");
         cluster.kill(holder);
-        let survivors = [&clients[(holder + 1) % 3], &clients[(holder + 2) % 3]];
+        let survivors = [&clients[(holder + 1) % 5], &clients[(holder + 2) % 5]];
         for client in survivors {
             assert_eq!(read_all(client, &revisions).await, expected, "without member {holder}");
         }

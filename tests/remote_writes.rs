@@ -1,4 +1,4 @@
-//! Writes through a member that does not lead their partition: it calls a holder, and the three outcomes remain.
+//! Writes through a member that lacks their partition: it calls a holder, and the three outcomes remain.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ use crate::metrics::metrics;
 use crate::tls::{Certificates, PEER_URLS, with_tls};
 use crate::{eventually, run};
 
-const FLAGS: [&str; 3] = ["--partitions=16", "--spread-partitions", "--bcrypt-cost=4"];
+const FLAGS: [&str; 3] = ["--partitions=4", "--replication-factor=3", "--bcrypt-cost=4"];
 const WRITES: &str = "service=\"write\"";
 
 /// A key in one of 32 directories, which are spread over the partitions.
@@ -54,38 +54,24 @@ async fn counters(cluster: &Cluster, name: &str) -> Vec<u64> {
     values
 }
 
-/// Starts the members, and waits until they use remote calls, which needs cluster version 3.
-async fn start(mut cluster: Cluster) -> Cluster {
-    (0..3).for_each(|at| cluster.restart(at));
-    cluster.wait_ready().await;
-    eventually("two members call holders", || async {
-        for (client, number) in cluster.clients().iter().flat_map(|client| (0..4).map(move |number| (client, number))) {
-            client.put(&key("start", number), "v").await.map_err(|status| status.to_string())?;
-        }
-        let calls = counters(&cluster, "sinew_remote_calls_total").await;
-        if calls.iter().filter(|calls| **calls > 0).count() >= 2 { Ok(()) } else { Err(format!("calls: {calls:?}")) }
-    })
-    .await;
-    cluster
-}
-
 #[test]
 fn every_member_serves_writes_with_leases_fences_and_users() {
     if is_reference() {
         return;
     }
     run(async {
-        let (certificates, mut cluster) = (Certificates::new(), Cluster::prepare(3, &FLAGS));
+        let (certificates, mut cluster) = (Certificates::new(), Cluster::prepare(4, &FLAGS));
         for node in &mut cluster.nodes {
             with_tls(&mut node.flags, &[&PEER_URLS[..], &["--initial-cluster"]].concat());
             node.flags.extend(certificates.flags("peer-"));
         }
-        let cluster = start(cluster).await;
+        (0..4).for_each(|at| cluster.restart(at));
+        cluster.wait_ready().await;
         let clients = cluster.clients();
         let served = || async { counters(&cluster, "sinew_remote_calls_served_total").await.iter().sum::<u64>() };
         let served_before = served().await;
 
-        // Each directory is written through all members, of which at most one leads its partition.
+        // Each directory is written through all members, of which one lacks its partition.
         let lease = clients[0].grant(600).await.expect("a lease");
         for number in 0..16 {
             for (at, client) in clients.iter().enumerate() {
@@ -95,7 +81,7 @@ fn every_member_serves_writes_with_leases_fences_and_users() {
             }
         }
         assert!(served().await >= served_before + 16, "the writes were remote");
-        assert_eq!(count(&clients[1], "strong", prefix_request("leased")).await, 48);
+        assert_eq!(count(&clients[1], "strong", prefix_request("leased")).await, 64);
         clients[2].leases().lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.expect("a revocation");
         assert_eq!(count(&clients[1], "strong", prefix_request("leased")).await, 0);
 
@@ -143,10 +129,11 @@ fn writes_are_applied_at_most_once_when_their_holder_is_killed() {
         return;
     }
     run(async {
-        let mut cluster = start(Cluster::prepare(3, &FLAGS)).await;
-        let served = counters(&cluster, "sinew_remote_calls_served_total").await;
-        let holder = (0..3).max_by_key(|at| served[*at]).expect("three members");
-        let survivors = [cluster.client((holder + 1) % 3), cluster.client((holder + 2) % 3)];
+        let mut cluster = Cluster::start_with(5, &FLAGS).await;
+        // The writers use the two members that lack the first partition, whose leader is killed.
+        let holders = cluster.holders().await;
+        let holder = holders.leaders[0];
+        let survivors = [0, 1].map(|nth| cluster.client(holders.absent[0][nth]));
 
         // Each key is put once. The holder is killed while 16 writes are in flight.
         let (applied, mut writers) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
@@ -191,8 +178,9 @@ fn writes_are_applied_at_most_once_when_their_holder_is_killed() {
         cluster.restart(holder);
         cluster.wait_ready().await;
         eventually("the restarted member takes part in calls", || async {
-            for client in cluster.clients() {
-                client.put("again/key", "v").await.map_err(|status| status.to_string())?;
+            let client = cluster.client(holder);
+            for number in 0..16 {
+                client.put(&key("again", number), "v").await.map_err(|status| status.to_string())?;
             }
             let sent = counters(&cluster, "sinew_remote_calls_total").await[holder];
             let served = counters(&cluster, "sinew_remote_calls_served_total").await[holder];

@@ -241,7 +241,7 @@ fn every_member_lists_waiting_transactions() {
 #[test]
 fn interactive_transactions_are_serializable() {
     run(async {
-        let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--spread-partitions"]].concat()).await;
+        let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         let connect = async |endpoint: String| client::Client::connect(&format!("http://{endpoint}")).await;
         let clients = futures(cluster.endpoints().into_iter().map(connect)).await;
         let mut open = clients[0].begin().await.expect("a transaction");

@@ -85,7 +85,7 @@ const SECURED: &str = "multi-paxos";
 /// The protocol that is tested with partitions.
 const PARTITIONED: &str = "zab";
 /// The clients whose partitions are served through other members.
-const SPREAD: [&str; 5] = ["etcdctl-3.5", "node", "clientv3", "etcd-client", "curl"];
+const REMOTE: [&str; 5] = ["etcdctl-3.5", "node", "clientv3", "etcd-client", "curl"];
 /// Where Debian's package has the Go toolchain.
 const GO_ROOT: &str = "usr/lib/go-1.19";
 
@@ -194,7 +194,9 @@ fn run_script(
 ) -> Result<String, String> {
     let (how, flags): (_, &[&str]) = match protocol {
         Some(SECURED) => (" over TLS, with a user", &[]),
-        Some(PARTITIONED) if SPREAD.contains(&client.name) => (" with 16 remote partitions", &["--spread-partitions"]),
+        Some(PARTITIONED) if REMOTE.contains(&client.name) => {
+            (" with 16 remote partitions", &["--replication-factor=1"])
+        }
         Some(PARTITIONED) => (" with 16 partitions", &[]),
         _ => ("", &[]),
     };

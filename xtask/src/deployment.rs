@@ -23,7 +23,8 @@ pub(crate) const ONE_PARTITION: Setup = Setup::plain("serve");
 pub(crate) const SECURED: Setup = Setup { is_secured: true, ..ONE_PARTITION };
 pub(crate) const BY_DIRECTORY: Setup = Setup::plain("serve --partitions=16");
 pub(crate) const BY_KEY: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys");
-pub(crate) const REMOTE: Setup = Setup::plain("serve --partitions=16 --spread-partitions");
+/// Each member lacks two thirds of the partitions.
+pub(crate) const REMOTE: Setup = Setup::plain("serve --partitions=16 --replication-factor=1");
 
 /// The default quota of 2 GiB would end a long run with large values.
 const QUOTA: &str = "--quota-backend-bytes=8589934592";
