@@ -1,8 +1,9 @@
-//! With `--spread-partitions` every member leads partitions, and the others take over when it fails or stops.
+//! With a replication factor every member leads partitions, and the others take over when it fails or stops.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::{Cluster, binary, run_to_end};
+use crate::jobs::{file, path};
 use crate::{eventually, run};
 
 /// These directories are in all four partitions.
@@ -33,7 +34,7 @@ async fn write_all(cluster: &Cluster, at: usize, name: &str) {
 #[test]
 fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
     run(async {
-        let mut cluster = Cluster::start_with(3, &["--partitions", "4", "--spread-partitions"]).await;
+        let mut cluster = Cluster::start_with(3, &["--partitions", "4", "--replication-factor=3"]).await;
         let survivor = cluster.leader().await;
         let (crashed, stopped) = ((survivor + 1) % 3, (survivor + 2) % 3);
         wait_for_leaders(&cluster, survivor, 3).await;
@@ -57,5 +58,28 @@ fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
             let read = eventually("a get", || async { client.get(&key).await.map_err(|status| status.to_string()) });
             assert_eq!(read.await.kvs.len(), 1, "{key}");
         }
+    });
+}
+
+#[test]
+fn the_flag_spread_partitions_is_ignored_with_a_warning() {
+    run(async {
+        let mut cluster = Cluster::prepare(3, &["--partitions", "4"]);
+        cluster.nodes[0].flags.push("--spread-partitions".to_owned());
+        cluster.nodes[1].wrapper = ["env", "SINEW_SPREAD_PARTITIONS=true"].map(str::to_owned).into();
+        let settings =
+            cluster.nodes[2].flags.iter().flat_map(|flag| flag.splitn(1 + usize::from(flag.starts_with("--")), '='));
+        let line = |text: &str| text.strip_prefix("--").map_or_else(|| format!("{text}\n"), |key| format!("{key}: "));
+        let settings = file(settings.map(line).collect::<String>() + "spread-partitions: true\n");
+        cluster.nodes[2].flags = vec![format!("--config-file={}", path(&settings))];
+        (0..3).for_each(|at| cluster.restart(at));
+        cluster.wait_ready().await;
+        for at in 0..3 {
+            write_all(&cluster, at, "key").await;
+            let output = cluster.output(at);
+            let warns = |line: &&str| line.contains("has no effect") && line.contains("use --replication-factor");
+            assert_eq!(output.lines().filter(warns).count(), 1, "{output}");
+        }
+        wait_for_leaders(&cluster, 0, 1).await;
     });
 }

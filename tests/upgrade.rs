@@ -122,7 +122,14 @@ fn rolling_upgrade_with_one_partition() {
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn rolling_upgrade_with_sixteen_partitions() {
-    within(async { rolling_upgrade(start_with_release(PREVIOUS, 3, &SIXTEEN).await).await });
+    within(async {
+        let mut cluster = start_with_release(PREVIOUS, 3, &SIXTEEN).await;
+        // With this flag a member of 0.3 pings the others, and calls them for the partitions that they lead. This one
+        // is upgraded last, and keeps the flag.
+        cluster.nodes[2].flags.push("--spread-partitions".to_owned());
+        start_as(&mut cluster, 2, Some(PREVIOUS)).await;
+        rolling_upgrade(cluster).await;
+    });
 }
 
 #[test]

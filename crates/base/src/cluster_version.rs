@@ -37,11 +37,9 @@ impl ClusterVersion {
     pub const RESERVED_REVISIONS: Self = Self(3);
     /// Requests for revisions name their partitions, and the revision oracle reports its grants to readers.
     pub const GRANTS: Self = Self(3);
-    /// Members call the holders of partitions, on connections of their own.
-    pub const REMOTE_CALLS: Self = Self(3);
     /// Members ping each other, so that a partition can be idle under any leader.
     pub const PINGS: Self = Self(3);
-    /// Group 0 stores a topology, and replicas move between members.
+    /// Group 0 stores a topology, replicas move between members, and members call the holders of partitions.
     pub const TOPOLOGY: Self = Self(3);
     /// Members can connect to `unix://` and `unixs://` peer URLs.
     pub const UNIX_PEER_URLS: Self = Self(3);

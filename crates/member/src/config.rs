@@ -92,10 +92,6 @@ pub struct Config {
     pub commit_protocol: CommitProtocol,
     /// The member with the highest priority should lead, if it can. 0 is no preference.
     pub leader_priority: u8,
-    /// For tests and benchmarks: spread the leaders of the partitions over the members, and serve the partitions that
-    /// this member does not lead through other members. Only members with this setting get a share. Their leader
-    /// priority applies to group 0 alone, so if any member has a priority, all or none must have this setting.
-    pub spread_partitions: bool,
     /// The replication factor of a new cluster. `None` means that every member holds every partition until a node joins
     /// through [`Self::join`]. A cluster that exists keeps its own factor.
     pub replication_factor: Option<Factor>,

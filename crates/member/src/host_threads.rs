@@ -175,7 +175,7 @@ impl HostThreads<'_> {
         let disks = (Arc::clone(metrics), DiskPaths::of(&config.data_dir));
         threads.push(self.spawn("maintenance", move || maintenance::run(&maintenance, &stores, &node_sender, &disks))?);
 
-        let leaders = if config.spread_partitions { LeaderPolicy::Spread } else { LeaderPolicy::Colocated };
+        let leaders = LeaderPolicy::Colocated;
         let node_config = NodeConfig {
             id: *me,
             seed: random(),

@@ -40,21 +40,20 @@ impl NodeConfig {
         self.partitions.is_some() || !self.topology.splits.is_empty()
     }
 
-    /// The policy in effect; `None` if there are neither several partitions nor targets of a split. Under a placement
-    /// table no node needs to hold all partitions, so they cannot be colocated.
+    /// The policy in effect; `None` if there are neither several partitions nor targets of a split.
     pub(crate) fn leader_policy(&self) -> Option<LeaderPolicy> {
         let has_groups = self.has_several_partitions() || !self.topology.rows.is_empty();
-        let policy = has_groups.then(|| self.partitions.map_or(LeaderPolicy::Colocated, |it| it.leaders))?;
-        Some(if policy == LeaderPolicy::Colocated && !self.topology.rows.is_empty() {
-            LeaderPolicy::Spread
-        } else {
-            policy
-        })
+        has_groups.then(|| self.partitions.map_or(LeaderPolicy::Colocated, |it| it.leaders))
+    }
+
+    /// Under a placement table no node needs to hold all partitions, so their leaders cannot be colocated.
+    pub(crate) fn spreads_leaders(&self) -> bool {
+        !self.topology.rows.is_empty() && self.leader_policy() == Some(LeaderPolicy::Colocated)
     }
 
     /// Clears the leader priority of partitions if their leaders are spread, because it would undo the spreading.
     pub(crate) fn restrict_leader_priority(&self, groups: &mut [GroupStart]) {
-        if self.leader_policy() == Some(LeaderPolicy::Spread) {
+        if self.spreads_leaders() {
             for start in groups.iter_mut().filter(|start| start.config.group != GroupId::META) {
                 start.config.leader_priority = 0;
             }
@@ -79,11 +78,9 @@ pub struct PartitionConfig {
 pub enum LeaderPolicy {
     /// The host changes the members of each partition, and any voter may lead it.
     Manual,
-    /// Partitions follow the membership and the leader of group 0.
+    /// Partitions follow the membership and the leader of group 0, until there is a placement table. Their leaders are
+    /// then spread over their voters, and the leader priority applies to group 0 only.
     Colocated,
-    /// Partitions follow the membership of group 0. Their leaders are spread evenly over the voters that have this
-    /// policy, and the leader priority applies to group 0 only. Below cluster version 3 they are colocated.
-    Spread,
 }
 
 /// A group as found on disk at startup.

@@ -139,7 +139,7 @@ impl Server {
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
             topology: Arc::default(),
-            locator: Arc::new(SharedLocator::new(&member_list, &opened.stores, config.spread_partitions)),
+            locator: Arc::new(SharedLocator::new(&member_list, &opened.stores)),
             metrics: Arc::default(),
             quota: Arc::new(StorageQuota::new(
                 Arc::clone(&maintenance.sizes),
@@ -158,8 +158,7 @@ impl Server {
             certificates: Arc::clone(&certificates),
             incarnation: opened.data.identity().incarnation,
         });
-        let routing = &state.stores.routing;
-        if routing.epoch() > 0 || config.spread_partitions && routing.has_several() {
+        if state.stores.routing.epoch() > 0 {
             state.locator.enable();
             state.publisher.enable_feed();
         }

@@ -59,8 +59,7 @@ impl Server {
                 let preferred = table.holders(partition).first().copied();
                 preferred.filter(|preferred| !node_status.missing_in(partition).contains(preferred))
             }
-            // The leader of the meta group runs the revision oracle, so it can lead every partition at once. If leaders
-            // are spread, it passes them on later.
+            // The leader of the meta group runs the revision oracle, so it can lead every partition at once.
             None => meta_leader,
         };
         let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));

@@ -29,9 +29,8 @@ pub use services::{Services, Victim};
 const FAULT_US: u64 = 4_000_000;
 /// The duration of the fault.
 const LASTS_US: u64 = 3_000_000;
-/// The same for spread leaders, which take longer to settle, and of which the fault hits some.
+/// When it begins in a managed cluster, whose spread leaders take longer to settle.
 const SPREAD_FAULT_US: u64 = 8_000_000;
-const SPREAD_LASTS_US: u64 = 5_000_000;
 /// In a managed cluster, the fault must outlast the timeout of remote calls.
 const PLACED_LASTS_US: u64 = 7_000_000;
 /// Clients start this long before the fault. They continue as long after it, because a returning member may also
@@ -125,19 +124,16 @@ impl Scenario {
     /// The election timeout of the cluster.
     pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-    /// Takes the seed, the size, the protocols, the defect, the placement and whether leaders are spread from `config`.
+    /// Takes the seed, the size, the protocols, the defect and the placement from `config`.
     ///
     /// # Errors
     /// The run without a fault fails, or has no leader.
     pub fn new(config: Config) -> Result<Self, Failure> {
-        let (leaders, fault) = match config.leaders {
-            _ if config.is_managed() => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + PLACED_LASTS_US),
-            LeaderPolicy::Manual | LeaderPolicy::Colocated => (LeaderPolicy::Colocated, FAULT_US..FAULT_US + LASTS_US),
-            LeaderPolicy::Spread => (LeaderPolicy::Spread, SPREAD_FAULT_US..SPREAD_FAULT_US + SPREAD_LASTS_US),
+        let (fault, oldest) = match config.is_managed() {
+            true => (SPREAD_FAULT_US..SPREAD_FAULT_US + PLACED_LASTS_US, ClusterVersion::PINGS),
+            false => (FAULT_US..FAULT_US + LASTS_US, ClusterVersion::FIRST),
         };
-        let operations = operations(config.nodes, &fault);
-        // A release without pings would keep the leaders colocated.
-        let oldest = if leaders == LeaderPolicy::Spread { ClusterVersion::PINGS } else { ClusterVersion::FIRST };
+        let (leaders, operations) = (LeaderPolicy::Colocated, operations(config.nodes, &fault));
         Self::with(Config { leaders, distributes_keys: true, ..config }, oldest, fault, operations)
     }
 

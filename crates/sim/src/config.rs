@@ -174,7 +174,7 @@ pub struct Config {
     /// How the members and the leaders of partitions are chosen. With [`LeaderPolicy::Manual`] the operator
     /// reconfigures each partition.
     pub leaders: LeaderPolicy,
-    /// Whether a node serves the partitions that it does not lead through remote calls.
+    /// Whether nodes have a feed and can make remote calls from the start, as they must if they may lack a partition.
     pub remote_calls: bool,
     /// The replication factor that the cluster is founded with, which makes it managed.
     pub factor: Option<Factor>,
@@ -264,7 +264,7 @@ impl Config {
     #[must_use]
     pub fn with_placement(self) -> Self {
         let config = if self.is_partitioned() { self } else { self.with_partitions(2) };
-        let (leaders, factor) = (LeaderPolicy::Spread, Some(Factor::Three));
+        let (leaders, factor) = (LeaderPolicy::Colocated, Some(Factor::Three));
         Self { nodes: PLACED_NODES, leaders, remote_calls: true, factor, is_elastic: false, ..config }
     }
 
@@ -283,7 +283,7 @@ impl Config {
         let factors = [None, None, None, Some(Factor::Three), Some(Factor::Three), Some(Factor::All)];
         let factor = *pick(&mut stream(self.seed, 71), &factors);
         // The partitions must have the members of group 0 when the cluster becomes managed.
-        let leaders = if self.leaders == LeaderPolicy::Manual { LeaderPolicy::Spread } else { self.leaders };
+        let leaders = LeaderPolicy::Colocated;
         Self {
             nodes: ZONES,
             leaders,
@@ -305,8 +305,7 @@ impl Config {
     /// Switches to a cluster that grows to more partitions, or splits a directory, under load. That makes it managed.
     #[must_use]
     pub fn with_growth(self) -> Self {
-        let leaders = if self.leaders == LeaderPolicy::Manual { LeaderPolicy::Spread } else { self.leaders };
-        Self { grows: true, leaders, ..self }
+        Self { grows: true, leaders: LeaderPolicy::Colocated, ..self }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation
@@ -340,11 +339,6 @@ impl Config {
     /// Whether the planner chooses the members of the groups, from the start or from the first join or growth on.
     pub(crate) const fn is_managed(&self) -> bool {
         self.factor.is_some() || self.is_elastic || self.grows
-    }
-
-    /// Whether a node makes remote calls even for a partition that it holds, unless it leads it.
-    pub(crate) fn prefers_leaders(&self) -> bool {
-        self.remote_calls && (!self.is_managed() || stream(self.seed, 72).below(3) == 0)
     }
 
     /// The nodes that faults are drawn for.

@@ -90,9 +90,7 @@ impl Hunt {
         let leaders = node::LeaderPolicy::Manual;
         let config = Config { duration, protocol, nodes, defect: Some(defect), leaders, distributes_keys, ..usual };
         let config = Config { read_levels: defect.id().starts_with(['L', 'E']), ..config.with_partitions(partitions) };
-        let config = Config { remote_calls: defect.id().starts_with(['V', 'F']), ..config };
-        // Remote calls are also used where every node holds every partition.
-        let is_placed = defect == Defect::AbsentPartitionEnded || (config.remote_calls && seed.is_multiple_of(2));
+        let is_placed = defect == Defect::AbsentPartitionEnded || defect.id().starts_with(['V', 'F']);
         let config = if is_placed { config.with_placement() } else { config };
         let config = if defect.id().starts_with('E') { config.elastic_in_turn(3 * duration) } else { config };
         let config = if defect.id().starts_with('I') { config.with_import() } else { config };

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault, GroupId, Instant, NodeId, Revision};
+use base::{Fault, GroupId, Instant, NodeId, Revision};
 use mvcc::{Batch, Engine as _, MemEngine, View};
 use node::remote::read::Error;
 use node::remote::snapshot::{Download, Host, Pins, serve};
@@ -66,8 +66,8 @@ impl Cluster {
     }
 
     fn member(&self, id: NodeId) -> Member<'_> {
-        let mut locator = Locator::new(id, false);
-        locator.update(ClusterVersion::REMOTE_CALLS, Holders::Table(self.usable.clone()));
+        let mut locator = Locator::new(id);
+        locator.update(Holders::Table(self.usable.clone()));
         Member { cluster: self, id, locator: RefCell::new(locator) }
     }
 }

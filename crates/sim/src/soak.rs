@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use base::threshold::Coverage;
 use kernel::Protocol;
-use node::LeaderPolicy;
 
 use crate::config::{Config, Profile};
 use crate::counters::Counters;
@@ -62,7 +61,9 @@ impl Config {
     pub fn growing_in_turn(self, duration: Duration) -> Self {
         let duration = if self.is_elastic { self.duration } else { self.duration.min(duration / 3) };
         let is_busy = !self.is_partitioned() && stream(self.seed, 92).below(4) == 0;
-        Self { duration, ..if is_busy { self.with_mostly_transactions() } else { self } }.with_growth()
+        // The growth may then set a replication factor.
+        let remote_calls = self.remote_calls || self.is_partitioned() && stream(self.seed, 93).below(2) == 0;
+        Self { duration, remote_calls, ..if is_busy { self.with_mostly_transactions() } else { self } }.with_growth()
     }
 
     /// Like [`Self::in_turn`], but never an import or a growth.
@@ -83,11 +84,8 @@ impl Config {
             protocol,
             duration: duration / share,
             read_levels: stream(seed, 15).below(2) == 0,
-            remote_calls: partitions > 1 && stream(seed, 51).below(3) == 0,
             ..Self::new(seed)
         };
-        let spreads = usual.leaders == LeaderPolicy::Colocated && stream(seed, 41).below(2) == 0;
-        let usual = if spreads { Self { leaders: LeaderPolicy::Spread, ..usual } } else { usual };
         let config = usual.with_profile(profile).with_partitions(partitions);
         let config = if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config };
         let mut placement = stream(seed, 70);
@@ -95,8 +93,10 @@ impl Config {
             let is_elastic = profile != Profile::OverTheLimit && placement.below(40) == 0;
             return if is_elastic { config.elastic_in_turn(duration) } else { config };
         }
+        // The operator of this profile changes the members, which the planner does in a placed cluster.
+        let lacks_replicas = profile != Profile::Members && stream(seed, 51).below(3) == 0;
         if placement.below(4) > 0 {
-            return config;
+            return if lacks_replicas { config.placed_in_turn() } else { config };
         }
         // With two partitions, each of six nodes holds only one.
         let is_sparse = partitions == 4 && !config.mostly_transactions && placement.below(2) == 0;
@@ -109,11 +109,14 @@ impl Config {
         if !is_placed {
             return config.elastic_in_turn(duration);
         }
-        // Six nodes exchange more messages.
-        let saved = config.duration.saturating_sub(Duration::from_micros(WARM_UP_US)) / 4;
-        let config = Self { duration: config.duration - saved, ..config };
         let loses_partition = profile != Profile::OverTheLimit && placement.below(3) == 0;
-        if loses_partition { config.with_lost_partition() } else { config.with_placement() }
+        Self { loses_partition, ..config.placed_in_turn() }
+    }
+
+    /// A placed run in a soak. It is shorter, because six nodes exchange more messages.
+    fn placed_in_turn(self) -> Self {
+        let saved = self.duration.saturating_sub(Duration::from_micros(WARM_UP_US)) / 4;
+        Self { duration: self.duration - saved, ..self }.with_placement()
     }
 
     /// An elastic run in a soak of runs with up to this duration. Its script needs more time than other partitioned

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use base::{Defect, NodeId};
 use node::LeaderPolicy;
+use placement::Factor;
 use sim::{
     Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Scenario, Services, Shape, Verdict,
     Victim,
@@ -28,8 +29,9 @@ fn a_faulty_follower_delays_the_others_by_less_than_an_election_timeout() {
 
 #[test]
 fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
-    let scenario = scenario(Config { leaders: LeaderPolicy::Spread, ..Config::new(1).with_partitions(4) });
-    assert!(scenario.follower_leads_partition());
+    let managed = |seed| scenario(Config { factor: Some(Factor::All), ..Config::new(seed) }.with_partitions(4));
+    let scenario = [2, 0, 1].into_iter().map(managed).find(Scenario::follower_leads_partition);
+    let scenario = scenario.expect("a follower leads a partition that clients write to");
     for outage in [Outage::CutToLeader, Outage::CutFromFollowers, Outage::PowerLoss, Outage::StalledDisk] {
         let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
         assert!(recovery < 3 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");

@@ -155,7 +155,7 @@ mod tests {
                 me: NodeId(1),
                 topology: Arc::default(),
                 stores: Arc::clone(&stores),
-                locator: Arc::new(SharedLocator::new(&member_list, &stores, false)),
+                locator: Arc::new(SharedLocator::new(&member_list, &stores)),
                 publisher: Arc::default(),
             };
             let (maintenance, (wake, woken)) = (Maintenance::new(), unbounded_channel());

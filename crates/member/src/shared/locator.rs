@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::ClusterVersion;
 use node::Node;
 use node::remote::{Holders, Locator};
 use parking_lot::Mutex;
@@ -12,8 +11,8 @@ use placement::{Reach, Table};
 use crate::shared::member_list::MemberList;
 use crate::store::Stores;
 
-/// The versions of the member list, of the stores and of the cluster.
-type Versions = (u64, u64, ClusterVersion);
+/// The versions of the member list and of the stores.
+type Versions = (u64, u64);
 
 /// Where the partitions are, for all threads of a member.
 pub struct SharedLocator {
@@ -25,13 +24,13 @@ pub struct SharedLocator {
 }
 
 impl SharedLocator {
-    /// `is_spread` is the flag `--spread-partitions`.
-    pub fn new(member_list: &Arc<MemberList>, stores: &Arc<Stores>, is_spread: bool) -> Self {
+    /// No partition is remote until [`Self::enable`] is called, or a partition is split.
+    pub fn new(member_list: &Arc<MemberList>, stores: &Arc<Stores>) -> Self {
         Self {
             is_enabled: AtomicBool::new(false),
             member_list: Arc::clone(member_list),
             stores: Arc::clone(stores),
-            current: Mutex::new((Locator::new(member_list.me().id, is_spread), None)),
+            current: Mutex::new((Locator::new(member_list.me().id), None)),
         }
     }
 
@@ -62,13 +61,13 @@ impl SharedLocator {
     /// Runs `with` on the locator.
     pub(crate) fn with<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
         let (locator, reflected) = &mut *self.current.lock();
-        let versions = (self.member_list.version(), self.stores.version(), self.member_list.cluster_version());
+        let versions = (self.member_list.version(), self.stores.version());
         if reflected.replace(versions) != Some(versions) {
             let holders = match self.stores.table() {
                 Some(table) => Holders::Table(Table::clone(&table)),
                 None => Holders::All(self.member_list.members().into_iter().map(|member| member.id).collect()),
             };
-            locator.update(versions.2, holders);
+            locator.update(holders);
             self.stores.freshness.with(|freshness| locator.set_readable(freshness.readable()));
         }
         with(locator)

@@ -1,9 +1,9 @@
 //! Spreads the leaders of the partitions over the voters, without a coordinator.
 //!
-//! Each partition ranks its voters in an order that follows from its number, or from its row in the topology. Each node
-//! has a *reach*: the number of voters of group 0 that respond to it, or 0 if it must not lead. Pongs carry the reach.
-//! A leader transfers its partition to the voter with the highest reach, and among those to the first in the order,
-//! once that voter has kept up for a while.
+//! Each partition ranks its voters in an order that follows from its row in the topology. Each node has a *reach*: the
+//! number of voters of group 0 that respond to it, or 0 if it must not lead. Pongs carry the reach. A leader transfers
+//! its partition to the voter with the highest reach, and among those to the first in the order, once that voter has
+//! kept up for a while.
 //!
 //! Invariant: a partition moves only to a voter that is strictly better by a measure that all nodes share. So it never
 //! moves in a circle, even if the nodes disagree about who is alive. A node that does not spread leaders reports a
@@ -35,7 +35,7 @@ pub(crate) struct Balance {
     tenures: BTreeMap<GroupId, Tenure>,
     /// The peers that may be better leaders of a partition.
     candidates: BTreeSet<NodeId>,
-    /// The order of the voters of each partition, if there is a placement table.
+    /// The order of the voters of each partition that has a row.
     placed: BTreeMap<GroupId, Vec<NodeId>>,
 }
 
@@ -67,7 +67,7 @@ impl Balance {
 
     /// The voters of a partition, from the best leader to the worst.
     pub(super) fn order(&self, group: GroupId, members: &Membership) -> Vec<NodeId> {
-        self.placed.get(&group).cloned().unwrap_or_else(|| preference(group, members))
+        self.placed.get(&group).cloned().unwrap_or_else(|| voters(members).collect())
     }
 
     pub(crate) fn on_condition(&mut self, condition: Condition) {
@@ -165,18 +165,6 @@ impl Tenure {
     }
 }
 
-/// The order of the voters if all partitions have the same. Consecutive partitions start with consecutive voters. Those
-/// that share their first voter continue with different ones, so that its failure burdens all others equally.
-fn preference(group: GroupId, members: &Membership) -> Vec<NodeId> {
-    let mut order: Vec<NodeId> = voters(members).collect();
-    let count = order.len() as u64;
-    if count > 1 {
-        order.rotate_left((group.0 % count) as usize);
-        order[1..].rotate_left((group.0 / count % (count - 1)) as usize);
-    }
-    order
-}
-
 /// The order of the holders of each partition. It starts with the preferred leader, and continues with the holder that
 /// is second to that one in the fewest partitions so far, so that a failure burdens the others equally. Holders that
 /// are giving up the partition are last.
@@ -201,8 +189,6 @@ fn voters(members: &Membership) -> impl Iterator<Item = NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use base::ReplicaId;
-    use kernel::Member;
     use placement::{Factor, Table};
 
     use super::*;
@@ -213,22 +199,5 @@ mod tests {
         let orders = placed_preferences(&Topology::of_table((1..=4).map(NodeId), &table, Factor::Three));
         assert_eq!(orders[&GroupId(3)], [3, 1, 4].map(NodeId));
         assert_eq!(orders[&GroupId(7)], [3, 4, 1].map(NodeId));
-    }
-
-    #[test]
-    fn the_first_live_voters_of_all_partitions_are_spread_evenly() {
-        for (size, partitions) in [(1, 4), (2, 4), (3, 4), (3, 16), (4, 64), (5, 16), (7, 256)] {
-            let members: Vec<_> = (1..=size).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) }).collect();
-            let members = Membership::initial(&members);
-            // Node 0 does not exist, so all are alive.
-            for dead in (0..=size).filter(|dead| size > 1 || *dead == 0).map(NodeId) {
-                let leader = |group| preference(GroupId(group), &members).into_iter().find(|node| *node != dead);
-                let led = |node| (1..=partitions).filter(|group| leader(*group) == Some(node)).count();
-                let mut counts: Vec<_> = voters(&members).filter(|node| *node != dead).map(led).collect();
-                counts.sort_unstable();
-                let difference_max = if dead == NodeId(0) { 1 } else { 2 };
-                assert!(counts[counts.len() - 1] - counts[0] <= difference_max, "{counts:?} without {dead}");
-            }
-        }
     }
 }

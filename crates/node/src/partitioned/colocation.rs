@@ -1,6 +1,5 @@
 //! All partitions have the members of group 0 and move their leadership to its leader, where a write needs no round
-//! trip for its revision. With [`LeaderPolicy::Spread`] they move there only to change their members, and `balance`
-//! chooses the leaders of the others. Once the topology has rows, the planner chooses their members.
+//! trip for its revision. Once the topology has rows, the planner chooses their members, and `balance` their leaders.
 //!
 //! Invariant: only a node that leads both a partition and group 0 changes the partition's members. So the partition
 //! goes through the memberships of group 0 in order, and a removed node never returns. A node that leads a partition
@@ -12,7 +11,6 @@ use base::{GroupId, Index, Instant, NodeId, ReplicaId};
 use kernel::{Membership, Status};
 
 use super::balance::Balance;
-use super::pings::has_pings;
 use crate::config::{LeaderPolicy, NodeConfig};
 use crate::group::{Group, Groups};
 use crate::protocol::Reconfiguration;
@@ -42,14 +40,9 @@ impl Colocation {
         }
     }
 
-    /// Whether this node spreads leaders. That needs pings, so they are colocated until all members support those.
-    pub(super) fn spreads(&self, turn: &Turn) -> bool {
-        self.policy == LeaderPolicy::Spread && has_pings(turn)
-    }
-
     /// The reach that this node reports in its pongs; see `balance`.
     pub(crate) fn reach(&self, turn: &Turn) -> u64 {
-        if self.spreads(turn) { self.balance.reach(turn) } else { 0 }
+        if turn.config.spreads_leaders() { self.balance.reach(turn) } else { 0 }
     }
 
     /// Takes the next step towards the intended members and leader in each partition that this node leads.
@@ -62,7 +55,7 @@ impl Colocation {
         // After a restart only the membership shows the removal, because no leader contacts a removed replica.
         let is_removed = meta.replica.is_removed() || leader.is_none() && !is_member(me);
         let led = |group: &Group| group.leading().map(|_| group.id);
-        let spreads = self.spreads(turn);
+        let spreads = turn.config.spreads_leaders();
         let led: Vec<GroupId> = match (spreads || leader == Some(me)) && !is_removed {
             true => self.diverged.iter().filter_map(|id| led(turn.groups.get(*id)?)).collect(),
             false => turn.groups.partitions().filter_map(led).collect(),
@@ -95,15 +88,12 @@ impl Colocation {
         }
     }
 
-    /// Balances the partitions that this node leads, except those that are changing their members. A diverged one is
-    /// on its way to the leader of group 0, unless this node cannot reach that leader.
+    /// Balances the partitions that this node leads, except those that are changing their members.
     fn rebalance(&mut self, turn: &mut Turn) {
-        let may_lead = self.balance.reach(turn) > 0;
         let is_balanced = |group: &&Group| {
             let members = group.replica.membership();
             let is_changing = members.is_joint() || members.index > group.applied;
-            let is_leaving = may_lead && self.diverged.binary_search(&group.id).is_ok();
-            group.leading().is_some() && !is_changing && !is_leaving
+            group.leading().is_some() && !is_changing
         };
         let led: Vec<GroupId> = turn.groups.partitions().filter(is_balanced).map(|group| group.id).collect();
         self.balance.rebalance(turn, &led);
@@ -118,7 +108,7 @@ impl Colocation {
         alive: &BTreeSet<NodeId>,
         matches: impl Fn(&Group) -> bool,
     ) {
-        let (me, spreads) = (turn.config.id, self.spreads(turn));
+        let (me, spreads) = (turn.config.id, turn.config.spreads_leaders());
         let is_alive = |node: &NodeId| *node == me || alive.contains(node);
         let meta_leader = turn.groups.leader(GroupId::META).filter(is_alive);
         if self.policy == LeaderPolicy::Manual || !spreads && meta_leader.is_none() {

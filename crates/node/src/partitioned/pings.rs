@@ -1,8 +1,8 @@
 //! Pings between the nodes that depend on each other while their partitions are quiesced.
 //!
 //! A node pings the followers of the partitions that it leads, and the coordinators of their open transactions. The
-//! ping shows the peer that this node is alive, and the pong shows that the link works in both directions. With spread
-//! leaders or a placement table it monitors all members, and requests avoid those that are unresponsive.
+//! ping shows the peer that this node is alive, and the pong shows that the link works in both directions. With a
+//! placement table it monitors all members, and requests avoid those that are unresponsive.
 //!
 //! Invariant: a node sends each peer at most one ping per heartbeat interval, whatever the number of partitions. The
 //! leader of group 0 relies on that group's heartbeats, so a cluster with colocated leaders sends none.
@@ -38,10 +38,10 @@ impl Pings {
         if now < self.next_round {
             return false;
         }
-        let unresponsive = self.find_unresponsive(turn, colocation);
+        let unresponsive = self.find_unresponsive(turn);
         // Aligned with the heartbeats of partitions, so that the node wakes up once for both.
         self.next_round = now + interval - Duration::from_micros(now.0 % micros(interval).max(1));
-        let mut peers = monitored(turn, transactions, colocation);
+        let mut peers = monitored(turn, transactions);
         self.is_needed = !peers.is_empty();
         peers.retain(|peer| turn.peers.last_response(*peer).is_none_or(|at| now.since(at) >= interval / 2));
         peers.extend(colocation.balance.candidates());
@@ -58,10 +58,10 @@ impl Pings {
     }
 
     /// Silence counts only while this node sends pings or heartbeats, so not while it is paused itself.
-    fn find_unresponsive(&mut self, turn: &Turn, colocation: &Colocation) -> BTreeSet<NodeId> {
+    fn find_unresponsive(&mut self, turn: &Turn) -> BTreeSet<NodeId> {
         let (now, timeout) = (turn.now, turn.peers.silence_max);
         let since = self.monitoring_since.filter(|_| now < self.next_round + timeout / 2).unwrap_or(now);
-        self.monitoring_since = monitors_all(turn, colocation).then_some(since);
+        self.monitoring_since = monitors_all(turn).then_some(since);
         let is_conclusive = self.monitoring_since.is_some() && now >= since + timeout;
         let meta = turn.groups.get(GroupId::META).filter(|_| is_conclusive && !planted(Defect::SilentPeerTrusted));
         let members = meta.into_iter().flat_map(|meta| meta.replica.membership().nodes.values().copied());
@@ -83,19 +83,19 @@ pub(super) fn has_pings(turn: &Turn) -> bool {
     turn.placement.is_some() || turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
 }
 
-/// With spread leaders, every node reports how many voters of group 0 it reaches. Under a placement table, any member
-/// may coordinate a transaction here without sharing a partition with this node.
-fn monitors_all(turn: &Turn, colocation: &Colocation) -> bool {
-    colocation.spreads(turn) || turn.placement.is_some()
+/// Under a placement table, every node reports how many voters of group 0 it reaches, and any member may
+/// coordinate a transaction here without sharing a partition with this node.
+const fn monitors_all(turn: &Turn) -> bool {
+    turn.placement.is_some()
 }
 
 /// The peers with which only pings keep up the contact.
-fn monitored(turn: &Turn, transactions: &Transactions, colocation: &Colocation) -> BTreeSet<NodeId> {
+fn monitored(turn: &Turn, transactions: &Transactions) -> BTreeSet<NodeId> {
     let mut peers = BTreeSet::new();
     let Some(meta) = turn.groups.get(GroupId::META).filter(|meta| has_pings(turn) && !meta.leads()) else {
         return peers;
     };
-    let meta = monitors_all(turn, colocation).then_some(meta);
+    let meta = monitors_all(turn).then_some(meta);
     let groups = turn.groups.partitions().filter(|group| group.leads()).chain(meta);
     peers.extend(groups.flat_map(|group| group.replica.membership().nodes.values()));
     peers.extend(transactions.open_coordinators());

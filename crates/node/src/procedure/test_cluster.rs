@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault, GroupId, Instant, LeaseId, NodeId, Revision};
+use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use mvcc::cross_partition::{Evaluation, Part};
@@ -83,9 +83,8 @@ impl Cluster {
     }
 
     pub(super) fn member(&self, id: u64) -> Member<'_> {
-        let mut locator = Locator::new(NodeId(id), false);
-        locator
-            .update(ClusterVersion::REMOTE_CALLS, Holders::Table(Table::fixed([2, 3, 4].map(NodeId), PARTITIONS, 2)));
+        let mut locator = Locator::new(NodeId(id));
+        locator.update(Holders::Table(Table::fixed([2, 3, 4].map(NodeId), PARTITIONS, 2)));
         Member { cluster: self, id, locator: RefCell::new(locator) }
     }
 
@@ -132,7 +131,7 @@ impl Member<'_> {
         let is_due = |(id, _): &mut (u64, Error)| *id == self.id && groups.iter().any(|group| *group != GroupId::META);
         let Some((_, error)) = self.cluster.leaving.borrow_mut().take_if(is_due) else { return Ok(()) };
         let table = Table::fixed([NodeId(3)], PARTITIONS, 1);
-        self.locator.borrow_mut().update(ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        self.locator.borrow_mut().update(Holders::Table(table));
         Err(error)
     }
 

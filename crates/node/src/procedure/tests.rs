@@ -12,7 +12,7 @@ use mvcc::{
     AddedRules, Auth, Command, Compact, CompactResult, Engine, LeaseRevoke, MemEngine, Outcome, OutcomeResult, Put,
     PutResult, Reject, View,
 };
-use placement::{PartitionCount, PartitionMap};
+use placement::{PartitionCount, PartitionMap, Table};
 
 use super::{Decision, Failure, Host, HostError, serve_write, write};
 use crate::remote::scripted::{ScriptedCaller, ending_with};
@@ -210,9 +210,10 @@ fn a_revocation_is_complete_only_when_the_keys_are_deleted() {
     assert_eq!(run(&revoke, None, [rejected(Reject::LeaseNotFound)]), Err(Failure::Incomplete.into()));
 }
 
-/// Member 1 of three that hold everything. Its own replica applies one write.
+/// Member 1, whose partitions are on members 2 and 3. As their holder, it applies one write.
 fn member(calls: Vec<Result<Bytes, CallError>>) -> Scripted {
-    let caller = ScriptedCaller::new(Holders::All([1, 2, 3].map(NodeId).into()), calls.into_iter().map(ending_with));
+    let table = Table::from_iter([1, 2].map(|partition| (GroupId(partition), vec![NodeId(2), NodeId(3)])));
+    let caller = ScriptedCaller::new(Holders::Table(table), calls.into_iter().map(ending_with));
     Scripted { results: RefCell::new([applied()].into()), caller: Some(caller), ..Scripted::default() }
 }
 
@@ -221,18 +222,18 @@ fn a_remote_write_has_three_outcomes_wherever_its_call_breaks() {
     let outcome = |result: Result<_, _>| Ok(Outcome { revision: Revision(5), result: result.unwrap() }.encode());
     let (not_sent, lost) = (|| Err(CallError::Failed(CallFailure::NotSent)), Err(CallError::Failed(CallFailure::Lost)));
     let holder = |error| Err(CallError::Holder(error));
-    // The results of the calls, that of the write, the acknowledged revision, and the number of local proposals.
-    for (calls, expected, acknowledged, proposals) in [
-        (vec![outcome(applied())], applied(), Some(5), 0),
-        (vec![not_sent(), outcome(applied())], applied(), Some(5), 0),
-        (vec![holder(HolderError::NotHere), not_sent()], applied(), None, 1),
-        (vec![outcome(rejected(Reject::Moved)), outcome(applied())], applied(), Some(5), 0),
-        (vec![outcome(rejected(Reject::LeaseNotFound))], rejected(Reject::LeaseNotFound), None, 0),
-        (vec![holder(HolderError::Overloaded)], Err(Error::NotApplied), None, 0),
-        (vec![lost.clone()], Err(Error::Unknown), None, 0),
-        (vec![not_sent(), lost], Err(Error::Unknown), None, 0),
-        (vec![holder(HolderError::Unknown(String::new()))], Err(Error::Unknown), None, 0),
-        (vec![Ok(Bytes::from_static(b"no outcome"))], Err(Error::Unknown), None, 0),
+    // The results of the calls, that of the write, and the acknowledged revision.
+    for (calls, expected, acknowledged) in [
+        (vec![outcome(applied())], applied(), Some(5)),
+        (vec![not_sent(), outcome(applied())], applied(), Some(5)),
+        (vec![holder(HolderError::NotHere), not_sent(), outcome(applied())], applied(), Some(5)),
+        (vec![outcome(rejected(Reject::Moved)), outcome(applied())], applied(), Some(5)),
+        (vec![outcome(rejected(Reject::LeaseNotFound))], rejected(Reject::LeaseNotFound), None),
+        (vec![holder(HolderError::Overloaded)], Err(Error::NotApplied), None),
+        (vec![lost.clone()], Err(Error::Unknown), None),
+        (vec![not_sent(), lost], Err(Error::Unknown), None),
+        (vec![holder(HolderError::Unknown(String::new()))], Err(Error::Unknown), None),
+        (vec![Ok(Bytes::from_static(b"no outcome"))], Err(Error::Unknown), None),
     ] {
         let host = member(calls.clone());
         let result =
@@ -240,7 +241,7 @@ fn a_remote_write_has_three_outcomes_wherever_its_call_breaks() {
         assert_eq!(result.map(|outcome| outcome.result), expected, "{calls:?}");
         assert_eq!(host.caller.as_ref().unwrap().called().len(), calls.len(), "{calls:?}");
         assert_eq!(host.acknowledged.get(), acknowledged.map(Revision), "{calls:?}");
-        assert_eq!((host.admitted.get(), 1 - host.results.borrow().len()), (proposals, proposals), "{calls:?}");
+        assert_eq!((host.admitted.get(), host.results.borrow().len()), (0, 1), "a local proposal after {calls:?}");
     }
 }
 

@@ -193,7 +193,7 @@ pub enum Event {
     PeerLost(NodeId),
     /// A message from a peer, whose identity the connection has authenticated.
     Peer(NodeId, PeerMessage),
-    /// The host's condition has changed. With [`crate::LeaderPolicy::Spread`], a node that is not healthy transfers its
+    /// The host's condition has changed. Where leaders are spread, a node that is not healthy transfers its
     /// partitions and is given none.
     ConditionChanged(Condition),
     /// A request of a client.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::planted::{Defect, planted};
-use base::{Ballot, ClusterVersion, GroupId, NodeId};
+use base::{Ballot, GroupId, NodeId};
 use placement::Table;
 
 use super::envelope::HolderError;
@@ -52,9 +52,6 @@ struct Hint {
 #[derive(Debug)]
 pub struct Locator {
     me: NodeId,
-    /// Whether a partition that another member leads is remote even if this member holds it.
-    is_spread: bool,
-    version: ClusterVersion,
     holders: Holders,
     /// The partitions whose local replicas may be read; `None` for all of which this member is a holder.
     readable: Option<BTreeSet<GroupId>>,
@@ -70,19 +67,18 @@ pub struct Locator {
 impl Locator {
     /// A member that holds everything and knows no other, until [`Self::update`] is called.
     #[must_use]
-    pub fn new(me: NodeId, is_spread: bool) -> Self {
+    pub fn new(me: NodeId) -> Self {
         let (hints, observed, silent, unresponsive) = Default::default();
-        let (version, holders) = (ClusterVersion::FIRST, Holders::All(vec![me]));
-        Self { me, is_spread, version, holders, readable: None, hints, observed, silent, unresponsive }
+        Self { me, holders: Holders::All(vec![me]), readable: None, hints, observed, silent, unresponsive }
     }
 
     pub(super) const fn me(&self) -> NodeId {
         self.me
     }
 
-    /// Sets the cluster version and the holders.
-    pub fn update(&mut self, version: ClusterVersion, holders: Holders) {
-        (self.version, self.holders) = (version, holders);
+    /// Sets the holders.
+    pub fn update(&mut self, holders: Holders) {
+        self.holders = holders;
     }
 
     /// Sets the partitions whose local replicas may be read; see
@@ -207,16 +203,12 @@ impl Locator {
     /// cluster with one partition.
     #[must_use]
     pub fn is_remote(&self, partition: GroupId) -> bool {
-        // All members of a cluster with a table support remote calls, even before the cluster version shows it.
-        let spreads = self.is_spread && self.version >= ClusterVersion::REMOTE_CALLS;
-        let is_led_elsewhere = || self.observed.get(&partition) != Some(&self.me);
-        partition != GroupId::META && (!self.holds(partition) || spreads && is_led_elsewhere())
+        partition != GroupId::META && !self.holds(partition)
     }
 
     /// The members that can serve a partition, best first. This member is the only one if the partition is not remote.
-    /// Otherwise the last known leader is first, and the local replica follows the other holders. A leader that has
-    /// been lost or a member that is silent is last: it may accept a write and never reply, which makes the outcome
-    /// unknown.
+    /// Otherwise the last known leader is first. A leader that has been lost or a member that is silent is last: it may
+    /// accept a write and never reply, which makes the outcome unknown.
     #[must_use]
     pub fn candidates(&self, partition: GroupId) -> Vec<NodeId> {
         if !self.is_remote(partition) {
@@ -224,14 +216,12 @@ impl Locator {
         }
         let mut candidates = self.holders.of(partition).to_vec();
         candidates.retain(|node| *node != self.me);
-        candidates.extend(self.holds(partition).then_some(self.me));
         let hint = self.hints.get(&partition);
         candidates.sort_by_key(|node| {
             let rank = match hint.filter(|hint| hint.leader.node == *node) {
-                _ if *node == self.me => 2,
-                _ if self.silent.contains(node) || self.unresponsive.contains(node) => 3,
+                _ if self.silent.contains(node) || self.unresponsive.contains(node) => 2,
                 Some(Hint { is_lost: false, .. }) => 0,
-                Some(Hint { is_lost: true, .. }) => 3,
+                Some(Hint { is_lost: true, .. }) => 2,
                 None => 1,
             };
             // Each member starts behind itself, so that not all choose the same follower.
@@ -256,14 +246,10 @@ mod tests {
 
     const PARTITION: GroupId = GroupId(1);
 
-    fn member_two(is_spread: bool, version: ClusterVersion, holders: Holders) -> Locator {
-        let mut locator = Locator::new(NodeId(2), is_spread);
-        locator.update(version, holders);
+    fn member_two(holders: Holders) -> Locator {
+        let mut locator = Locator::new(NodeId(2));
+        locator.update(holders);
         locator
-    }
-
-    fn all() -> Holders {
-        Holders::All((1..=4).map(NodeId).collect())
     }
 
     fn leader(node: u64, round: u64) -> Leader {
@@ -281,25 +267,19 @@ mod tests {
     }
 
     #[test]
-    fn a_held_partition_is_remote_only_if_spread_and_led_elsewhere() {
-        for (is_spread, version, led_by, expected) in [
-            (true, ClusterVersion::REMOTE_CALLS, Some(1), true),
-            (true, ClusterVersion::REMOTE_CALLS, None, true),
-            (true, ClusterVersion::REMOTE_CALLS, Some(2), false),
-            (true, ClusterVersion::SECOND, Some(1), false),
-            (false, ClusterVersion::REMOTE_CALLS, Some(1), false),
-        ] {
-            let mut locator = member_two(is_spread, version, all());
+    fn a_held_partition_is_local_whichever_member_leads_it() {
+        let locator = &mut member_two(Holders::All((1..=4).map(NodeId).collect()));
+        for led_by in [Some(1), None, Some(2)] {
             locator.observe(PARTITION, led_by.map(NodeId), Ballot::ZERO);
-            assert_eq!(locator.is_remote(PARTITION), expected, "{is_spread}, {version}, {led_by:?}");
-            assert!(!locator.is_remote(GroupId::META));
+            assert!(!locator.is_remote(PARTITION) && !locator.is_remote(GroupId::META), "{led_by:?}");
+            check(locator, &[2]);
         }
     }
 
     #[test]
     fn a_member_without_a_replica_is_never_a_candidate() {
         let table = BTreeMap::from([(PARTITION, vec![NodeId(1), NodeId(3)]), (GroupId(2), vec![NodeId(2)])]);
-        let mut locator = member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(Table::from_iter(table)));
+        let mut locator = member_two(Holders::Table(Table::from_iter(table)));
         assert!(locator.is_remote(PARTITION) && !locator.is_remote(GroupId(2)));
         check(&locator, &[3, 1]);
         locator.learn(PARTITION, leader(1, 1));
@@ -312,12 +292,12 @@ mod tests {
     #[test]
     fn a_member_serves_a_partition_only_while_it_is_listed_and_readable() {
         let table = |holders: [u64; 2]| Holders::Table(Table::from_iter([(PARTITION, holders.map(NodeId).to_vec())]));
-        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, table([1, 2]));
+        let locator = &mut member_two(table([1, 2]));
         locator.set_readable([]);
         check(locator, &[1]);
         locator.set_readable([PARTITION]);
         check(locator, &[2]);
-        locator.update(ClusterVersion::REMOTE_CALLS, table([1, 3]));
+        locator.update(table([1, 3]));
         check(locator, &[3, 1]);
         let unknown = HolderError::Unknown(String::new());
         assert_eq!(locator.reply_error(&[PARTITION], HolderError::Fault(String::new())), HolderError::NotHere);
@@ -327,7 +307,7 @@ mod tests {
     #[test]
     fn a_silent_holder_is_last_until_it_replies_or_is_reported_to_lead() {
         let table = Table::from_iter([(PARTITION, vec![NodeId(1), NodeId(3)])]);
-        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        let locator = &mut member_two(Holders::Table(table));
         locator.learn(PARTITION, leader(1, 2));
         locator.on_call_ended(NodeId(1), false);
         locator.learn(PARTITION, leader(1, 1));
@@ -342,7 +322,7 @@ mod tests {
     #[test]
     fn an_unresponsive_holder_is_last_and_is_replaced_only_by_a_responsive_leader() {
         let table = Table::from_iter([(PARTITION, vec![NodeId(1), NodeId(3)])]);
-        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        let locator = &mut member_two(Holders::Table(table));
         locator.learn(PARTITION, leader(1, 1));
         locator.set_unresponsive([NodeId(1)].into());
         check(locator, &[3, 1]);
@@ -358,7 +338,7 @@ mod tests {
     #[test]
     fn a_partition_is_unavailable_without_a_responsive_majority() {
         let table = Table::from_iter([(PARTITION, [1, 2, 3].map(NodeId).to_vec())]);
-        let locator = &mut member_two(false, ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        let locator = &mut member_two(Holders::Table(table));
         for (unresponsive, expected) in [(&[][..], false), (&[1, 4], false), (&[1, 3], true)] {
             locator.set_unresponsive(unresponsive.iter().copied().map(NodeId).collect());
             assert_eq!(locator.has_unavailable_partition(), expected, "{unresponsive:?}");
@@ -367,21 +347,22 @@ mod tests {
 
     #[test]
     fn the_highest_ballot_is_first_and_a_lost_leader_is_last() {
-        let locator = &mut member_two(true, ClusterVersion::REMOTE_CALLS, all());
-        check(locator, &[3, 4, 1, 2]);
-        observe(locator, leader(1, 2));
+        let table = Table::from_iter([(PARTITION, [1, 3, 4].map(NodeId).to_vec())]);
+        let locator = &mut member_two(Holders::Table(table));
+        check(locator, &[3, 4, 1]);
+        observe(locator, leader(1, 1));
+        check(locator, &[1, 3, 4]);
+        observe(locator, leader(3, 2));
         locator.learn(PARTITION, leader(4, 1));
-        check(locator, &[1, 3, 4, 2]);
+        check(locator, &[3, 4, 1]);
         locator.observe(PARTITION, None, Ballot::ZERO);
-        locator.learn(PARTITION, leader(1, 2));
-        check(locator, &[3, 4, 2, 1]);
+        locator.learn(PARTITION, leader(3, 2));
+        check(locator, &[4, 1, 3]);
         assert_eq!(locator.leaders(&[PARTITION]), []);
         locator.learn(PARTITION, leader(4, 3));
-        observe(locator, leader(1, 2));
+        observe(locator, leader(3, 2));
         locator.observe(PARTITION, None, Ballot::ZERO);
-        check(locator, &[4, 3, 1, 2]);
+        check(locator, &[4, 3, 1]);
         assert_eq!(locator.leaders(&[PARTITION]), [(PARTITION, leader(4, 3))]);
-        observe(locator, leader(2, 4));
-        check(locator, &[2]);
     }
 }

@@ -117,7 +117,7 @@ impl Retry {
     }
 }
 
-/// Calls the holders of one partition in turn, until one serves the call or the local replica is the best one left.
+/// Calls the holders of one partition in turn, until one serves the call or this member holds the partition.
 /// Waits while the partition has no holder, as it may for a moment during a move.
 ///
 /// # Errors

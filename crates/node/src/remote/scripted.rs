@@ -4,11 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::{ClusterVersion, Instant, NodeId};
+use base::{Instant, NodeId};
 
 use super::{Call, CallError, CallFailure, Caller, Holders, Locator, Reply};
 
-/// Member 1 with spread partitions, of which it leads none. Time passes only in pauses.
+/// Member 1. Time passes only in pauses.
 pub(crate) struct ScriptedCaller {
     locator: RefCell<Locator>,
     now: Cell<Instant>,
@@ -20,8 +20,8 @@ pub(crate) struct ScriptedCaller {
 impl ScriptedCaller {
     /// Calls get these results in order. Further calls are not sent.
     pub(crate) fn new(holders: Holders, results: impl IntoIterator<Item = Result<Reply, CallFailure>>) -> Self {
-        let mut locator = Locator::new(NodeId(1), true);
-        locator.update(ClusterVersion::REMOTE_CALLS, holders);
+        let mut locator = Locator::new(NodeId(1));
+        locator.update(holders);
         let results = RefCell::new(results.into_iter().collect());
         Self { locator: RefCell::new(locator), now: Cell::default(), results, sent: RefCell::default() }
     }

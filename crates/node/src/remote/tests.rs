@@ -48,11 +48,9 @@ fn a_write_goes_to_another_holder_only_if_it_was_not_applied() {
 }
 
 #[test]
-fn the_local_replica_is_the_last_resort_but_not_after_a_lost_write() {
+fn a_held_partition_is_served_without_a_call() {
     let caller = ScriptedCaller::new(held_by(&[1, 2, 3]), []);
-    assert_eq!((run(&caller, Service::Write), caller.called()), (Ok(Served::Local), vec![2, 3]));
-    let caller = ScriptedCaller::new(held_by(&[1, 2, 3]), [Err(CallFailure::NotSent), Err(CallFailure::Lost)]);
-    assert_eq!(run(&caller, Service::Write), Err(CallError::Failed(CallFailure::Lost)));
+    assert_eq!((run(&caller, Service::Write), caller.called()), (Ok(Served::Local), vec![]));
 }
 
 #[test]

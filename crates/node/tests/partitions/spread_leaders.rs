@@ -1,4 +1,5 @@
-//! Leaders spread over the nodes: they settle, stay quiet, and are replaced when their node or its links fail.
+//! The leaders of a managed cluster are spread over the nodes: they settle, stay quiet, and are replaced when their
+//! node or its links fail.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use base::planted::{Defect, plant};
 use base::{Ballot, ClusterVersion, GroupId, NodeId};
 use kernel::{Protocol, Replica};
-use node::{Condition, Event, LeaderPolicy, PeerMessage, Reconfiguration, Request};
+use node::{Condition, Event, LeaderPolicy, PeerMessage};
 
 use crate::harness::{Host, START, Setup, membership};
 use crate::world::{CLOCK, Cluster};
@@ -17,8 +18,15 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(6);
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
+/// A cluster without a placement table.
+fn colocated(partitions: u64) -> Setup {
+    let (leaders, version) = (LeaderPolicy::Colocated, ClusterVersion::LATEST);
+    Setup { leaders, version, ..Setup::new(Protocol::Raft, partitions) }
+}
+
+/// The table places each partition on all three nodes.
 fn setup(partitions: u64) -> Setup {
-    Setup { leaders: LeaderPolicy::Spread, version: ClusterVersion::LATEST, ..Setup::new(Protocol::Raft, partitions) }
+    Setup { placed: Some((3, 3)), ..colocated(partitions) }
 }
 
 /// A settled cluster of three nodes, in which node 1 leads group 0.
@@ -61,7 +69,7 @@ fn assert_stable(cluster: &mut Cluster, expected: [usize; 3]) {
     assert_eq!(ballots(cluster), before, "leaders still move");
 }
 
-/// The number of messages in five idle seconds: in group 0, pings and pongs.
+/// The number of messages in five idle seconds: in group 0, pings, pongs and reports to the planner.
 fn idle_traffic(cluster: &mut Cluster) -> BTreeMap<&'static str, usize> {
     cluster.sent.clear();
     cluster.run_for(5 * TIMEOUT);
@@ -71,6 +79,7 @@ fn idle_traffic(cluster: &mut Cluster) -> BTreeMap<&'static str, usize> {
             PeerMessage::Group(message) if message.group == CLOCK => "group 0",
             PeerMessage::Ping => "ping",
             PeerMessage::Pong { .. } => "pong",
+            PeerMessage::Report(_) => "report",
             other => panic!("an idle cluster sends {other:?}"),
         };
         *counts.entry(kind).or_default() += 1;
@@ -80,36 +89,33 @@ fn idle_traffic(cluster: &mut Cluster) -> BTreeMap<&'static str, usize> {
 
 #[test]
 fn idle_traffic_does_not_grow_with_the_number_of_partitions() {
-    for (partitions, expected) in [(4, [1, 2, 1]), (64, [21, 22, 21])] {
+    for (partitions, expected) in [(4, [2, 1, 1]), (64, [22, 21, 21])] {
         let mut cluster = settled(|_| setup(partitions));
         assert_eq!(shares(&cluster), expected);
         // In each of 50 intervals, the two followers in group 0 get a heartbeat and ping the two other nodes.
-        assert_eq!(idle_traffic(&mut cluster), [("group 0", 200), ("ping", 200), ("pong", 200)].into());
+        let expected = [("group 0", 200), ("ping", 200), ("pong", 200), ("report", 10)];
+        assert_eq!(idle_traffic(&mut cluster), expected.into());
     }
-    let mut colocated = settled(|_| Setup { leaders: LeaderPolicy::Colocated, ..setup(4) });
-    assert_eq!(idle_traffic(&mut colocated), [("group 0", 200)].into());
+    assert_eq!(idle_traffic(&mut settled(|_| colocated(4))), [("group 0", 200)].into());
 }
 
 #[test]
 fn leaders_stay_colocated_and_send_no_pings_while_a_member_has_an_older_release() {
-    let cluster = settled(|id| if id == 3 { Setup { version: ClusterVersion::SECOND, ..setup(6) } } else { setup(6) });
+    let older = Setup { version: ClusterVersion::SECOND, ..colocated(6) };
+    let cluster = settled(|id| if id == 3 { older } else { colocated(6) });
     assert_eq!(shares(&cluster), [6, 0, 0]);
     assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Ping | PeerMessage::Pong { .. })));
     assert!(NODES.iter().all(|node| awake(&cluster, *node).is_empty()));
 }
 
+/// A member of release 0.3 with `--spread-partitions` pings all others, and gives no partition to such a node.
 #[test]
-fn members_with_different_policies_agree_on_the_leaders() {
-    let with_colocating = |node| {
-        let leaders = |id| if id == node { LeaderPolicy::Colocated } else { LeaderPolicy::Spread };
-        settled(|id| Setup { leaders: leaders(id), ..setup(6) })
-    };
-    assert_stable(&mut with_colocating(3), [3, 3, 0]);
-    // A leader of group 0 that colocates keeps the partitions that it has.
-    let mut cluster = with_colocating(1);
-    let found = shares(&cluster);
-    assert_eq!(found.iter().sum::<usize>(), 6);
-    assert_stable(&mut cluster, found);
+fn a_node_that_colocates_responds_to_pings_with_a_reach_of_0() {
+    let mut cluster = settled(|_| colocated(6));
+    cluster.sent.clear();
+    cluster.event(NodeId(2), Event::Peer(NodeId(3), PeerMessage::Ping));
+    cluster.run_for(TIMEOUT / 10);
+    assert!(cluster.sent.iter().any(|message| matches!(message, PeerMessage::Pong { reach: 0 })));
 }
 
 #[test]
@@ -230,15 +236,4 @@ fn a_node_with_a_stalled_disk_does_not_get_its_partition_back() {
     let is_transfer = |body: &kernel::Body| matches!(body, kernel::Body::TimeoutNow { .. });
     assert!(!cluster.sent.iter().any(|sent| matches!(sent, PeerMessage::Group(message) if is_transfer(&message.body))));
     cluster.written(NodeId(1), group);
-}
-
-#[test]
-fn a_removed_member_leaves_all_partitions_and_the_others_share_them() {
-    let mut cluster = settled(|_| setup(6));
-    cluster.request(NodeId(1), Request::Reconfigure { group: CLOCK, change: Reconfiguration::Remove(NodeId(3)) });
-    cluster.run_for(SETTLE);
-    for group in cluster.partitions() {
-        assert_eq!(replica(&cluster, NodeId(1), group).membership().nodes, membership(1..=2).nodes, "{group}");
-    }
-    assert_stable(&mut cluster, [3, 3, 0]);
 }

@@ -25,7 +25,7 @@ pub(crate) const EMPTY: NodeId = NodeId(6);
 const NO_KEYS: [&str; 0] = [];
 
 pub(crate) fn settled(partitions: u64) -> Cluster {
-    let (leaders, version, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((6, 3)));
+    let (leaders, version, placed) = (LeaderPolicy::Colocated, ClusterVersion::LATEST, Some((6, 3)));
     let mut cluster = Cluster::start(Setup { leaders, version, placed, ..Setup::new(Protocol::Raft, partitions) }, 6);
     cluster.leads_at(GroupId::META, EMPTY);
     cluster.run_for(seconds(7));
@@ -307,7 +307,7 @@ fn no_partition_is_raised_above_the_version_of_a_node_that_does_not_hold_it() {
     let start = |id: u64| {
         let version = if NodeId(id) == EMPTY { ClusterVersion::PREVIOUS } else { ClusterVersion::LATEST };
         let setup =
-            Setup { leaders: LeaderPolicy::Spread, version, placed: Some((6, 3)), ..Setup::new(Protocol::Raft, 3) };
+            Setup { leaders: LeaderPolicy::Colocated, version, placed: Some((6, 3)), ..Setup::new(Protocol::Raft, 3) };
         (NodeId(id), Host::start(setup, id, |_| membership(1..=6), START))
     };
     let mut cluster = Cluster::of((1..=6).map(start).collect());

@@ -139,7 +139,7 @@ impl Workload {
 
 /// Drains a node that leads group 0 and a partition, and lets the partitions return to it.
 fn check_drain_and_return(protocol: Protocol, factor: usize, compacts: bool) {
-    let (leaders, version, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((4, factor)));
+    let (leaders, version, placed) = (LeaderPolicy::Colocated, ClusterVersion::LATEST, Some((4, factor)));
     let setup =
         Setup { leaders, version, placed, is_paused: false, log_retained_bytes: 0, ..Setup::new(protocol, PARTITIONS) };
     let mut workload = Workload::new(Cluster::start(setup, 4), compacts);

@@ -256,7 +256,7 @@ fn transactions_find_a_partition_that_was_founded_again() {
 fn with_learners() -> Cluster {
     let mut members = membership(1..=5);
     members.learners = members.voters.split_off(&ReplicaId(4));
-    let (leaders, version, placed) = (LeaderPolicy::Spread, ClusterVersion::LATEST, Some((5, 3)));
+    let (leaders, version, placed) = (LeaderPolicy::Colocated, ClusterVersion::LATEST, Some((5, 3)));
     let setup = Setup { leaders, version, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 5) };
     let mut cluster =
         Cluster::of((1..=5).map(|id| (NodeId(id), Host::start(setup, id, |_| members.clone(), START))).collect());

@@ -111,14 +111,14 @@ impl World<'_> {
     /// The locator of a machine, brought up to date with its members and its node.
     pub(super) fn locator(&mut self, machine: usize) -> Rc<RefCell<Locator>> {
         let state = &self.machines[machine];
-        let new = || Rc::new(RefCell::new(Locator::new(state.id, self.config.prefers_leaders())));
+        let new = || Rc::new(RefCell::new(Locator::new(state.id)));
         let shared = Rc::clone(self.calls.locators.entry(machine).or_insert_with(new));
         if let Some(process) = state.process.as_ref().filter(|_| self.config.remote_calls || self.config.grows) {
             let mut locator = shared.borrow_mut();
             let all = || Holders::All(state.directory.members.iter().copied().collect());
             let holders = process.topology.table().map_or_else(all, Holders::Table);
             locator.set_readable(process.freshness.readable());
-            locator.update(process.groups[GroupId::META].state.cluster_version(), holders);
+            locator.update(holders);
             process.node.update_locator(&mut locator);
         }
         shared

@@ -250,7 +250,6 @@ impl Blueprint {
             partitioning: self.partitioning.clone(),
             commit_protocol: self.commit_protocol,
             leader_priority: 0,
-            spread_partitions: false,
             replication_factor: None,
             zone: String::new(),
             weight: placement::WEIGHT,

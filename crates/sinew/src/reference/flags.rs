@@ -59,7 +59,8 @@ pub(super) fn servers(root: &Command) -> Result<String, String> {
         let [.., effect] = row(flag)?;
         by_effect.entry(effect).or_default().push(name(flag));
     }
-    page += "\n## Other etcd flags\n\n`serve` recognises these flags and their variables. A refused flag prevents startup.\n";
+    page += "\n## Other etcd flags\n\n`serve` recognises these flags of etcd and of earlier releases, and their \
+             variables. A refused flag prevents startup.\n";
     Ok(page + &table(["flags", "effect"], by_effect.into_iter().rev().map(|(effect, names)| [codes(names), effect])))
 }
 

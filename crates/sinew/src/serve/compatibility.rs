@@ -1,4 +1,4 @@
-//! etcd flags that have no effect in Sinew. All are recognised, and none is ignored silently.
+//! Flags of etcd and of earlier releases that have no effect. All are recognised, and none is ignored silently.
 //!
 //! Invariant: a flag that is unsafe to ignore (access control, choice of cluster) is an error. Any other produces a
 //! warning, with an alternative where one is useful. A value that matches what Sinew does anyway produces neither.
@@ -137,6 +137,8 @@ const TABLE: &[Row] = &[
     ("experimental-distributed-tracing-service-name", Value, Warn, NONE),
     ("experimental-distributed-tracing-instance-id", Value, Warn, NONE),
     ("experimental-distributed-tracing-sampling-rate", Value, Warn, NONE),
+    // Earlier releases of Sinew.
+    ("spread-partitions", Switch, Advise("use --replication-factor to spread partitions over the members"), OFF),
 ];
 
 /// Adds the flags of the table to `command`, and makes it parse numbers as etcd does. The flags are hidden from

@@ -91,7 +91,6 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         partitioning,
         commit_protocol: flags.partitions.commit_protocol,
         leader_priority: flags.leader_priority,
-        spread_partitions: flags.spread_partitions,
         replication_factor: flags.replication_factor,
         zone: flags.zone.clone().unwrap_or_default(),
         weight: flags.weight,

@@ -109,9 +109,6 @@ pub(crate) struct ServeFlags {
     /// preference
     #[arg(long, value_name = "NUMBER", default_value_t = 0, help_heading = "Cluster")]
     pub(crate) leader_priority: u8,
-    /// For tests and benchmarks: spread the partitions' leaders, and treat partitions led elsewhere as remote
-    #[arg(long, hide = true)]
-    pub(crate) spread_partitions: bool,
     /// Interval between the leader's heartbeats, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = limits::HEARTBEAT_INTERVAL.as_millis() as u64, help_heading = "Cluster")]
     pub(crate) heartbeat_interval: u64,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
+use base::{GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Command, Compact, Engine as _, EventBudget, GroupEngine, Machine, MemEngine, Put, SourceReader, Space, Span,
@@ -134,9 +134,9 @@ impl Cluster {
                 },
             )
         };
-        let mut locator = Locator::new(ME, true);
+        let mut locator = Locator::new(ME);
         let table = PARTITIONS.into_iter().map(|partition| (partition, HOLDERS.to_vec())).collect();
-        locator.update(ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        locator.update(Holders::Table(table));
         Self {
             oracle: Cell::new(Revision(1)),
             logs: RefCell::new(PARTITIONS.map(|partition| (partition, Vec::new())).into()),
@@ -269,7 +269,7 @@ impl Cluster {
 
     fn place(&self) {
         let table = self.logs.borrow().keys().map(|partition| (*partition, self.holders.borrow().clone())).collect();
-        self.locator.borrow_mut().update(ClusterVersion::REMOTE_CALLS, Holders::Table(table));
+        self.locator.borrow_mut().update(Holders::Table(table));
     }
 
     pub(super) fn plan(&self) -> Vec<Fetch> {

@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Instant, NodeId, Prng, Revision};
+use base::{GroupId, Instant, NodeId, Prng, Revision};
 use futures_util::FutureExt as _;
 use mvcc::{Command, Compact, Engine as _, GroupEngine, Joined, Machine, MemEngine, Put, Reject, Space};
 use placement::Table;
@@ -101,8 +101,8 @@ impl Cluster {
 
 impl Caller for Member<'_> {
     fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        let mut locator = Locator::new(self.id, true);
-        locator.update(ClusterVersion::REMOTE_CALLS, Holders::Table(self.cluster.table.clone()));
+        let mut locator = Locator::new(self.id);
+        locator.update(Holders::Table(self.cluster.table.clone()));
         with(&mut locator)
     }
 

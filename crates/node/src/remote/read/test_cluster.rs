@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Instant, NodeId, Prng, Revision};
+use base::{GroupId, Instant, NodeId, Prng, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, Query};
 use mvcc::{
@@ -96,8 +96,8 @@ impl Cluster {
     }
 
     pub(super) fn member(&self, id: u64) -> Member<'_> {
-        let mut locator = Locator::new(NodeId(id), false);
-        locator.update(ClusterVersion::REMOTE_CALLS, self.holders.clone());
+        let mut locator = Locator::new(NodeId(id));
+        locator.update(self.holders.clone());
         let (confirmations, list_counts, acknowledged, refreshes) = Default::default();
         Member {
             cluster: self,

@@ -88,8 +88,8 @@ impl Cluster {
     }
 
     pub(super) fn member(&self, id: u64) -> Member<'_> {
-        let mut locator = Locator::new(NodeId(id), false);
-        locator.update(ClusterVersion::REMOTE_CALLS, Holders::Table(self.table.clone()));
+        let mut locator = Locator::new(NodeId(id));
+        locator.update(Holders::Table(self.table.clone()));
         Member { cluster: self, id: NodeId(id), locator: RefCell::new(locator) }
     }
 
