@@ -2,10 +2,13 @@
 
 use std::process::Command;
 
+use api::etcdserverpb::{ResponseOp, TxnResponse, response_op};
 use api::sinew::v1 as pb;
 use api::sinew::v1::jobs_client::JobsClient;
 use api::sinew::v1::work_request::Is as Say;
 use api::sinew::v1::work_response::Is as Received;
+use fake_server::Reply;
+use prost::Message as _;
 use tokio_stream::StreamExt as _;
 
 use crate::cluster::{Cluster, is_reference, run_to_end};
@@ -214,5 +217,53 @@ fn verify_finds_forgotten_runs_and_a_key_above_its_limit() {
         }
         let verdict = refused(&cluster, &["verify", "b"]);
         assert!(verdict.contains("2 runs have no worker") && verdict.contains("2 tasks with the key"), "{verdict}");
+    });
+}
+
+/// The response of a real member to the read of the job `one`.
+async fn job_response() -> Reply {
+    let cluster = Cluster::start(1).await;
+    done(&cluster, &["submit", "one", "-f", path(&file("1"))]);
+    let key = jobs::keys::job("one");
+    let range = cluster.client(0).get(std::str::from_utf8(&key).expect("UTF-8")).await.expect("a read");
+    let responses = vec![ResponseOp { response: Some(response_op::Response::ResponseRange(range)) }];
+    Reply::Message(TxnResponse { succeeded: true, responses, ..TxnResponse::default() }.encode_to_vec())
+}
+
+#[test]
+fn a_step_whose_response_was_dropped_is_not_reported_as_refused() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let job = job_response().await;
+        // The command reads the job and the time, and then writes.
+        let server = fake_server::start(move |number, _| match number {
+            0 => job.clone(),
+            1 => Reply::Message(Vec::new()),
+            _ => Reply::HeadersOnly("11", "the request was executed at revision 7, but its response is too large"),
+        });
+        let line = format!("job pause one --endpoints {} --command-timeout 30s", server.await);
+        crate::migrate::check(1, &line, "it is unknown whether the job was changed").await;
+    });
+}
+
+#[test]
+fn a_worker_reconnects_if_the_server_dies_before_it_reports_the_time() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let job = job_response().await;
+        // With two endpoints, a connection counts as open once it has responded to a health check. The worker opens
+        // one and reads the job twice. Its request for the time then fails, and so does each endpoint once.
+        let server = fake_server::start(move |number, method| match number {
+            1 | 2 => job.clone(),
+            3..=5 => Reply::HangUp,
+            _ if method.ends_with("/Time") => Reply::HeadersOnly("5", "the worker has reconnected"),
+            _ => Reply::Message(Vec::new()),
+        });
+        let flags = format!("--endpoints {0},{0} --dial-timeout 30s --command-timeout 30s", server.await);
+        crate::migrate::check(1, &format!("job work {flags} one -- cat"), "the worker has reconnected").await;
     });
 }

@@ -53,12 +53,12 @@ fn store_response(result: Result<(Revision, TxnResult), Error>) -> StoreResponse
     }
 }
 
-/// Whether a retry would fail with the same error.
+/// Whether the step was not applied, and a retry would fail with the same error.
 fn is_permanent(error: &Error) -> bool {
     match error {
         Error::Rejected(Reject::NoSpace) | Error::Denied(Denial::Exhausted(_) | Denial::ResponseTooLarge) => false,
-        Error::Rejected(_) | Error::Denied(_) | Error::ResponseDropped(_) => true,
-        Error::Unknown(_) | Error::Unconfirmed(..) => false,
+        Error::Rejected(_) | Error::Denied(_) => true,
+        Error::Unknown(_) | Error::Unconfirmed(..) | Error::ResponseDropped(_) => false,
         Error::NotDone(_) | Error::Fault(_) | Error::Internal(_) | Error::Foreign(_) => false,
     }
 }

@@ -330,6 +330,7 @@ mod tests {
         for (error, code) in [
             (Uncertainty::Timeout.into(), Code::Internal),
             (errors::stopped_while_deciding(), Code::Internal),
+            (Error::ResponseDropped(Revision(7)), Code::Internal),
             (errors::no_leader(), Code::Unavailable),
             (Reject::NoSpace.into(), Code::Unavailable),
             (errors::too_large(), Code::FailedPrecondition),

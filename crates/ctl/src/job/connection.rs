@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -98,15 +99,19 @@ impl Connection {
     pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
         let deadline = Instant::now() + self.timeout;
         loop {
-            let status = match self.session().await?.call(TimeRequest {}, RECEIVE_BYTES_DEFAULT).await {
-                Ok(response) => return Ok(Some(response.unix_ms)),
-                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-                Err(status) => status,
+            let reason = match self.session().await {
+                Ok(session) => match session.call(TimeRequest {}, RECEIVE_BYTES_DEFAULT).await {
+                    Ok(response) => return Ok(Some(response.unix_ms)),
+                    Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+                    Err(status) if is_permanent(&status) => return Err(Failure::Request(describe(&status))),
+                    Err(status) => describe(&status),
+                },
+                Err(failure) => failure.reason(),
             };
-            if is_permanent(&status) || Instant::now() >= deadline {
-                return Err(Failure::Request(describe(&status)));
+            if Instant::now() >= deadline {
+                return Err(Failure::Request(reason));
             }
-            self.failed(describe(&status));
+            self.failed(reason);
             sleep(RETRY_BACKOFF).await;
         }
     }
@@ -177,7 +182,8 @@ pub(super) fn is_denied(reason: &str) -> bool {
     ServerError::parse(reason) == Some(ServerError::PermissionDenied)
 }
 
-/// Whether a retry would fail in the same way. A stale token is not permanent: the next connection renews it.
+/// Whether the request was not applied, and a retry would fail in the same way. The next connection renews a stale
+/// token, and a write whose response was dropped has been applied.
 fn is_permanent(status: &Status) -> bool {
     let codes = [
         Code::InvalidArgument,
@@ -188,5 +194,9 @@ fn is_permanent(status: &Status) -> bool {
         Code::Unimplemented,
         Code::Unauthenticated,
     ];
-    codes.contains(&status.code()) && ServerError::of(status) != Some(ServerError::StaleToken)
+    codes.contains(&status.code())
+        && !matches!(
+            ServerError::of(status),
+            Some(ServerError::StaleToken | ServerError::Own(ErrorCode::ResponseDropped))
+        )
 }
