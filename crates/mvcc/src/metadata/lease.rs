@@ -307,6 +307,13 @@ pub(crate) fn ended(view: &dyn View) -> Result<u64, Fault> {
     counter(view, keys::LEASES_ENDED)
 }
 
+pub(crate) fn raise_counter(staged: &mut Staged, row_key: &'static [u8], to: u64) -> Result<(), Fault> {
+    if to > counter(staged, row_key)? {
+        staged.put(Bytes::from_static(row_key), encode_counter(to));
+    }
+    Ok(())
+}
+
 pub(crate) fn encode_counter(count: u64) -> Bytes {
     let mut out = Vec::new();
     put_varint(&mut out, count);

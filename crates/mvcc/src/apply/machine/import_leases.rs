@@ -8,90 +8,92 @@
 
 use base::{Fault, GroupId, LeaseId};
 
-use super::Apply;
+use super::leases::Leases;
 use crate::metadata::import::{ImportState, UNKNOWN_LEASE_TTL_S, add_unknown_leases};
 use crate::metadata::lease::{self, Lease, LeaseChange, lease};
 use crate::model::import::ImportLeases;
 use crate::store::keys;
+use crate::store::staged::Staged;
 
-impl Apply<'_> {
-    /// Every lease is to have its full TTL when the import ends.
-    pub(super) fn clear_checkpoints(&mut self) -> Result<(), Fault> {
-        for found in lease::leases(&self.staged)?.into_iter().filter(|lease| lease.remaining_s > 0) {
-            self.staged.put(keys::lease(found.id).into(), Lease { remaining_s: 0, ..found }.encode());
-        }
-        Ok(())
+/// Every lease is to have its full TTL when the import ends.
+pub(super) fn clear_checkpoints(rows: &mut Staged) -> Result<(), Fault> {
+    for found in lease::leases(rows)?.into_iter().filter(|lease| lease.remaining_s > 0) {
+        rows.put(keys::lease(found.id).into(), Lease { remaining_s: 0, ..found }.encode());
     }
+    Ok(())
+}
 
-    pub(super) fn import_leases(&mut self, state: &ImportState, source: &ImportLeases) -> Result<(), Fault> {
-        for id in &source.removed {
-            let Some(found) = lease(&self.staged, *id)? else { continue };
-            if state.is_frozen() && !found.noted.is_empty() {
-                // Its partitions may have their copies already, and only its expiry ends those.
-                self.put_granted(Lease { ttl_s: UNKNOWN_LEASE_TTL_S, ..found });
-            } else {
-                self.staged.delete(keys::lease(found.id).into());
-                self.lease_changes.push(LeaseChange::Gone(found.id));
+pub(super) fn import(
+    rows: &mut Staged,
+    leases: &mut Leases,
+    state: &ImportState,
+    source: &ImportLeases,
+) -> Result<(), Fault> {
+    for id in &source.removed {
+        let Some(found) = lease(rows, *id)? else { continue };
+        if state.is_frozen() && !found.noted.is_empty() {
+            // Its partitions may have their copies already, and only its expiry ends those.
+            leases.put(rows, Lease { ttl_s: UNKNOWN_LEASE_TTL_S, ..found }, LeaseChange::Granted);
+        } else {
+            leases.delete(rows, found.id);
+        }
+    }
+    for grant in &source.leases {
+        let (id, ttl_s) = (grant.id, grant.ttl_s.max(1));
+        match lease(rows, id)? {
+            Some(found) if found.ttl_s == ttl_s => {}
+            Some(found) => leases.put(rows, Lease { ttl_s, ..found }, LeaseChange::Granted),
+            None => {
+                // The number of a copy is never below the instance of its lease.
+                let instance = state.copy_number.map_or_else(|| lease::next_instance(rows), Ok)?;
+                leases.put(rows, Lease { id, instance, ttl_s, ..Lease::default() }, LeaseChange::Granted);
             }
         }
-        for grant in &source.leases {
-            let (id, ttl_s) = (grant.id, grant.ttl_s.max(1));
-            match lease(&self.staged, id)? {
-                Some(found) if found.ttl_s == ttl_s => {}
-                Some(found) => self.put_granted(Lease { ttl_s, ..found }),
-                None => {
-                    // The number of a copy is never below the instance of its lease.
-                    let instance = state.copy_number.map_or_else(|| lease::next_instance(&mut self.staged), Ok)?;
-                    self.put_granted(Lease { id, instance, ttl_s, ..Lease::default() });
-                }
-            }
-        }
-        Ok(())
     }
+    Ok(())
+}
 
-    fn put_granted(&mut self, granted: Lease) {
-        self.staged.put(keys::lease(granted.id).into(), granted.encode());
-        self.lease_changes.push(LeaseChange::Granted(granted));
-    }
+/// Does for the keys of group 0 what [`note`] does for those of a partition.
+pub(super) fn grant_unknown(rows: &mut Staged, leases: &mut Leases) -> Result<(), Fault> {
+    add_unknown_leases(rows)?.into_iter().for_each(|unknown| leases.report(LeaseChange::Granted(unknown)));
+    Ok(())
+}
 
-    /// Does for the keys of group 0 what [`Self::note_imported`] does for those of a partition.
-    pub(super) fn grant_unknown_leases(&mut self) -> Result<(), Fault> {
-        self.lease_changes.extend(add_unknown_leases(&mut self.staged)?.into_iter().map(LeaseChange::Granted));
-        Ok(())
+/// Notes a partition for these leases, and creates those that do not exist.
+pub(super) fn note(
+    rows: &mut Staged,
+    leases: &mut Leases,
+    number: u64,
+    partition: GroupId,
+    ids: &[LeaseId],
+) -> Result<(), Fault> {
+    for &id in ids {
+        let mut noted = lease(rows, id)?.unwrap_or_else(|| {
+            let unknown = Lease { id, instance: number, ttl_s: UNKNOWN_LEASE_TTL_S, ..Lease::default() };
+            leases.report(LeaseChange::Granted(unknown.clone()));
+            unknown
+        });
+        noted.note(partition, number);
+        leases.put(rows, noted, LeaseChange::Noted);
     }
+    Ok(())
+}
 
-    /// Notes a partition for these leases, and creates those that do not exist.
-    pub(super) fn note_imported(&mut self, number: u64, partition: GroupId, leases: &[LeaseId]) -> Result<(), Fault> {
-        for &id in leases {
-            let mut noted = lease(&self.staged, id)?.unwrap_or_else(|| {
-                let unknown = Lease { id, instance: number, ttl_s: UNKNOWN_LEASE_TTL_S, ..Lease::default() };
-                self.lease_changes.push(LeaseChange::Granted(unknown.clone()));
-                unknown
-            });
-            noted.note(partition, number);
-            self.staged.put(keys::lease(id).into(), noted.encode());
-            self.lease_changes.push(LeaseChange::Noted(noted));
+/// Gives a partition a copy of each lease of its keys, numbered by `number_of`, and sealed if `is_sealed`.
+pub(super) fn copy_attached(
+    rows: &mut Staged,
+    leases: &mut Leases,
+    number_of: impl Fn(LeaseId) -> Result<u64, Fault>,
+    is_sealed: bool,
+) -> Result<(), Fault> {
+    let attached = lease::attached_leases(rows, LeaseId(i64::MIN), usize::MAX)?;
+    for copy in lease::leases(rows)? {
+        if attached.binary_search(&copy.id).is_err() {
+            leases.delete(rows, copy.id);
         }
-        Ok(())
     }
-
-    /// Ends the import of a partition. It gets a copy of each lease of its keys, numbered by `number_of`, and
-    /// sealed if `is_sealed`.
-    pub(super) fn open_partition(
-        &mut self,
-        number_of: impl Fn(LeaseId) -> Result<u64, Fault>,
-        is_sealed: bool,
-    ) -> Result<(), Fault> {
-        let attached = lease::attached_leases(&self.staged, LeaseId(i64::MIN), usize::MAX)?;
-        for copy in lease::leases(&self.staged)? {
-            if attached.binary_search(&copy.id).is_err() {
-                self.staged.delete(keys::lease(copy.id).into());
-                self.lease_changes.push(LeaseChange::Gone(copy.id));
-            }
-        }
-        for id in attached {
-            self.put_granted(Lease { id, instance: number_of(id)?, is_sealed, ..Lease::default() });
-        }
-        self.end_import()
+    for id in attached {
+        leases.put(rows, Lease { id, instance: number_of(id)?, is_sealed, ..Lease::default() }, LeaseChange::Granted);
     }
+    Ok(())
 }

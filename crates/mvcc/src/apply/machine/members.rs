@@ -3,7 +3,6 @@
 //!
 //! Invariant: none of them advances the revision.
 
-use super::Apply;
 use crate::metadata::member::members;
 use crate::metadata::topology;
 use crate::model::command::{MemberChange, MemberStep, TopologyChange};
@@ -11,29 +10,50 @@ use crate::model::member::MemberRecord;
 use crate::model::outcome::OutcomeResult;
 use crate::model::reject::{ReadError, Reject};
 use crate::store::keys;
+use crate::store::staged::Staged;
 
-impl Apply<'_> {
-    pub(super) fn member(&mut self, change: &MemberChange) -> Result<OutcomeResult, ReadError> {
-        self.change_members(&change.founders, Some(&change.step))?;
+/// What a batch has changed of the members and the topology.
+#[derive(Default)]
+pub(super) struct Members {
+    members_changed: bool,
+    topology_changed: bool,
+}
+
+impl Members {
+    pub(super) const fn members_changed(&self) -> bool {
+        self.members_changed
+    }
+
+    pub(super) const fn topology_changed(&self) -> bool {
+        self.topology_changed
+    }
+
+    pub(super) fn change(&mut self, rows: &mut Staged, change: &MemberChange) -> Result<OutcomeResult, ReadError> {
+        self.change_members(rows, &change.founders, Some(&change.step))?;
         Ok(OutcomeResult::Member)
     }
 
     /// Returns whether the topology was replaced.
-    pub(super) fn replace_topology(&mut self, change: &TopologyChange) -> Result<bool, ReadError> {
-        if !topology::is_next(&self.staged, change.version)? {
+    pub(super) fn replace_topology(&mut self, rows: &mut Staged, change: &TopologyChange) -> Result<bool, ReadError> {
+        if !topology::is_next(rows, change.version)? {
             return Ok(false);
         }
-        match (self.change_members(&change.founders, change.step.as_ref()), &change.step) {
+        match (self.change_members(rows, &change.founders, change.step.as_ref()), &change.step) {
             (Err(ReadError::Reject(Reject::MemberNotFound)), Some(MemberStep::Remove(_))) => {}
             (changed, _) => changed?,
         }
-        topology::write(&mut self.staged, change.version, &change.topology);
+        topology::write(rows, change.version, &change.topology);
         self.topology_changed = true;
         Ok(true)
     }
 
-    fn change_members(&mut self, founders: &[MemberRecord], step: Option<&MemberStep>) -> Result<(), ReadError> {
-        let mut members = members(&self.staged)?;
+    fn change_members(
+        &mut self,
+        rows: &mut Staged,
+        founders: &[MemberRecord],
+        step: Option<&MemberStep>,
+    ) -> Result<(), ReadError> {
+        let mut members = members(rows)?;
         let mut written = Vec::new();
         if members.is_empty() {
             members = founders.to_vec();
@@ -43,7 +63,7 @@ impl Apply<'_> {
         written.extend(step.map(|step| changed_record(&members, step)).transpose()?);
         self.members_changed |= !written.is_empty();
         for member in written {
-            self.staged.put(keys::member(member.id).into(), member.encode());
+            rows.put(keys::member(member.id).into(), member.encode());
         }
         Ok(())
     }

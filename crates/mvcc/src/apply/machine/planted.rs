@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::Apply;
 use crate::store::keys;
+use crate::store::staged::Staged;
 
 /// `Defect::MarkApart`: stores the mark of the previous batch, so the log position lags one batch after the data.
-pub(super) fn write_previous_mark(apply: &mut Apply<'_>) {
-    if let Some(previous) = apply.machine.mark.clone() {
-        apply.staged.put(Bytes::from_static(keys::MARK), previous);
+pub(super) fn write_previous_mark(rows: &mut Staged, previous: Option<Bytes>) {
+    if let Some(previous) = previous {
+        rows.put(Bytes::from_static(keys::MARK), previous);
     }
 }

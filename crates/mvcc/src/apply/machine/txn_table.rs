@@ -15,6 +15,7 @@ use txn::{Decision, IdMap, Record, TxnId};
 use crate::metadata::lease;
 use crate::store::engine::View;
 use crate::store::keys;
+use crate::store::staged::Staged;
 
 /// What a group keeps about transactions over several partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -51,9 +52,9 @@ pub(super) struct TxnTable {
 /// What a batch changes in the table. `None` is a removal.
 #[derive(Default)]
 pub(super) struct TxnChanges {
-    pub(super) records: BTreeMap<TxnId, Option<Arc<Record>>>,
-    pub(super) decisions: BTreeMap<TxnId, Option<Revision>>,
-    pub(super) floor: Revision,
+    records: BTreeMap<TxnId, Option<Arc<Record>>>,
+    decisions: BTreeMap<TxnId, Option<Revision>>,
+    floor: Revision,
 }
 
 /// Where a record is.
@@ -63,6 +64,38 @@ pub(super) enum Location<'a> {
     Row {
         begin: Revision,
     },
+}
+
+impl TxnChanges {
+    pub(super) fn set_record(&mut self, rows: &mut Staged, record: Record) {
+        rows.put(keys::txn_record(record.txn.id).into(), record.encode().into());
+        self.records.insert(record.txn.id, Some(Arc::new(record)));
+    }
+
+    pub(super) fn remove_record(&mut self, rows: &mut Staged, id: TxnId) {
+        rows.delete(keys::txn_record(id).into());
+        self.records.insert(id, None);
+    }
+
+    pub(super) fn set_decision(&mut self, rows: &mut Staged, decision: &Decision) {
+        rows.put(keys::txn_decision(decision.txn.id).into(), decision.encode().into());
+        self.decisions.insert(decision.txn.id, Some(decision.txn.begin));
+    }
+
+    pub(super) fn remove_decision(&mut self, rows: &mut Staged, id: TxnId) {
+        rows.delete(keys::txn_decision(id).into());
+        self.decisions.insert(id, None);
+    }
+
+    pub(super) fn set_floor(&mut self, rows: &mut Staged, floor: Revision) {
+        rows.put(Bytes::from_static(keys::TXN_FLOOR), lease::encode_counter(floor.0.unsigned_abs()));
+        self.floor = floor;
+    }
+
+    pub(super) fn raise_floor(&mut self, rows: &mut Staged, floor: Revision) -> Result<(), Fault> {
+        self.floor = self.floor.max(floor);
+        lease::raise_counter(rows, keys::TXN_FLOOR, floor.0.unsigned_abs())
+    }
 }
 
 impl TxnTable {
