@@ -38,6 +38,11 @@ impl Reserve {
 
     pub(crate) fn take(&mut self, bytes: u64) {
         self.0 += bytes;
+        assert!(
+            bytes == 0 || self.0 <= RESERVED_BYTES,
+            "a write of {bytes} bytes has overdrawn the reserve to {}",
+            self.0
+        );
     }
 
     pub(crate) fn write(self, staged: &mut Staged) {
@@ -46,5 +51,17 @@ impl Reserve {
             return staged.delete(row);
         }
         staged.put(row, codec::encode(&self.0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "has overdrawn the reserve")]
+    fn the_reserve_cannot_be_overdrawn() {
+        let mut reserve = Reserve::NONE;
+        reserve.take(1);
     }
 }

@@ -98,6 +98,7 @@ impl View for CachedBuckets {
 }
 
 fn encode(keys: u64) -> Bytes {
+    assert!(keys > 0, "a bucket without keys is stored");
     let mut out = Vec::with_capacity(2);
     put_varint(&mut out, keys);
     out.into()

@@ -28,6 +28,11 @@ impl Staged {
         Self { view, rows: batch.rows.into_iter().collect() }
     }
 
+    /// The number of rows that are written or deleted.
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes) {
         self.rows.insert(key, Some(value));
     }

@@ -144,6 +144,8 @@ impl Settings {
     }
 
     pub(super) fn set_versions(&mut self, rows: &mut Staged, versions: VersionHistory) {
+        let (before, after) = (self.cluster_version(), versions.current());
+        assert!(after >= before, "the cluster version fell from {before} to {after}");
         rows.put(Bytes::from_static(keys::CLUSTER_VERSION), versions.encode());
         self.versions = Arc::new(versions);
     }
@@ -173,5 +175,23 @@ impl Settings {
             self.auth = Arc::new(auth);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Revision;
+
+    use super::*;
+    use crate::store::engine::{Engine as _, MemEngine};
+
+    #[test]
+    #[should_panic(expected = "the cluster version fell")]
+    fn the_cluster_version_never_falls() {
+        let mut rows = Staged::new(MemEngine::new().view());
+        let (mut settings, mut versions) = (Settings::load(&rows).unwrap(), VersionHistory::default());
+        versions.raise(ClusterVersion::SECOND, Revision(1)).unwrap();
+        settings.set_versions(&mut rows, versions);
+        settings.set_versions(&mut rows, VersionHistory::default());
     }
 }

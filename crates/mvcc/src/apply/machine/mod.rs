@@ -404,9 +404,16 @@ impl Apply<'_> {
             return Err(Reject::NotInFirstGroup.into());
         }
         let reserved = self.settings.admit(command)?;
-        let result = self.perform(command, budget)?;
-        self.settings.use_reserve(reserved);
-        Ok(result)
+        let before = self.store.progress();
+        let result = self.perform(command, budget);
+        match &result {
+            Ok(_) => self.settings.use_reserve(reserved),
+            Err(ReadError::Reject(reject)) => {
+                assert_eq!(self.store.progress(), before, "a rejected command had an effect: {reject}")
+            }
+            Err(ReadError::Fault(_)) => {}
+        }
+        result
     }
 
     fn perform(&mut self, command: &Command, budget: &mut Budget) -> Result<OutcomeResult, ReadError> {

@@ -73,6 +73,11 @@ impl StagedStore {
         matches!(self.state.split, SplitState::Receiving(_))
     }
 
+    /// The state and the number of staged rows, which show whether a command has had an effect.
+    pub(super) fn progress(&self) -> (State, usize) {
+        (self.state, self.rows.len())
+    }
+
     pub(super) fn keep_changes(&mut self) {
         self.changes.get_or_insert_default();
     }
@@ -185,8 +190,12 @@ impl StagedStore {
 
     /// Ends a batch that began in the state `before`. Its changes pass through `held_back`.
     pub(super) fn finish(self, before: &State, held_back: &mut HeldBack) -> Finished {
-        let Self { mut rows, space, state, prepared, changes, .. } = self;
-        assert!(state.revision >= before.revision, "the revision went backwards");
+        let Self { mut rows, space, state, stamp, prepared, changes } = self;
+        assert!(stamp.is_none(), "a batch ends within the revision {stamp:?}");
+        assert!(state.revision >= before.revision, "the revision went backwards from {before:?} to {state:?}");
+        assert!(state.newest() >= before.newest(), "the newest write went backwards from {before:?} to {state:?}");
+        assert!(state.compacted >= before.compacted, "the compaction floor fell from {before:?} to {state:?}");
+        assert!(state.is_retired() || !before.is_retired(), "a retired store became {:?}", state.split);
         assert!(
             !space.is_first() || state.compacted <= state.revision,
             "compaction floor {} is above the current revision",
@@ -200,5 +209,60 @@ impl StagedStore {
             changes = held_back.release(changes, state.revision);
         }
         Finished { batch: rows.into_batch(), changes, state, prepared }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::GroupId;
+
+    use super::*;
+    use crate::store::engine::{Engine as _, MemEngine};
+
+    fn store(state: State) -> StagedStore {
+        StagedStore::new(MemEngine::new().view(), Space::of(GroupId(1)).unwrap(), state, Prepared::default())
+    }
+
+    /// Finishes a batch that has taken a store from `before` to `after`.
+    fn check(before: State, after: State) {
+        store(after).finish(&before, &mut HeldBack::default());
+    }
+
+    #[test]
+    #[should_panic(expected = "the revision went backwards")]
+    fn a_batch_cannot_lower_the_revision() {
+        check(
+            State { revision: Revision(5), ..State::FRESH },
+            State { revision: Revision(4), ahead: 1, ..State::FRESH },
+        );
+    }
+
+    #[test]
+    #[should_panic(expected = "the newest write went backwards")]
+    fn a_batch_cannot_forget_the_writes_after_an_open_transaction() {
+        check(State { ahead: 3, ..State::FRESH }, State::FRESH);
+    }
+
+    #[test]
+    #[should_panic(expected = "the compaction floor fell")]
+    fn a_batch_cannot_lower_the_compaction_floor() {
+        check(State { compacted: Revision(1), ..State::FRESH }, State::FRESH);
+    }
+
+    #[test]
+    #[should_panic(expected = "a retired store became Opened")]
+    fn a_retired_store_stays_retired() {
+        check(
+            State { split: SplitState::Retired, ..State::FRESH },
+            State { split: SplitState::Opened, ..State::FRESH },
+        );
+    }
+
+    #[test]
+    #[should_panic(expected = "a batch ends within the revision")]
+    fn a_batch_cannot_end_before_it_has_left_a_revision() {
+        let mut store = store(State::FRESH);
+        let _entered = store.enter(Revision(7), 0);
+        store.finish(&State::FRESH, &mut HeldBack::default());
     }
 }
