@@ -62,6 +62,7 @@ impl Replicas {
         start: Option<GroupStart>,
     ) {
         assert!(self.changing.remove(&id), "the host changed the replica of {id} without a request");
+        assert!(turn.groups.get(id).is_none(), "{id} was running while the host changed its replica");
         self.matched_version = None;
         let Some(start) = start else { return };
         assert_eq!(start.config.group, id, "the host started a replica of another group");

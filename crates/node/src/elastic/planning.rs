@@ -41,6 +41,7 @@ impl Planning {
     /// Proposes the next topology, if there is one. Otherwise returns the next members of group 0, if they must change.
     pub(super) fn advance(&mut self, turn: &mut Turn) -> Option<Vec<Replica>> {
         let (meta, topology) = (turn.groups.get(GroupId::META)?, &*turn.config.topology);
+        assert!(topology.is_managed, "the planner runs under the unmanaged topology {}", topology.version);
         if meta.version < ClusterVersion::TOPOLOGY || meta.applied < self.proposed {
             return None;
         }

@@ -89,6 +89,7 @@ pub(crate) fn compact_logs(groups: &mut Groups, now: Instant, budget_bytes: u64,
         // An idle group would keep them forever.
         let unmeasured = group.retention.unmeasured.take_if(|index| reduced_bytes.is_some() && *index <= most);
         let Some(to) = group.retention.compact_to(most, share).or(unmeasured) else { return false };
+        assert!(to <= group.checkpointed, "the log is compacted to {to}, past the checkpoint {}", group.checkpointed);
         if group.replica.is_quiesced() {
             // Its timer is stopped, so the new record would look like a disk stall.
             group.replica.tick(now);

@@ -216,6 +216,7 @@ impl Group {
         };
         self.proposed = index;
         self.requests += 1;
+        assert!(index > self.handed, "proposed at {index}, but the entries up to {} are settled", self.handed);
         match write.reply {
             ReplyTo::Local(ticket) => {
                 let added = self.proposals.add(index, origin, ticket, write.deadline);

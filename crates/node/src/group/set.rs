@@ -73,6 +73,7 @@ impl Groups {
 
     /// Takes a group out of the set. The caller must close it.
     pub(crate) fn remove(&mut self, id: GroupId) -> Option<Group> {
+        assert!(id != GroupId::META, "every node keeps its replica of group 0");
         let position = self.position(id)?;
         self.dirty.shift_remove(position);
         self.awake.shift_remove(position);

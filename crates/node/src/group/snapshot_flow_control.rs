@@ -99,6 +99,8 @@ impl Outgoing {
     /// Records a chunk that was read and is sent now. Returns its sequence number.
     pub(crate) fn chunk(&mut self, chunk: Bytes, last: bool, now: Instant) -> u64 {
         assert!(self.reading, "the host read a chunk that was not requested");
+        assert!(!self.read_all, "the host read a chunk after the last one");
+        assert!(self.unacked.len() < WINDOW, "{} chunks are unacknowledged already", self.unacked.len());
         self.reading = false;
         self.read_all = last;
         if self.unacked.is_empty() {

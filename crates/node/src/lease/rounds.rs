@@ -76,6 +76,7 @@ impl Leases {
         for change in changes {
             self.timers.change(now, change);
         }
+        self.timers.check();
     }
 
     /// Pauses the timers during an import, or resumes them with full TTLs.
@@ -187,6 +188,7 @@ impl Leases {
 
     /// Starts a round with the confirmation that was just requested.
     pub(crate) fn start_round(&mut self, now: Instant, read: ReadId) {
+        assert!(self.leads(), "a lease round starts without leadership");
         assert!(self.round.is_none(), "two lease confirmations are in progress");
         self.round = Some(Round { read, started: now, requests: self.take_arrived(), at: None });
     }
@@ -229,6 +231,7 @@ impl Leases {
             .map(|_| self.timers.take_due(until, leases_max))
             .take_while(|batch| !batch.is_empty())
             .collect();
+        self.timers.check();
         Threshold::LeasesPerExpiry.record(finished.expired.len() > 1);
         finished
     }
@@ -265,6 +268,7 @@ impl Leases {
     /// The checkpoints are in the log at `index`, or could not be proposed. Then they are tried again later, and the
     /// renewals that wait for them start over.
     pub(crate) fn checkpoints_proposed(&mut self, now: Instant, leases: &[(LeaseInstance, i64)], index: Option<Index>) {
+        assert!(self.writing.is_none(), "checkpoints are proposed while those at {:?} are unapplied", self.writing);
         self.writing = index;
         if index.is_none() {
             self.timers.not_written(leases);
@@ -304,4 +308,23 @@ pub(crate) fn checkpoint(leases: &[(LeaseInstance, i64)]) -> Bytes {
 /// The command that ends these leases.
 pub(crate) fn expiry(leases: &[LeaseInstance]) -> Bytes {
     Command::LeaseExpire(LeaseExpire { leases: leases.to_vec() }).encode()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "a lease round starts without leadership")]
+    fn a_follower_starts_no_round() {
+        Leases::default().start_round(Instant(0), ReadId(1));
+    }
+
+    #[test]
+    #[should_panic(expected = "are unapplied")]
+    fn only_one_entry_with_checkpoints_is_unapplied() {
+        let mut leases = Leases::default();
+        leases.checkpoints_proposed(Instant(0), &[], Some(Index(5)));
+        leases.checkpoints_proposed(Instant(0), &[], Some(Index(6)));
+    }
 }

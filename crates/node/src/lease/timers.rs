@@ -275,6 +275,7 @@ impl LeaseTimers {
 
     /// Restores a lease's full TTL. Leadership has been confirmed since the request arrived.
     pub(crate) fn renew(&mut self, now: Instant, id: LeaseId) -> Renewal {
+        assert!(self.leads_since.is_some(), "lease {id} is renewed without leadership");
         let Some(lease) = self.leases.get(&id) else { return Renewal::NotFound };
         if self.expiring.contains(&id) {
             return Renewal::Wait;

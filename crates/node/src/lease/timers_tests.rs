@@ -354,3 +354,12 @@ fn the_minimum_ttl_equals_that_of_etcd() {
     assert_eq!(lease_ttl_min_s(Duration::from_millis(100)), 1);
     assert_eq!(lease_ttl_min_s(Duration::from_secs(2)), 3);
 }
+
+#[test]
+#[should_panic(expected = "is renewed without leadership")]
+fn a_former_leader_renews_no_lease() {
+    let mut timers = leader();
+    timers.change(at(0), granted(1, 5));
+    timers.demote(at(1));
+    timers.renew(at(2), LeaseId(1));
+}

@@ -141,7 +141,9 @@ impl OracleDriver {
 
     /// Stops counting a command that is appended, returned or dropped.
     pub(super) fn release(&mut self, write: &Write) {
-        self.waiting_bytes -= write.bytes();
+        let bytes = write.bytes();
+        assert!(bytes <= self.waiting_bytes, "{bytes} bytes are released, but only {} wait", self.waiting_bytes);
+        self.waiting_bytes -= bytes;
     }
 
     /// Queues a command that holds its locks, for a partition that this node leads.

@@ -297,6 +297,7 @@ impl Allocator {
             for (group, count) in request.shares.iter().filter(|(_, count)| *count > 0) {
                 let first = given.saturating_add(1);
                 given = given.saturating_add_unsigned(*count);
+                assert!(given <= end, "revision {given} is issued, but only those up to {end} are reserved");
                 self.grants.record(*group, Revision(if planted(Defect::GrantAtFirstRevision) { first } else { given }));
             }
             false
@@ -323,6 +324,7 @@ impl Allocator {
 
     /// That entry is in the log of this leader.
     pub fn extending(&mut self, index: Index, extension: Extension) {
+        assert!(self.extension.is_none(), "the extension at {index} is proposed while {:?} is pending", self.extension);
         if let Extension::Reserve(until) = extension {
             self.proposed = Some(until);
         }
@@ -455,5 +457,13 @@ mod tests {
         clock.lead(Some(Leadership { ballot: A, is_active: true }));
         assert_eq!(clock.take_responses().len(), 1, "the request has waited");
         assert_eq!(allocate(&mut clock, ALLOCATION_MAX + 1), None, "nobody needs so many");
+    }
+
+    #[test]
+    #[should_panic(expected = "is pending")]
+    fn only_one_extension_is_proposed_at_a_time() {
+        let mut allocator = leading(1, 4, A, 1);
+        allocator.extending(Index(2), Extension::Window);
+        allocator.extending(Index(3), Extension::Window);
     }
 }

@@ -140,7 +140,8 @@ impl<W, R> RevisionOracle<W, R> {
 
     /// This node has a new replica of a partition.
     pub(crate) fn add_partition(&mut self, group: GroupId) {
-        self.partitions.insert(group, Partition::new());
+        let before = self.partitions.insert(group, Partition::new());
+        assert!(before.is_none(), "{group} is added twice, which would drop its waiting commands");
     }
 
     /// This node no longer has a partition. Returns its commands, which are certainly not in the log, and its reads.
@@ -319,6 +320,7 @@ impl<W, R> RevisionOracle<W, R> {
         if carried == 0 && reads.is_empty() {
             return 0;
         }
+        assert!(count <= ALLOCATION_MAX, "the allocator would ignore a request for {count} revisions");
         self.next_number += 1;
         // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
         let request = if self.uses_grants && skipped == 0 {

@@ -157,6 +157,7 @@ impl<W> Partition<W> {
     pub(super) fn request_block(&mut self, number: u64, placed: Placed) {
         let index = self.blocks.iter().position(|(block, _)| *block == placed.block).expect("listed by `blocks_for`");
         let requested = self.requested.get_or_insert(Requested { number, commands: Vec::new(), blocks: Vec::new() });
+        assert_eq!(requested.number, number, "two requests for revisions are in flight");
         requested.blocks.push((placed, self.blocks.remove(index).1));
     }
 
@@ -266,5 +267,21 @@ impl<W> Partition<W> {
     /// leader is applied, none of an earlier one has effect.
     pub(super) fn has_reached(&self, end: End) -> bool {
         self.applied.index >= end.index || self.applied.ballot > end.ballot
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "two requests for revisions are in flight")]
+    fn a_prepare_cannot_join_a_second_request() {
+        let (mut partition, block) = (Partition::new(), Block { id: txn::TxnId::default(), size: 2 });
+        partition.lead(Some(Leadership { ballot: Ballot::ZERO, is_active: true }));
+        partition.write("put");
+        partition.write_block(block, "prepare");
+        assert_eq!(partition.request_revisions(7, 10), 1);
+        partition.request_block(8, Placed { block, offset: 0, is_padded: false });
     }
 }

@@ -54,6 +54,10 @@ impl Receiver {
             group.replica.snapshot_offered();
             group.incoming.replace(offered)
         });
+        assert!(
+            replaced.as_ref().is_none_or(|it| !it.installing),
+            "a snapshot of {id} is replaced during its installation"
+        );
         turn.effects.extend(replaced.map(|replaced| Effect::SnapshotDiscard(replaced.id)));
         true
     }
@@ -105,6 +109,7 @@ pub(super) fn advance(turn: &mut Turn, may_continue: bool) {
         if !incoming.is_complete() {
             return;
         }
+        assert!(!incoming.installing, "a snapshot of {} is installed twice", group.id);
         let (id, mark) = (incoming.id, &incoming.mark);
         if mark.position.index > group.handed && group.replica.wants_snapshot(mark) {
             turn.effects.push(Effect::SnapshotInstall { group: group.id, id, mark: mark.clone() });

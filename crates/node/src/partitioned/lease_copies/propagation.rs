@@ -172,6 +172,7 @@ impl Propagation {
 
     /// The entry that removes these leases is in the log, or could not be proposed.
     pub(super) fn removing(&mut self, leases: Vec<LeaseInstance>, index: Option<Index>) {
+        assert!(self.removing.is_none(), "leases are removed while the removal at {:?} is unapplied", self.removing);
         self.removing = index;
         if index.is_none() {
             self.complete.extend(leases);
