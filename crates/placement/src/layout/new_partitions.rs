@@ -85,7 +85,11 @@ pub(crate) fn place_targets(
     let zones = Zones::new(topology);
     let (mut candidates, voters) = candidates(topology, observed, source, &zones)?;
     let zone_voters_max = zones.voters_max(voters);
-    Ok((0..count).map(|_| place(&mut candidates, voters, zone_voters_max)).collect())
+    let holders: Vec<_> = (0..count).map(|_| place(&mut candidates, voters, zone_voters_max)).collect();
+    for node in holders.iter().flatten() {
+        assert_eq!(shortage(observed, *node, source), None, "a target is placed on a node that cannot hold it");
+    }
+    Ok(holders)
 }
 
 /// The nodes that can hold targets, and the number of voters of each target.

@@ -130,7 +130,8 @@ impl Planner {
         }
         (next != *topology).then(|| {
             next.version += 1;
-            // In a release build, a panic here would stop one leader after the other.
+            // The memberships in `next` come from reports, so a malformed one can violate this. In a release build, the
+            // panic would then stop one leader after the other.
             debug_assert_eq!(topology.violation_by(&next), None, "the planner has changed {topology:?}");
             next
         })

@@ -85,6 +85,8 @@ impl Orders {
             }
             let mut next = partition.with_next_voters();
             next.retain(|member| !self.is_due_for_removal(now, &partition, member));
+            let keeps_voters = voters_of(&next).eq(row.voters());
+            assert!(keeps_voters || partition.has_majority(&next), "{id} would have no live majority in {next:?}");
             let mut destinations = partition.destinations();
             destinations.retain(|node| throttle.try_start(leader.node, *node, observed.bytes(id)));
             if next != row.members() || !destinations.is_empty() {

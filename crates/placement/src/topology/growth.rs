@@ -137,7 +137,8 @@ impl Topology {
         for (target, nodes) in targets.iter().zip(holders) {
             let voters = nodes.iter().map(|node| Replica { id: self.new_replica(*node), node: *node, is_voter: true });
             let row = Row::new(Index(0), voters.collect());
-            self.rows.insert(target.group(), row);
+            let replaced = self.rows.insert(target.group(), row);
+            assert!(replaced.is_none(), "the number of partition {target} is used twice");
         }
         let first = if self.created.is_empty() { numbers.start } else { self.created.start };
         (self.created, self.attempts) = (first..numbers.end, self.attempts + 1);

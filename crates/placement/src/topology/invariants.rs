@@ -20,6 +20,8 @@ impl Topology {
             (next.version == self.version + 1, "the version must increase by one"),
             (next.is_managed || !self.is_managed, "a managed cluster must stay managed"),
             (next.next_replica >= self.next_replica, "replica IDs must not be reused"),
+            (next.attempts >= self.attempts, "the numbers of attempts must not be reused"),
+            (next.created.end >= self.created.end, "the numbers of groups must not be reused"),
             (next.splits.starts_with(&self.splits), "finished splits must not change"),
             (keeps_given_up, "a node that was given up must not return"),
         ];
@@ -104,5 +106,14 @@ mod tests {
             assert!(violation.as_ref().is_some_and(|it| it.contains(expected)), "{expected}: {violation:?}");
         }
         assert!(Topology::default().violation_by(&Topology::default()).is_some());
+    }
+
+    #[test]
+    fn reused_numbers_of_attempts_and_groups_are_found() {
+        let topology = Topology { attempts: 2, created: 5..9, ..Topology::default() };
+        assert_eq!(topology.violation_by(&topology.next()), None);
+        for next in [Topology { attempts: 1, ..topology.next() }, Topology { created: 5..7, ..topology.next() }] {
+            assert!(topology.violation_by(&next).is_some_and(|it| it.contains("must not be reused")), "{next:?}");
+        }
     }
 }
