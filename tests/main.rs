@@ -79,6 +79,7 @@ mod packaging;
 mod partition_commands;
 mod partition_rules;
 mod partitions;
+mod peer_calls;
 mod proxy;
 mod readme;
 mod ready;

@@ -12,20 +12,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use base::Prng;
+use base::{Prng, Reader};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::Cluster;
+use crate::peer_calls::CONNECT;
 
 /// Bytes of a frame before its body.
 const HEADER_BYTES: usize = 8;
 /// Where a hello holds the varints of cluster and speaker.
 const MAGIC_BYTES: usize = 6;
-/// Precedes the hello of a connection for remote calls.
-const CALLS_MAGIC: &[u8] = b"SINEWR\x02";
 
 /// What happens to messages, each per thousand.
 #[derive(Clone, Copy, Default)]
@@ -161,7 +160,7 @@ async fn serve(network: &Network, mut dialler: TcpStream, to: usize, port: u16) 
             None => {}
         }
     };
-    let of_calls = hello[HEADER_BYTES..].strip_prefix(CALLS_MAGIC);
+    let of_calls = hello_of_calls(&hello[HEADER_BYTES..]);
     let from = speaker(of_calls.unwrap_or(&hello[HEADER_BYTES..])).ok_or(io::ErrorKind::InvalidData)?;
     if network.is_cut(from, to) || network.is_cut(to, from) {
         return Ok(());
@@ -208,6 +207,15 @@ fn take(input: &mut Vec<u8>) -> Option<Vec<u8>> {
     let length = u32::from_le_bytes(*input.first_chunk::<4>()?) as usize;
     let whole = HEADER_BYTES + length;
     (input.len() >= whole).then(|| input.drain(..whole).collect())
+}
+
+/// The hello in the first frame of a connection for calls.
+fn hello_of_calls(first: &[u8]) -> Option<&[u8]> {
+    let call = first.strip_prefix(b"SINEWC\x01")?;
+    let mut reader = Reader::new(call.to_vec().into());
+    let (_cluster, method, _length): (u64, String, u64) = reader.read("call").ok()?;
+    let _starts: (u64, Vec<u64>) = reader.read("starts").ok()?;
+    (method.as_bytes() == CONNECT).then(|| &call[call.len() - reader.remaining()..])
 }
 
 /// The place of the node that says hello, which is the number in its name.

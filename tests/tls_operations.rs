@@ -167,11 +167,20 @@ fn status_names_an_expired_certificate_and_a_wrong_address_instead_of_lost_parti
         let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
         for at in 0..2 {
             with_tls(&mut cluster.nodes[at].flags, &[PEER_URLS[0], PEER_URLS[1], "--initial-cluster"]);
-            cluster.nodes[at].flags.extend(certificates.flags("peer-"));
-            cluster.restart(at);
+            let flags = certificates.flags("peer-").into_iter().map(|flag| flag.replace("/server.", "/client."));
+            cluster.nodes[at].flags.extend(flags);
         }
+        // Only the first node's outbound connections need the certificate that expires.
+        for (kind, file) in [("cert", "server.crt"), ("key", "server.key")] {
+            cluster.nodes[0].flags.push(format!("--peer-client-{kind}-file={}", certificates.file(file).display()));
+        }
+        (0..2).for_each(|at| cluster.restart(at));
         cluster.settled().await;
+        // An open connection outlives its certificate.
+        cluster.kill(1);
         certificates.issue("server", -1);
+        logs(&cluster, "reloaded the certificates").await;
+        cluster.restart(1);
         reports_a_running_node(&cluster, "server.crt, used for members, expired on").await;
 
         certificates.issue("server", 1);

@@ -14,12 +14,13 @@ use tonic::Code;
 
 use crate::background::Background;
 use crate::client::prefix_request;
-use crate::cluster::{Cluster, run_to_end};
+use crate::cluster::{Cluster, run_to_end, unused_url};
 use crate::elastic::{assert_complete, watch_everything};
 use crate::error_codes::lose_fence;
 use crate::joining::assert_even;
 use crate::judge::Judge;
 use crate::load::{Load, within};
+use crate::peer_calls::call_all_members;
 use crate::transactions::SIXTEEN;
 use crate::watch::put;
 use crate::{TIMEOUT, eventually, run};
@@ -140,6 +141,23 @@ fn rolling_upgrade_of_a_managed_cluster_with_absent_replicas() {
         let cluster = start_with_release(PREVIOUS, 5, &flags).await;
         assert_even(cluster.settled().await.nodes.iter().map(|node| node.replicas), 24);
         rolling_upgrade(cluster).await;
+    });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn members_of_both_releases_call_each_other() {
+    within(async {
+        let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
+        for upgraded in 0..3 {
+            start_as(&mut cluster, upgraded, None).await;
+            for at in 0..3 {
+                call_all_members(&cluster, at).await;
+                // A follower forwards these changes to the leader.
+                let added = cluster.client(at).add(&unused_url(), true).await.expect("a learner");
+                cluster.client(at).remove(added.member.expect("a member").id).await.expect("its removal");
+            }
+        }
     });
 }
 

@@ -192,8 +192,8 @@ impl Error {
         Self::Internal(message.into())
     }
 
-    /// Decodes the status of a call to another member. Release 0.2 reports an unknown outcome as
-    /// `DeadlineExceeded`, and the transport reports a timeout as `Cancelled`; etcd's Go client would retry both.
+    /// Decodes the status of a call to another member. `DeadlineExceeded` and `Cancelled` leave the outcome
+    /// unknown, and etcd's Go client would retry both.
     pub(crate) fn from_other_member(status: Status) -> Self {
         if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {
             return Self::unknown(status.message().to_owned());
@@ -477,10 +477,6 @@ pub(crate) fn members_missing(missing: &str) -> Error {
          for a majority only"
     );
     Error::unavailable_with(ErrorCode::MembersMissing, message)
-}
-
-pub(crate) fn acks_not_supported() -> Error {
-    Error::precondition("sinew: the write was not applied: upgrade all members before using sinew-ack: all")
 }
 
 /// A read at the level `snapshot` names no revision.

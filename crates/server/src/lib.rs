@@ -164,6 +164,7 @@ impl Server {
         }
         let (incoming_calls, calls) = mpsc::channel(INCOMING_CALLS_MAX);
         let mut calls = Some(calls);
+        let inbound = Listener::new(DEAD_PEER_TIMEOUT, Arc::clone(&member_list), incoming_calls.clone());
         let (node_side, dials, mut accepted) = handover::channels(mailboxes.len());
         let host = HostThreads { failure: &failure, state: &state };
         let host_threads =
@@ -172,7 +173,6 @@ impl Server {
         let connections = connection_limit::Permits::new(config.descriptors_max);
         // A holder may need several requests to its node, such as a lease copy before a proposal.
         let outbound = Arc::new(Connections::new(dials, DEAD_PEER_TIMEOUT, 4 * config.request_timeout()));
-        let inbound = Listener::new(DEAD_PEER_TIMEOUT);
         let shared = Shared::new(&state, &outbound);
         let console = Arc::default();
         let record_instance = bootstrap::record_instance_when_ready(Arc::clone(&config), state.readiness.subscribe());

@@ -65,7 +65,7 @@ impl Activity {
             return Ok(top(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner()));
         };
         let unreachable = |reason| Error::unavailable(format!("sinew: cannot reach member {member:x}: {reason}"));
-        self.peers.connect(NodeId(member)).await.map_err(unreachable)?.call(TOP, request).await.map(top)
+        self.peers.open(NodeId(member)).await.map_err(unreachable)?.call(TOP, request).await.map(top)
     }
 
     pub(super) async fn transactions(&self) -> Result<Value, Error> {

@@ -10,19 +10,19 @@ use std::time::{Duration, Instant};
 use api::etcdserverpb::maintenance_server::Maintenance as _;
 use api::etcdserverpb::{StatusRequest, StatusResponse};
 use api::sinew::v1::ListNodesResponse;
-use base::{ClusterVersion, NodeId};
+use base::NodeId;
 use connect::assessment::{Assessment, Observed};
 use futures_util::future::join_all;
 use member::clock;
-use member::errors::{self, Error};
+use member::errors;
 use member::metrics::calls::kv::KvCalls;
-use member::request::{NodeClient, OnLearner, OtherMember, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
+use member::request::{NodeClient, OnLearner, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
 use member::shared::node_status::learns;
 use member::state::MemberState;
 use placement::Report;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
-use tonic::{Code, Request};
+use tonic::Request;
 
 use super::load::Load;
 use crate::grpc::MaintenanceService;
@@ -83,23 +83,14 @@ impl Survey {
     }
 }
 
-/// What one survey leaves for the next. Its lock is held while a survey runs.
-pub(super) type Cache = Mutex<Retained>;
-
-#[derive(Default)]
-pub(super) struct Retained {
-    survey: Option<Arc<Survey>>,
-    /// TLS handshakes would cost more than the rest of a survey.
-    connections: BTreeMap<NodeId, OtherMember>,
-}
+/// The last survey. Its lock is held while the next one runs.
+pub(super) type Cache = Mutex<Option<Arc<Survey>>>;
 
 /// The responses of one member.
 struct Responses {
     status: StatusResponse,
     report: Report,
-    /// `None` from an older release.
-    calls: Option<(Instant, KvCalls)>,
-    connection: Option<OtherMember>,
+    calls: (Instant, KvCalls),
 }
 
 /// Surveys the cluster.
@@ -128,24 +119,20 @@ impl Surveyor {
 
     /// The last survey if it is recent, and otherwise a new one.
     pub(super) async fn recent(&self) -> Arc<Survey> {
-        let mut retained = self.cache.lock().await;
-        if let Some(survey) = &retained.survey
+        let mut last = self.cache.lock().await;
+        if let Some(survey) = &*last
             && survey.finished.elapsed() < REUSE + REUSE_PER_MEMBER * survey.members.len() as u32
         {
             return Arc::clone(survey);
         }
-        let survey = Arc::new(self.survey(&mut retained).await);
-        Arc::clone(retained.survey.insert(survey))
+        let survey = Arc::new(self.survey(last.as_deref()).await);
+        Arc::clone(last.insert(survey))
     }
 
-    async fn survey(&self, retained: &mut Retained) -> Survey {
-        // If the request is cancelled, the connections are closed, so none is reused with a response outstanding.
-        let mut open = std::mem::take(&mut retained.connections);
+    async fn survey(&self, last: Option<&Survey>) -> Survey {
         let ids: Vec<NodeId> = self.state.member_list.members().iter().map(|member| member.id).collect();
-        let queries: Vec<_> =
-            ids.iter().map(|id| timeout(RESPONSE_TIMEOUT, self.query(*id, open.remove(id)))).collect();
-        let queries = ids.iter().zip(queries).map(|(id, query)| async move {
-            let responses = query.await;
+        let queries = ids.iter().map(|id| async move {
+            let responses = timeout(RESPONSE_TIMEOUT, self.query(*id)).await;
             let has_failed = !matches!(responses, Ok(Ok(_)));
             (responses, if has_failed { self.editor.placeholder(*id).await } else { None })
         });
@@ -154,15 +141,14 @@ impl Surveyor {
         for (id, (responses, placeholder)) in ids.into_iter().zip(responses) {
             reports.extend(placeholder.map(|placeholder| (id, placeholder)));
             let (status, calls) = match responses {
-                Ok(Ok(Responses { status, report, calls, connection })) => {
+                Ok(Ok(Responses { status, report, calls })) => {
                     reports.insert(id, report);
-                    retained.connections.extend(connection.map(|connection| (id, connection)));
-                    (Ok(status), calls)
+                    (Ok(status), Some(calls))
                 }
                 Ok(Err(reason)) => (Err(reason), None),
                 Err(_) => (Err(format!("no response within {RESPONSE_TIMEOUT:?}")), None),
             };
-            let load = calls.as_ref().and_then(|calls| retained.survey.as_ref()?.load_until(id, calls));
+            let load = calls.as_ref().and_then(|calls| last?.load_until(id, calls));
             let is_learner = self.state.node_status.look(|status| learns(status, id));
             let client_urls = self.state.member_list.client_urls(id);
             members.insert(id.0, Member { is_learner, client_urls, status, calls, load });
@@ -191,38 +177,20 @@ impl Surveyor {
         }
     }
 
-    async fn query(&self, id: NodeId, open: Option<OtherMember>) -> Result<Responses, String> {
+    async fn query(&self, id: NodeId) -> Result<Responses, String> {
         if id == self.state.me {
             let status = self.maintenance.status(Request::new(StatusRequest {})).await;
             return Ok(Responses {
                 status: status.map_err(|status| status.message().to_owned())?.into_inner(),
                 report: Report::clone(&self.state.node_status.report()),
-                calls: Some((Instant::now(), self.state.metrics.calls.kv())),
-                connection: None,
+                calls: (Instant::now(), self.state.metrics.calls.kv()),
             });
         }
-        // The member may have closed an idle connection, or restarted. Only a new one shows that it is unreachable.
-        if let Some(connection) = open
-            && let Ok(responses) = self.query_over(id, connection).await
-        {
-            return Ok(responses);
-        }
-        self.query_over(id, self.peers.connect(id).await?).await
-    }
-
-    async fn query_over(&self, id: NodeId, mut connection: OtherMember) -> Result<Responses, String> {
-        let status = connection.call::<_, StatusResponse>("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+        let member = self.peers.open(id).await?;
+        let status = member.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
         let status = status.map_err(|error| error.to_string())?;
-        let report =
-            fetch_report(&mut connection, id, self.state.member_list.cluster_version() < ClusterVersion::TOPOLOGY)
-                .await?;
-        let calls = match connection.call::<_, KvCalls>(CALLS, ()).await {
-            Ok(calls) => Some((Instant::now(), calls)),
-            Err(Error::Foreign(status)) if status.code() == Code::Unimplemented => None,
-            Err(error) => return Err(error.to_string()),
-        };
-        // A client port serves no reports, so the peer port is tried again next time.
-        let connection = matches!(connection, OtherMember::AsMember(_)).then_some(connection);
-        Ok(Responses { status, report, calls, connection })
+        let report = fetch_report(&member, id).await?;
+        let calls = member.call(CALLS, ()).await.map_err(|error| error.to_string())?;
+        Ok(Responses { status, report, calls: (Instant::now(), calls) })
     }
 }

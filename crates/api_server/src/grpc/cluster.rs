@@ -6,9 +6,9 @@ use api::etcdserverpb as pb;
 use base::{NodeId, Revision};
 use member::access::caller::FromMember;
 use member::errors::Error;
+use member::peer::legacy;
 use member::request::{
-    Authenticator, Authorizer, FORWARDED, ListedMember, Members, NodeClient, OnLearner, OtherMember, RequestPath,
-    run_to_completion,
+    Authorizer, ListedMember, Members, NodeClient, OnLearner, OtherMember, RequestPath, run_to_completion,
 };
 use member::state::MemberState;
 use mvcc::Need;
@@ -24,7 +24,6 @@ const PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 pub(crate) struct ClusterService {
     state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
-    authenticator: Arc<Authenticator>,
     members: Arc<Members>,
     node: Arc<NodeClient>,
 }
@@ -34,7 +33,6 @@ impl ClusterService {
         Self {
             state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
-            authenticator: Arc::clone(&path.authenticator),
             members: Arc::clone(&path.members),
             node: Arc::clone(&path.node),
         }
@@ -42,13 +40,13 @@ impl ClusterService {
 
     async fn executor<M>(&self, request: &Request<M>, removed: Option<NodeId>) -> Result<Option<OtherMember>, Error> {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
-        self.members.executor(is_from_member || request.metadata().contains_key(FORWARDED), removed).await
+        self.members.executor(is_from_member || request.metadata().contains_key(legacy::FORWARDED), removed).await
     }
 
     /// Forwards a membership change to the leader.
     async fn forward<M, R>(
         &self,
-        mut leader: OtherMember,
+        leader: OtherMember,
         method: &'static str,
         request: Request<M>,
     ) -> Result<Response<R>, Status>
@@ -63,10 +61,6 @@ impl ClusterService {
             self.node.read_point(OnLearner::Reject).await?;
             let context = self.authorizer.context(&request);
             self.authorizer.check(&context, &[Need::Root])?;
-            // At the peer port this member is trusted; at the client port it needs a token for the caller.
-            if let OtherMember::AsClient(_, token) = &mut leader {
-                *token = self.authenticator.token_for_members(&context).await?;
-            }
         }
         Ok(Response::new(leader.call(method, request.into_inner()).await?))
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use member::access::caller::FromMember;
 use member::clock;
 use member::peer::call::{ADMIT, Incoming};
-use member::request::{Acks, CATCH_UP, Enrolment, REPORT, RequestPath, own_report};
+use member::request::{Acks, CATCH_UP, CLOCK, Enrolment, REPORT, RequestPath, own_report};
 use member::state::MemberState;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -78,9 +78,7 @@ impl MemberCalls {
                 encode_response(partitions.transactions(decode_request(message)?).await)
             }
             "/sinew.v1.Partitions/Resolve" => encode_response(partitions.resolve(decode_request(message)?).await),
-            "/sinew.v1.Members/Clock" => {
-                encode_response(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() })))
-            }
+            CLOCK => encode_response(Ok(Response::new(ClockResponse { unix_ms: clock::unix_ms() }))),
             CATCH_UP => {
                 acks.catch_up(Revision(decode_request::<CatchUpRequest>(message)?.get_ref().revision)).await?;
                 encode_response(Ok(Response::new(CatchUpResponse {})))

@@ -7,7 +7,8 @@ use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
 use member::access::caller::FromMember;
 use member::errors::Error;
-use member::request::{FORWARDED, Partitioned, Peers, RequestPath, run_to_completion};
+use member::peer::legacy;
+use member::request::{Partitioned, Peers, RequestPath, run_to_completion};
 use member::state::MemberState;
 use member::store::StoreError;
 use placement::{BadRule, Reach};
@@ -84,7 +85,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         let described =
             self.state.stores.routing.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
         let mut partitions = described.collect::<Result<Vec<_>, _>>()?;
-        if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(FORWARDED) {
+        if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(legacy::FORWARDED) {
             self.query_others(&mut partitions).await;
         }
         let routing = self.state.stores.routing.get();

@@ -104,7 +104,7 @@ impl Transactions {
             if let Some(response) = others.iter().find(|response| !response.transactions.is_empty()) {
                 let member = NodeId(response.member_id);
                 let unreachable = |reason| Error::unavailable(format!("sinew: cannot reach {member}: {reason}"));
-                let mut member = self.peers.connect(member).await.map_err(unreachable)?;
+                let member = self.peers.connect(member).await.map_err(unreachable)?;
                 return member.call::<_, pb::ResolveResponse>(RESOLVE, request).await.map(drop);
             }
             self.require_holders(&silent)?;

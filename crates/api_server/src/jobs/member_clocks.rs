@@ -8,7 +8,7 @@ use api::sinew::v1::{ClockRequest, ClockResponse};
 use base::{Instant, NodeId};
 use jobs::Clock;
 use member::clock::{self, unix_ms};
-use member::request::{Peers, RequestPath};
+use member::request::{CLOCK, Peers, RequestPath};
 use member::shared::node_status::votes;
 use member::state::MemberState;
 use tokio::task::JoinSet;
@@ -61,9 +61,9 @@ impl MemberClocks {
 
 /// How far a member's clock is ahead of the local one; `None` if the call fails.
 async fn ahead_ms(peers: Arc<Peers>, id: NodeId) -> Option<i64> {
-    let mut member = peers.connect(id).await.ok()?;
+    let member = peers.open(id).await.ok()?;
     let (before, sent_at) = (unix_ms(), clock::now());
-    let response: ClockResponse = member.call("/sinew.v1.Members/Clock", ClockRequest {}).await.ok()?;
+    let response: ClockResponse = member.call(CLOCK, ClockRequest {}).await.ok()?;
     // Assume that the member read its clock halfway through the round trip.
     let halfway = u64::try_from(clock::now().since(sent_at).as_millis() / 2).unwrap_or(0);
     i64::try_from(i128::from(response.unix_ms) - i128::from(before + halfway)).ok()

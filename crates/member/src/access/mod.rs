@@ -86,7 +86,7 @@ impl Access {
             return Ok(caller.certificate.as_ref().map(identity));
         };
         let known = match &self.kind {
-            // Members forward requests with simple tokens, even when clients use JWTs.
+            // Simple tokens are valid even when clients use JWTs: see `peer::legacy::FORWARDED`.
             TokenKind::Jwt(keys) if !SimpleTokens::is_one(token) => {
                 let signed = keys.current().verify(token);
                 // Some calls only require a user, and would not notice that this one was deleted.
@@ -114,14 +114,12 @@ impl Access {
     /// Issues a token for a user whose password was verified at this auth revision.
     pub(crate) fn sign(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
         match &self.kind {
-            TokenKind::Simple => self.sign_for_members(auth, identity),
+            TokenKind::Simple => self
+                .simple
+                .sign(auth, identity)
+                .ok_or_else(|| Error::internal("no key is available for signing tokens")),
             TokenKind::Jwt(keys) => keys.current().sign(identity),
             TokenKind::None => Err(errors::authentication_failed()),
         }
-    }
-
-    /// Issues a token that every member accepts, whichever kind of token clients receive.
-    pub(crate) fn sign_for_members(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
-        self.simple.sign(auth, identity).ok_or_else(|| Error::internal("no key is available for signing tokens"))
     }
 }

@@ -214,7 +214,7 @@ impl Comparer {
     }
 
     async fn request_hash(&self, id: NodeId, revision: Revision, reached_at: Index) -> Result<HashReply, String> {
-        let mut member = self.peers.connect(id).await?;
+        let member = self.peers.open(id).await?;
         // The status comes first, because the member may catch up between the two requests.
         let status = member.call("/etcdserverpb.Maintenance/Status", StatusRequest::default()).await;
         let status: StatusResponse = status.map_err(|status| status.to_string())?;

@@ -1,25 +1,30 @@
-//! Remote calls ([`Request`]) between members at the peer port. Most are methods of the client API, such as a
-//! membership change that only the leader makes, or the hash of a member's data.
+//! Calls of gRPC methods at the peer port. Most are methods of the client API, such as a membership change that only
+//! the leader makes, or the hash of a member's data. Members trust each other there, whatever credentials the client
+//! port requires.
 //!
-//! Members already trust each other on that port, whatever credentials the client port requires. A connection that
-//! starts with a call carries only calls: each request is followed by its response.
+//! Invariant: those methods are served only on a call connection ([`super::remote`]). A node that cannot pass its
+//! handshake yet makes a *single call*: a [`Request`] in the first frame of a connection, which ends with the response.
+//! [`serve`] lists the methods that it may call.
 
+use std::fmt::Display;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use base::codec::{put_bytes, put_varint};
 use base::{ClusterId, DecodeError, Reader};
 use bytes::{Bytes, BytesMut};
+use futures_util::TryFutureExt as _;
 use prost::Message;
 use tls::Socket;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
 
 use crate::errors::Error;
+use crate::peer::call_handshake::{self, CONNECT};
 use crate::peer::context::Shared;
-use crate::peer::frame;
 use crate::peer::preflight::{self, CHECK_FOUNDER, DESCRIBE};
 use crate::peer::referral::{self, REFER};
-use crate::peer::socket::{self, read_frame};
+use crate::peer::{legacy, socket, transport};
 use crate::shared::certificates::Certificates;
 
 /// The prefix of every request: "SINEWC" and the format version.
@@ -28,12 +33,12 @@ const MAGIC: &[u8; 7] = b"SINEWC\x01";
 pub const ADMIT: &str = "/sinew.v1.Members/Admit";
 /// The maximum number of received requests that wait to be served: a few from each member.
 pub const INCOMING_CALLS_MAX: usize = 4 * placement::admin::NODES_MAX;
+/// How long a call waits for a connection.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a response.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may stay idle.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The request of a call between members.
+/// The request of a single call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Request {
     pub(crate) cluster: ClusterId,
@@ -48,7 +53,7 @@ pub struct Incoming {
     pub method: String,
     /// The encoded request.
     pub message: Bytes,
-    /// Whether the sender presented a certificate, which the handshake has then verified.
+    /// Whether a joining node presented a certificate, which the TLS handshake has then verified.
     pub has_certificate: bool,
     /// Receives the encoded response.
     pub response: oneshot::Sender<Result<Bytes, Status>>,
@@ -112,94 +117,78 @@ pub(crate) fn decode_response(body: Bytes) -> Result<Result<Bytes, Status>, Deco
     Ok(response)
 }
 
-/// A connection for calls to one member.
-pub struct Connection {
-    socket: Socket,
+/// Waits for the encoded response to a call that may have arrived. Without one, the outcome is unknown.
+pub(super) async fn await_response(
+    response: impl Future<Output = Result<Bytes, impl Display>>,
+) -> Result<Bytes, Error> {
+    let response = tokio::time::timeout(CALL_TIMEOUT, response).await;
+    response.map_err(|_| unknown(format!("no response within {CALL_TIMEOUT:?}")))?.map_err(unknown)
+}
+
+/// Decodes a response, and the message in it.
+pub(crate) fn decode_message<R: Message + Default>(response: Bytes) -> Result<R, Error> {
+    R::decode(decode_response(response).map_err(unknown)?.map_err(Error::from_other_member)?).map_err(unknown)
+}
+
+fn unknown(reason: impl Display) -> Error {
+    Error::unknown(format!("etcdserver: request timed out: {reason}"))
+}
+
+/// Makes a single call. The error does not show whether it has arrived, so it must be repeatable.
+pub(super) async fn single<R: Message + Default>(
+    certificates: &Certificates,
+    url: &str,
+    request: &Request,
+) -> Result<R, String> {
+    let exchange = socket::exchange(certificates, url, |out| request.encode(out));
+    let response = await_response(exchange.map_ok(|(_, response)| response)).await;
+    response.and_then(decode_message).map_err(|error| error.to_string())
+}
+
+/// Serves a connection whose first frame is a single call.
+pub(super) async fn serve(
+    shared: &Shared,
+    mut stream: Socket,
+    address: SocketAddr,
     input: BytesMut,
-    cluster: ClusterId,
+    first: Bytes,
+) -> Result<(), String> {
+    let request = Request::decode(first).map_err(|error| error.to_string())?;
+    let response = match request.method.as_str() {
+        CONNECT => {
+            let from = call_handshake::accept(shared, &mut stream, address, request.message).await?;
+            return transport::hand_over(shared, from, stream, &input);
+        }
+        DESCRIBE => Ok(preflight::describe(shared)),
+        ADMIT => {
+            let has_certificate = stream.shown().is_some();
+            dispatch(&shared.incoming_calls, request.method, request.message, has_certificate).await
+        }
+        _ if request.cluster != shared.member_list.cluster() => {
+            Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
+        }
+        CHECK_FOUNDER => preflight::check_founder(shared, request.message),
+        REFER => referral::receive(shared, request.message).await,
+        _ => return legacy::serve(shared, stream, input, request).await,
+    };
+    socket::send_frame(&mut stream, |out| encode_response(&response, out)).await
 }
 
-impl Connection {
-    /// Connects at the first URL that works. If this fails, no request was sent.
-    pub(crate) async fn open(
-        certificates: &Certificates,
-        cluster: ClusterId,
-        urls: &[String],
-        timeout: Duration,
-    ) -> Result<Self, String> {
-        let mut failed = String::from("the member has no peer URL");
-        for url in urls {
-            match tokio::time::timeout(timeout, socket::dial(certificates, url)).await {
-                Ok(Ok(socket)) => return Ok(Self { socket, input: BytesMut::new(), cluster }),
-                Ok(Err(error)) => failed = format!("{url}: {error}"),
-                Err(_) => failed = format!("{url}: no connection within {timeout:?}"),
-            }
-        }
-        Err(failed)
-    }
-
-    /// Sends a request and waits for the response. Without a response, the outcome is unknown.
-    pub(crate) async fn call<M: Message, R: Message + Default>(
-        &mut self,
-        method: &str,
-        message: &M,
-    ) -> Result<R, Error> {
-        let request =
-            Request { cluster: self.cluster, method: method.to_owned(), message: message.encode_to_vec().into() };
-        let mut out = Vec::new();
-        frame::put(&mut out, |out| request.encode(out));
-        let call = async {
-            socket::send(&mut self.socket, &out).await?;
-            read_frame(&mut self.socket, &mut self.input).await
-        };
-        let unknown = |why: String| Error::unknown(format!("etcdserver: request timed out: {why}"));
-        let body = tokio::time::timeout(CALL_TIMEOUT, call).await;
-        let body = body.map_err(|_| unknown(format!("no response within {CALL_TIMEOUT:?}")))?.map_err(unknown)?;
-        let response = decode_response(body).map_err(|error| unknown(error.to_string()))?;
-        R::decode(response.map_err(Error::from_other_member)?).map_err(|error| unknown(error.to_string()))
-    }
-}
-
-/// Serves the calls of one connection, beginning with `first`; returns why the connection ended.
-pub(crate) async fn serve(shared: &Shared, mut stream: Socket, mut input: BytesMut, first: Bytes) -> String {
-    let (mut body, has_certificate) = (first, stream.shown().is_some());
-    loop {
-        let request = match Request::decode(body) {
-            Ok(request) => request,
-            Err(error) => return error.to_string(),
-        };
-        let response = match request.method.as_str() {
-            DESCRIBE => Ok(preflight::describe(shared)),
-            method if method != ADMIT && request.cluster != shared.member_list.cluster() => {
-                Err(Status::failed_precondition("etcdserver: cluster ID mismatch"))
-            }
-            CHECK_FOUNDER => preflight::check_founder(shared, request.message),
-            REFER => referral::receive(shared, request.message).await,
-            _ => serve_call(&shared.incoming_calls, request, has_certificate).await,
-        };
-        let mut out = Vec::new();
-        frame::put(&mut out, |out| encode_response(&response, out));
-        if let Err(error) = socket::send(&mut stream, &out).await {
-            return error;
-        }
-        match tokio::time::timeout(IDLE_TIMEOUT, read_frame(&mut stream, &mut input)).await {
-            Ok(Ok(next)) => body = next,
-            Ok(Err(ended)) => return ended,
-            Err(_) => return String::from("the connection was idle for too long"),
-        }
-    }
-}
-
-async fn serve_call(
+/// Passes a call to the client thread that serves it, and waits for the response.
+pub(super) async fn dispatch(
     incoming_calls: &mpsc::Sender<Incoming>,
-    request: Request,
+    method: String,
+    message: Bytes,
     has_certificate: bool,
 ) -> Result<Bytes, Status> {
     let (response, response_receiver) = oneshot::channel();
-    let call = Incoming { method: request.method, message: request.message, has_certificate, response };
-    // The request was not applied, so the error may invite a retry.
-    incoming_calls.try_send(call).map_err(|_| Status::unavailable("etcdserver: too many requests"))?;
+    incoming_calls.try_send(Incoming { method, message, has_certificate, response }).map_err(|_| overloaded())?;
     response_receiver.await.unwrap_or_else(|_| Err(Error::unknown("etcdserver: server stopped").into()))
+}
+
+/// The call was not applied, so the error may invite a retry.
+pub(super) fn overloaded() -> Status {
+    Status::unavailable("etcdserver: too many requests")
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base::NodeId;
 use parking_lot::Mutex;
+use storage::starts::LatestStarts;
 use storage::{KnownPeers, Starts};
 use tokio::sync::mpsc;
 
@@ -61,8 +62,8 @@ pub(crate) struct Shared {
     pub(crate) known: Arc<Mutex<KnownPeers>>,
     /// The recorded starts of this and other members. Only blocking threads touch the file.
     pub(crate) starts: Arc<Mutex<Starts>>,
-    /// The encoded list of this member's latest starts, sent before any message on every connection.
-    pub(crate) introduction: RefCell<Vec<u8>>,
+    /// This member's latest starts, sent before any message or call on every connection.
+    pub(crate) latest_starts: RefCell<LatestStarts>,
     pub(crate) own: OwnData,
     pub(crate) failure: Arc<Failure>,
     pub(crate) node_status: Arc<NodeStatus>,

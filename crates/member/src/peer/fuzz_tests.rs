@@ -1,9 +1,11 @@
 //! Fuzz tests for the frames and handshakes of peers.
 
 use bytes::{Bytes, BytesMut};
+use storage::starts::LatestStarts;
 
-use crate::peer::frame;
+use crate::peer::call::{self, Request};
 use crate::peer::hello::{Hello, Welcome};
+use crate::peer::{call_handshake, frame, introduction};
 
 fn hello() -> Hello {
     Hello {
@@ -46,5 +48,33 @@ fn a_greeting_is_read_or_refused() {
     fuzz.run(|input| {
         drop(Hello::decode(Bytes::copy_from_slice(input)));
         drop(Welcome::decode(Bytes::copy_from_slice(input)));
+    });
+}
+
+#[test]
+fn the_handshake_of_a_call_connection_is_read_or_refused() {
+    let starts = LatestStarts { last: 300, ids: vec![(1 << 60) - 1, 7] };
+    let request = call_handshake::encode(&starts, |out| hello().encode(out));
+    let response = call_handshake::encode(&starts, |out| Welcome::Accepted(hello()).encode(out));
+    fuzz::Fuzz::new("call_handshakes", env!("CARGO_MANIFEST_DIR")).seed(request).seed(response).run(|input| {
+        drop(call_handshake::decode(Bytes::copy_from_slice(input), Welcome::decode));
+        if let Ok((latest, _)) = call_handshake::decode(Bytes::copy_from_slice(input), Hello::decode) {
+            // The receiver records the newest start, and may later send it in a word.
+            let newest = latest.newest().expect("a start");
+            assert!(latest.follow(newest));
+            introduction::frames(&introduction::HostMessage::Outdated(newest.id));
+        }
+    });
+}
+
+#[test]
+fn a_single_call_and_its_response_are_read_or_refused() {
+    let (mut request, mut served, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+    Request { cluster: base::ClusterId(1), method: "/a/B".into(), message: "m".into() }.encode(&mut request);
+    call::encode_response(&Ok("\x08\x07".into()), &mut served);
+    call::encode_response(&Err(tonic::Status::not_found("no")), &mut failed);
+    fuzz::Fuzz::new("single_calls", env!("CARGO_MANIFEST_DIR")).seed(request).seed(served).seed(failed).run(|input| {
+        drop(Request::decode(Bytes::copy_from_slice(input)));
+        drop(call::decode_message::<api::sinew::v1::ClockResponse>(Bytes::copy_from_slice(input)));
     });
 }

@@ -34,6 +34,13 @@ pub(crate) fn start_id() -> u64 {
     crate::clock::random() >> (u64::BITS - BITS)
 }
 
+/// Whether a member can have these starts. They are stored, and one may be sent back in a word.
+pub(crate) fn is_valid(starts: &LatestStarts) -> bool {
+    (1..=STARTS_MAX).contains(&starts.ids.len())
+        && (starts.ids.len() as u64..1 << (BITS - COUNT_BITS)).contains(&starts.last)
+        && starts.ids.iter().all(|id| id >> BITS == 0)
+}
+
 /// Encodes `message` as a sequence of one-word messages.
 pub(crate) fn words(message: &HostMessage) -> Vec<PeerMessage> {
     let word = |kind: u64, value: u64| PeerMessage::Host(kind << BITS | value);

@@ -4,6 +4,7 @@
 //! dropped, and the protocol retransmits it. Malformed input closes only the connection that it arrived on.
 
 pub mod call;
+mod call_handshake;
 pub(crate) mod context;
 pub mod enrolment;
 pub(crate) mod frame;
@@ -13,6 +14,7 @@ pub(crate) mod hello;
 pub(crate) mod inbox;
 pub(crate) mod introduction;
 pub mod join;
+pub mod legacy;
 pub(crate) mod link_meter;
 mod outgoing;
 pub mod preflight;

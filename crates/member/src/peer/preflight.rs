@@ -16,7 +16,7 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::clock;
-use crate::peer::call::Connection;
+use crate::peer::call::{self, Request};
 use crate::peer::context::Shared;
 use crate::peer::vetting;
 use crate::shared::certificates::Certificates;
@@ -111,11 +111,17 @@ impl Description {
 /// has the last word, so a member that does not respond has no objection.
 pub async fn objection(certificates: &Certificates, member_list: &MemberList, other: &Member) -> Option<String> {
     let me = member_list.me();
-    let request = FounderRequest { member_id: me.id.0, name: me.name.clone() };
+    let message = FounderRequest { member_id: me.id.0, name: me.name.clone() }.encode_to_vec().into();
+    let request = Request { cluster: member_list.cluster(), method: CHECK_FOUNDER.to_owned(), message };
     let call = async {
-        let mut connection =
-            Connection::open(certificates, member_list.cluster(), &other.peer_urls, FOUNDER_TIMEOUT).await?;
-        connection.call::<_, FounderResponse>(CHECK_FOUNDER, &request).await.map_err(|error| error.to_string())
+        let mut response = Err(String::from("the member has no peer URL"));
+        for url in &other.peer_urls {
+            response = call::single::<FounderResponse>(certificates, url, &request).await;
+            if response.is_ok() {
+                break;
+            }
+        }
+        response
     };
     let response = tokio::time::timeout(FOUNDER_TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
     let log = |reason: &String| debug!(peer = %other.name, %reason, "a founding member did not check this node");

@@ -7,7 +7,6 @@
 //! lost its data, and that the sender is not left over from an earlier cluster with the same flags and so the same ID.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use base::NodeId;
 use bytes::Bytes;
@@ -15,14 +14,14 @@ use prost::Message as _;
 use tonic::Status;
 use tracing::{debug, info};
 
-use crate::peer::call::Connection;
+use crate::peer::call::{self, Request};
 use crate::peer::context::Shared;
 use crate::peer::vetting;
 use crate::shared::member_list::Member;
 
-/// The call that carries a referral. Its response is empty.
+/// The single call that carries a referral, since the receiver may refuse the sender's handshake. Its response is
+/// empty.
 pub(super) const REFER: &str = "/sinew.v1.Members/Refer";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct Referral {
@@ -55,17 +54,13 @@ pub(super) fn send(shared: &Rc<Shared>, to: NodeId, url: &str) {
         KnownMember { id: id.0, name, peer_urls, incarnation }
     };
     let members = shared.member_list.members().into_iter().map(known).collect();
-    let referral = Referral { sender: shared.me.id.0, members };
-    let (shared, urls) = (Rc::clone(shared), [url.to_owned()]);
+    let message = Referral { sender: shared.me.id.0, members }.encode_to_vec().into();
+    let request = Request { cluster: shared.member_list.cluster(), method: REFER.to_owned(), message };
+    let (shared, url) = (Rc::clone(shared), url.to_owned());
     tokio::task::spawn_local(async move {
-        let call = async {
-            let connection =
-                Connection::open(&shared.certificates, shared.member_list.cluster(), &urls, CONNECT_TIMEOUT).await;
-            connection?.call::<_, ()>(REFER, &referral).await.map_err(|error| error.to_string())
-        };
         // Release 0.3 lacks the call. The next handshake sends another referral.
-        if let Err(reason) = call.await {
-            debug!(url = %urls[0], %reason, "a peer did not accept the list of known members");
+        if let Err(reason) = call::single::<()>(&shared.certificates, &url, &request).await {
+            debug!(%url, %reason, "a peer did not accept the list of known members");
         }
     });
 }

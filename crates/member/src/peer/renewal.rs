@@ -33,8 +33,8 @@ pub(super) async fn keep_renewing(shared: Rc<Shared>) {
             // The runtime is shutting down.
             Err(_) => return,
         };
+        shared.latest_starts.replace(latest.clone());
         let message = HostMessage::Starts(latest);
-        *shared.introduction.borrow_mut() = introduction::frames(&message);
         for peer in shared.peers.borrow().values() {
             // If the queue is full, the peer gets an incomplete list, disconnects, and gets the whole list on the next
             // connection.

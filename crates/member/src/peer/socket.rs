@@ -63,6 +63,24 @@ pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socke
     certificates.peer.as_ref().ok_or(NO_CERTIFICATES)?.connect(stream, place.host(), PEERS.protocols).await
 }
 
+/// Connects, sends one frame, and reads one frame in return.
+pub(crate) async fn exchange(
+    certificates: &Certificates,
+    url: &str,
+    encode: impl FnOnce(&mut Vec<u8>),
+) -> Result<(Socket, bytes::Bytes), String> {
+    let mut stream = dial(certificates, url).await?;
+    send_frame(&mut stream, encode).await?;
+    let response = read_one_frame(&mut stream).await?;
+    Ok((stream, response))
+}
+
+pub(crate) async fn send_frame(stream: &mut Socket, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), String> {
+    let mut out = Vec::new();
+    frame::put(&mut out, encode);
+    send(stream, &out).await
+}
+
 /// Writes and flushes: TLS may otherwise keep the last bytes in its buffer.
 pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), String> {
     let sent = async {

@@ -19,9 +19,8 @@ use tracing::{debug, warn};
 
 use crate::config::Config;
 use crate::peer::context::Shared;
-use crate::peer::frame;
 use crate::peer::join::NOT_A_PEER;
-use crate::peer::socket::{self, PEERS, read_one_frame};
+use crate::peer::socket::{self, PEERS, read_one_frame, send_frame};
 use crate::shared::certificates::Certificates;
 use crate::shared::listening::Acceptor;
 use crate::shared::port::Port;
@@ -158,7 +157,7 @@ pub(crate) async fn respond_as_member(shared: &Shared, mut stream: Socket, body:
         Standing::Admissible
     };
     let (incarnation, cluster) = (shared.own.incarnation, shared.member_list.cluster());
-    let sent = send(&mut stream, |out| Response::Member { incarnation, cluster, sender }.encode(out)).await;
+    let sent = send_frame(&mut stream, |out| Response::Member { incarnation, cluster, sender }.encode(out)).await;
     sent.err().unwrap_or_else(|| String::from("responded to a survey"))
 }
 
@@ -201,7 +200,7 @@ async fn respond_while_waiting(listener: Acceptor, port: Arc<Port>, response: Re
             let Some(mut stream) = port.greet(stream, address, TIMEOUT, &PEERS).await else { return };
             let respond = async {
                 Request::decode(read_one_frame(&mut stream).await?).map_err(|error| error.to_string())?;
-                send(&mut stream, |out| response.encode(out)).await
+                send_frame(&mut stream, |out| response.encode(out)).await
             };
             let result = timeout(TIMEOUT, respond).await;
             debug!(%address, ?result, "peer connection ended");
@@ -210,15 +209,8 @@ async fn respond_while_waiting(listener: Acceptor, port: Arc<Port>, response: Re
 }
 
 async fn exchange(certificates: &Certificates, url: &str, request: &Request) -> Result<Response, String> {
-    let mut stream = socket::dial(certificates, url).await?;
-    send(&mut stream, |out| request.encode(out)).await?;
-    Response::decode(read_one_frame(&mut stream).await?).map_err(|error| format!("{NOT_A_PEER}: {error}"))?
-}
-
-async fn send(stream: &mut Socket, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), String> {
-    let mut out = Vec::new();
-    frame::put(&mut out, encode);
-    socket::send(stream, &out).await
+    let (_, body) = socket::exchange(certificates, url, |out| request.encode(out)).await?;
+    Response::decode(body).map_err(|error| format!("{NOT_A_PEER}: {error}"))?
 }
 
 #[cfg(test)]

@@ -3,17 +3,18 @@
 //! Each node dials every other node and sends on that outbound connection; it receives on the inbound connections. If a
 //! peer has moved to an unknown address, the node sends on the inbound connection from that peer.
 //!
-//! Connections for remote calls pass the same handshake here, and then move to client threads; see [`super::remote`].
+//! Call connections pass the same checks here, and then move to client threads; see [`super::remote`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Fault, GroupId, NodeId};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use node::{Event, PeerMessage};
 use parking_lot::Mutex;
 use storage::starts::Start;
@@ -30,11 +31,11 @@ use crate::peer::inbox::Inbox;
 use crate::peer::introduction::{self, Decoder, HostMessage};
 use crate::peer::join::JoinRequest;
 use crate::peer::outgoing::Outgoing;
-use crate::peer::remote::handover::{self, Detached, Dial, NodeSide};
+use crate::peer::remote::handover::{Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
-use crate::peer::socket::{self, PEERS, read_frame, read_one_frame, read_rest, set_keepalive};
+use crate::peer::socket::{self, PEERS, read_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
-use crate::peer::{referral, support_window, survey};
+use crate::peer::{call_handshake, legacy, referral, support_window, survey};
 use crate::shared::listening::Acceptor;
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
@@ -44,15 +45,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and the maximum backoff between attempts to reach a peer.
 const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// The maximum number of inbound connections, including those still in the handshake. Each member keeps one for
-/// messages and one for `sinew-ack: all`, and opens others for single calls.
+/// messages, and opens others for single calls. A call connection counts only during its handshake.
 const ACCEPTED_MAX: usize = 5 * placement::admin::NODES_MAX;
-
-/// What a connection carries after its handshake.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
-    Messages,
-    RemoteCalls,
-}
 
 /// The connections of this node.
 pub(crate) struct Transport {
@@ -87,7 +81,7 @@ impl Transport {
             member_list,
             noted: RefCell::new(known.noted().clone()),
             known: Arc::new(Mutex::new(known)),
-            introduction: RefCell::new(introduction::frames(&HostMessage::Starts(starts.own().clone()))),
+            latest_starts: RefCell::new(starts.own().clone()),
             starts: Arc::new(Mutex::new(starts)),
             own,
             failure,
@@ -171,7 +165,7 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
     let mut last_error = String::new();
     let link = shared.metrics.traffic.with(id);
     while let Some(member) = shared.member_list.member(id).filter(|_| !outgoing.is_gone()) {
-        match dial(&shared, &member, Purpose::Messages).await {
+        match dial(&member, |url| dial_for_messages(&shared, id, url)).await {
             Ok(stream) => {
                 info!(peer = %member.name, id = %format_args!("{:x}", member.id.0), "connected to peer");
                 pause = REDIAL_BACKOFF.0;
@@ -199,24 +193,28 @@ async fn dial_for_calls(shared: Rc<Shared>, mut dials: mpsc::Receiver<Dial>) {
     while let Some(Dial { to, result }) = dials.recv().await {
         let shared = Rc::clone(&shared);
         tokio::task::spawn_local(async move {
-            let socket = match shared.member_list.member(to) {
-                Some(member) => dial(&shared, &member, Purpose::RemoteCalls).await,
-                None => Err(String::from("not a member")),
+            let dialled = match shared.member_list.member(to).filter(|_| to != shared.me.id) {
+                Some(member) => dial(&member, |url| call_handshake::dial(&shared, to, url)).await,
+                None => Err(String::from("not another member")),
             };
-            let error = socket.as_ref().err();
+            let error = dialled.as_ref().err();
             if shared.peers.borrow().get(&to).is_some_and(|peer| peer.is_new_call_error(error)) {
                 warn!(id = %format_args!("{:x}", to.0), error, "cannot open a connection for remote calls");
             }
             // The receiver is gone only while this member stops.
-            drop(result.send(socket.map(Detached::new)));
+            drop(result.send(dialled));
         });
     }
 }
 
-async fn dial(shared: &Rc<Shared>, member: &Member, purpose: Purpose) -> Result<Socket, String> {
+/// Performs a handshake at the first URL of the member at which it succeeds.
+async fn dial<'a, T, F>(member: &'a Member, handshake: impl Fn(&'a str) -> F) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>>,
+{
     let mut error = String::from("the member has no peer URL");
     for url in &member.peer_urls {
-        match tokio::time::timeout(HELLO_TIMEOUT, dial_url(shared, member, url, purpose)).await {
+        match tokio::time::timeout(HELLO_TIMEOUT, handshake(url)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(reason)) => error = reason,
             Err(_) => error = format!("{url}: no response within {HELLO_TIMEOUT:?}"),
@@ -225,28 +223,35 @@ async fn dial(shared: &Rc<Shared>, member: &Member, purpose: Purpose) -> Result<
     Err(error)
 }
 
-async fn dial_url(shared: &Rc<Shared>, member: &Member, url: &str, purpose: Purpose) -> Result<Socket, String> {
-    let mut stream = socket::dial(&shared.certificates, url).await.map_err(|error| format!("{url}: {error}"))?;
-    let mut out = Vec::new();
-    let hello = context::hello(shared, member.id);
-    frame::put(&mut out, |out| {
-        if purpose == Purpose::RemoteCalls {
-            out.extend_from_slice(handover::MAGIC);
-        }
-        hello.encode(out);
+async fn dial_for_messages(shared: &Rc<Shared>, to: NodeId, url: &str) -> Result<Socket, String> {
+    let (stream, welcome) = send_hello(shared, to, url, &[]).await?;
+    let is_refused = matches!(welcome, Welcome::Refused(_));
+    let checked = check_welcome(shared, to, url, welcome).await;
+    if is_refused || checked.is_ok() {
+        referral::send(shared, to, url);
+    }
+    checked.map(|()| stream)
+}
+
+/// Connects, and sends a hello that follows `prefix`.
+pub(super) async fn send_hello(
+    shared: &Shared,
+    to: NodeId,
+    url: &str,
+    prefix: &[u8],
+) -> Result<(Socket, Welcome), String> {
+    let exchange = socket::exchange(&shared.certificates, url, |out| {
+        out.extend_from_slice(prefix);
+        context::hello(shared, to).encode(out);
     });
-    socket::send(&mut stream, &out).await.map_err(|error| format!("{url}: {error}"))?;
-    let body = read_one_frame(&mut stream).await.map_err(|error| format!("{url}: {error}"))?;
-    let refer = || {
-        if purpose == Purpose::Messages {
-            referral::send(shared, member.id, url);
-        }
-    };
-    match Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))? {
-        Welcome::Refused(reason) => {
-            refer();
-            Err(format!("{url} refused the connection: {reason}"))
-        }
+    let (stream, body) = exchange.await.map_err(|error| format!("{url}: {error}"))?;
+    Ok((stream, Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))?))
+}
+
+/// Checks that the member `to` has accepted this node, and still has its data.
+pub(super) async fn check_welcome(shared: &Shared, to: NodeId, url: &str, welcome: Welcome) -> Result<(), String> {
+    match welcome {
+        Welcome::Refused(reason) => Err(format!("{url} refused the connection: {reason}")),
         Welcome::MustStop(reason) => {
             // Continuing would be unsafe: a member that has never seen this node might accept it under its old
             // identity.
@@ -254,16 +259,15 @@ async fn dial_url(shared: &Rc<Shared>, member: &Member, url: &str, purpose: Purp
             shared.failure.fail("peer", fault);
             Err(reason)
         }
-        Welcome::Accepted(hello) if hello.node != member.id || hello.cluster != shared.member_list.cluster() => Err(
-            format!("{url} is member {:x} of cluster {:x}, expected {:x}", hello.node.0, hello.cluster.0, member.id.0),
-        ),
+        Welcome::Accepted(hello) if hello.node != to || hello.cluster != shared.member_list.cluster() => {
+            Err(format!("{url} is member {:x} of cluster {:x}, expected {:x}", hello.node.0, hello.cluster.0, to.0))
+        }
         Welcome::Accepted(hello) => {
             vetting::check_incarnation(shared, &hello)
                 .await
                 .map_err(|refusal| format!("{url}: {}", refusal.reason()))?;
             shared.member_list.record_handshake(hello.node, hello.name, hello.client_urls);
-            refer();
-            Ok(stream)
+            Ok(())
         }
     }
 }
@@ -274,7 +278,7 @@ async fn serve_outbound(shared: &Shared, member: &Member, stream: Socket, outgoi
     let (mut reader, mut writer) = tokio::io::split(stream);
     let permit = outgoing.reached();
     let link = shared.metrics.traffic.with(member.id);
-    let introduction = shared.introduction.borrow().clone();
+    let introduction = introduction::frames(&HostMessage::Starts(shared.latest_starts.borrow().clone()));
     let ended = tokio::select! {
         ended = permit.send(&introduction, &mut writer, &link.sent_bytes) => {
             Ended::from(ended.err().unwrap_or_else(|| String::from("replaced by another connection")))
@@ -321,7 +325,7 @@ async fn send_on_inbound(shared: &Shared, id: NodeId, writer: &mut WriteHalf<Soc
     let link = shared.metrics.traffic.with(id);
     loop {
         let permit = outgoing.needed().await;
-        let introduction = shared.introduction.borrow().clone();
+        let introduction = introduction::frames(&HostMessage::Starts(shared.latest_starts.borrow().clone()));
         info!(id = %format_args!("{:x}", id.0), "sending to a peer on its inbound connection");
         if let Err(error) = permit.send(&introduction, writer, &link.sent_bytes).await {
             return error;
@@ -363,52 +367,80 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
         return String::from("closed before the handshake");
     };
     let mut input = BytesMut::new();
-    let (purpose, hello) = match tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream, &mut input)).await {
+    let first = match tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream, &mut input)).await {
         Err(_) => return format!("no hello within {HELLO_TIMEOUT:?}"),
-        Ok(Err(error)) => {
-            warn!(%address, %error, "a connection to the peer port does not speak the peer protocol");
-            return error;
-        }
-        Ok(Ok(body)) if JoinRequest::is(&body) => return vetting::respond_to_join(shared, stream, address, body).await,
-        Ok(Ok(body)) if survey::Request::is(&body) => return survey::respond_as_member(shared, stream, body).await,
-        Ok(Ok(body)) if Request::is(&body) => return call::serve(shared, stream, input, body).await,
-        Ok(Ok(body)) if body.starts_with(handover::MAGIC) => {
-            (Purpose::RemoteCalls, body.slice(handover::MAGIC.len()..))
-        }
-        Ok(Ok(body)) => (Purpose::Messages, body),
+        Ok(Err(error)) => return not_a_peer(address, &error),
+        Ok(Ok(body)) => body,
     };
-    let hello = match Hello::decode(hello) {
-        Ok(hello) => hello,
-        Err(error) => {
-            warn!(%address, %error, "a connection to the peer port does not speak the peer protocol");
-            return error.to_string();
-        }
+    let served = if JoinRequest::is(&first) {
+        return vetting::respond_to_join(shared, stream, address, first).await;
+    } else if survey::Request::is(&first) {
+        return survey::respond_as_member(shared, stream, first).await;
+    } else if Request::is(&first) {
+        call::serve(shared, stream, address, input, first).await
+    } else if first.starts_with(legacy::MAGIC) {
+        let from = legacy::accept(shared, &mut stream, address, first.slice(legacy::MAGIC.len()..)).await;
+        from.and_then(|from| hand_over(shared, from, stream, &input))
+    } else {
+        return serve_messages(shared, stream, address, input, first).await;
     };
-    let refusal = vetting::vet(shared, &hello).await.err();
-    let welcome = match &refusal {
-        Some(Refusal::Unknown(reason)) => Welcome::Refused(reason.clone()),
-        Some(Refusal::MustStop(reason)) => Welcome::MustStop(reason.clone()),
-        None => Welcome::Accepted(context::hello(shared, hello.node)),
+    served.err().unwrap_or_else(|| String::from("served a single call, or handed to a client thread"))
+}
+
+/// Logs that the first frame of a connection is malformed, and returns the reason.
+pub(super) fn not_a_peer(address: SocketAddr, error: &dyn Display) -> String {
+    warn!(%address, %error, "a connection to the peer port does not speak the peer protocol");
+    error.to_string()
+}
+
+/// Responds to a hello with the verdict of [`vetting`]. Fails if the peer is refused.
+pub(super) async fn welcome(
+    shared: &Shared,
+    stream: &mut Socket,
+    address: SocketAddr,
+    hello: &Hello,
+    verdict: Result<(), Refusal>,
+    encode: impl FnOnce(&Welcome, &mut Vec<u8>),
+) -> Result<(), String> {
+    let welcome = match &verdict {
+        Err(Refusal::Unknown(reason)) => Welcome::Refused(reason.clone()),
+        Err(Refusal::MustStop(reason)) => Welcome::MustStop(reason.clone()),
+        Ok(()) => Welcome::Accepted(context::hello(shared, hello.node)),
     };
-    let refusal = refusal.map(Refusal::reason);
-    let mut out = Vec::new();
-    frame::put(&mut out, |out| welcome.encode(out));
-    if let Err(error) = socket::send(&mut stream, &out).await {
-        return error;
-    }
-    if let Some(reason) = refusal {
+    socket::send_frame(stream, |out| encode(&welcome, out)).await?;
+    if let Err(reason) = verdict.map_err(Refusal::reason) {
         let certificate = stream.shown().map(tracing::field::display);
         warn!(%address, peer = %hello.name, id = %format_args!("{:x}", hello.node.0), certificate, %reason, "peer refused");
-        return reason;
+        return Err(reason);
     }
-    shared.member_list.record_handshake(hello.node, hello.name.clone(), hello.client_urls);
+    shared.member_list.record_handshake(hello.node, hello.name.clone(), hello.client_urls.clone());
     shared.node_status.dialled();
-    match purpose {
-        Purpose::RemoteCalls if input.is_empty() => {
-            return shared.call_connections.hand_over(hello.node, stream).into();
-        }
-        Purpose::RemoteCalls => return String::from("the peer sent data before the end of the handshake"),
-        Purpose::Messages => {}
+    Ok(())
+}
+
+/// Passes an accepted call connection to a client thread. `input` is what was read after the handshake.
+pub(super) fn hand_over(shared: &Shared, from: NodeId, stream: Socket, input: &[u8]) -> Result<(), String> {
+    if !input.is_empty() {
+        return Err(String::from("the peer sent data before the end of the handshake"));
+    }
+    shared.call_connections.hand_over(from, stream).map_err(String::from)
+}
+
+/// Serves an inbound connection for messages, which began with `hello`; returns why it ended.
+async fn serve_messages(
+    shared: &Shared,
+    mut stream: Socket,
+    address: SocketAddr,
+    input: BytesMut,
+    hello: Bytes,
+) -> String {
+    let hello = match Hello::decode(hello) {
+        Ok(hello) => hello,
+        Err(error) => return not_a_peer(address, &error),
+    };
+    let verdict = vetting::vet(shared, &hello).await;
+    if let Err(reason) = welcome(shared, &mut stream, address, &hello, verdict, Welcome::encode).await {
+        return reason;
     }
     let (mut reader, mut writer) = tokio::io::split(stream);
     let can_send = Notify::new();
@@ -495,8 +527,7 @@ async fn on_introduction(shared: &Shared, id: NodeId, name: &str, message: HostM
     match message {
         HostMessage::Starts(latest) => {
             let Some(start) = vetting::compare_starts(shared, id, latest).await? else { return Ok(()) };
-            let reason =
-                String::from("the peer runs on an old copy of its data and lacks writes that it has acknowledged");
+            let reason = String::from(vetting::STALE_DATA);
             warn!(peer = %name, id = %format_args!("{:x}", id.0), %reason, "peer refused");
             Err(Ended { reason, unknown: Some(start) })
         }
@@ -508,7 +539,7 @@ async fn on_introduction(shared: &Shared, id: NodeId, name: &str, message: HostM
 }
 
 /// Whether a forwarded payload may enter the log of this group.
-fn is_command(group: GroupId, payload: &bytes::Bytes) -> bool {
+fn is_command(group: GroupId, payload: &Bytes) -> bool {
     let (authorized, command) = node::revision_oracle::split_authorized(payload);
     (authorized.is_none() || group != GroupId::META) && mvcc::Command::decode(command).is_ok()
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterVersion, Fault, NodeId};
-use bytes::BytesMut;
 use kernel::Protocol;
 use placement::{Partitioning, Topology};
 use storage::starts::{self, LatestStarts, Start};
@@ -16,10 +15,9 @@ use tls::Socket;
 use tracing::{debug, info, warn};
 
 use crate::peer::context::Shared;
-use crate::peer::frame;
 use crate::peer::hello::Hello;
 use crate::peer::join::{JoinRequest, JoinResponse, Joined, Managed};
-use crate::peer::socket::{self, read_frame};
+use crate::peer::socket;
 use crate::shared::member_list::Member;
 use crate::shared::node_status::votes;
 use crate::shared::peer_url;
@@ -27,9 +25,13 @@ use crate::shared::peer_url;
 /// The timeout for querying a member about an unknown node, whose handshake waits in the meantime.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Why a peer with a stale data directory is refused.
+pub(super) const STALE_DATA: &str =
+    "the peer runs on an old copy of its data and lacks writes that it has acknowledged";
+
 /// Why a peer is refused.
 pub(crate) enum Refusal {
-    /// Its handshake does not match this node or its cluster, or the peer could not be recorded on disk.
+    /// Its handshake does not match this node or its cluster, its data is stale, or it could not be recorded.
     Unknown(String),
     /// It was removed from the cluster, or has lost the data that it had as this member.
     MustStop(String),
@@ -119,16 +121,11 @@ async fn query_members_about(shared: &Shared, node: NodeId) {
 
 /// The members, as the member at this URL knows them.
 async fn members_according_to(shared: &Shared, url: &str) -> Result<Vec<Member>, String> {
-    let mut stream = socket::dial(&shared.certificates, url).await?;
     // That member knows this node by the URLs in the log.
     let me = shared.member_list.member(shared.me.id).map_or_else(|| shared.me.peer_urls.clone(), |me| me.peer_urls);
-    let (incarnation, peer_urls) = (shared.own.incarnation, me);
-    let mut out = Vec::new();
-    frame::put(&mut out, |out| {
-        JoinRequest { incarnation, peer_urls, cluster_version: ClusterVersion::LATEST }.encode(out)
-    });
-    socket::send(&mut stream, &out).await?;
-    let body = read_frame(&mut stream, &mut BytesMut::new()).await?;
+    let request =
+        JoinRequest { incarnation: shared.own.incarnation, peer_urls: me, cluster_version: ClusterVersion::LATEST };
+    let (_, body) = socket::exchange(&shared.certificates, url, |out| request.encode(out)).await?;
     match JoinResponse::decode(body).map_err(|error| error.to_string())? {
         JoinResponse::Welcome(joined)
             if (joined.cluster, joined.node) == (shared.member_list.cluster(), shared.me.id) =>
@@ -203,9 +200,7 @@ pub(crate) async fn respond_to_join(
             reason.clone()
         }
     };
-    let mut out = Vec::new();
-    frame::put(&mut out, |out| response.encode(out));
-    socket::send(&mut stream, &out).await.map_or_else(|error| error, |()| ended)
+    socket::send_frame(&mut stream, |out| response.encode(out)).await.map_or_else(|error| error, |()| ended)
 }
 
 /// Finds the member with one of these URLs. A host name matches the IP addresses that it resolves to.
@@ -295,6 +290,12 @@ pub(crate) async fn compare_starts(
     let meet = move || starts.lock().meet(node, &latest);
     let met = tokio::task::spawn_blocking(meet).await.map_err(|error| error.to_string())?;
     met.map_err(|fault| format!("cannot record the peer's latest start: {fault}"))
+}
+
+/// Refuses a peer that runs on a stale copy of its data.
+pub(super) async fn check_starts(shared: &Shared, node: NodeId, latest: LatestStarts) -> Result<(), Refusal> {
+    let unknown = compare_starts(shared, node, latest).await.map_err(Refusal::Unknown)?;
+    unknown.map_or(Ok(()), |_| Err(Refusal::Unknown(STALE_DATA.to_owned())))
 }
 
 /// Member `reported_by` reports an earlier start of this member. If this node does not know that start, its data is a

@@ -11,12 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use api::sinew::v1::{CatchUpRequest, CatchUpResponse};
-use base::{ClusterVersion, NodeId, Revision};
+use base::{NodeId, Revision};
 use parking_lot::Mutex;
 use placement::{Intent, NodeRecord};
 
-use super::other_member::OtherMember;
-use super::{Peers, Views, reaches_version};
+use super::{Peers, Views};
 use crate::errors::{self, Error};
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
@@ -39,8 +38,8 @@ struct Link {
     is_responsive: AtomicBool,
     /// The highest revision that a write waits for.
     wanted: AtomicI64,
-    /// Locked while a request is in flight: the revision that the member has confirmed, and the connection.
-    confirmed: tokio::sync::Mutex<Option<(Revision, OtherMember)>>,
+    /// Locked while a request is in flight: the revision that the member has confirmed.
+    confirmed: tokio::sync::Mutex<Option<Revision>>,
 }
 
 /// Collects confirmations of writes from all members.
@@ -55,9 +54,6 @@ pub struct Acks {
 impl Acks {
     /// Refuses a write that could not be confirmed. Only members that are not known to be responsive are contacted.
     pub(super) async fn require_all_members(&self) -> Result<(), Error> {
-        if !reaches_version(&self.state.member_list, ClusterVersion::PEER_PORT_REQUESTS).await {
-            return Err(self.state.metrics.refusals.counted(Reason::MemberMissing, errors::acks_not_supported()));
-        }
         let missing = self.unconfirmed(Revision(0), |link| !link.is_responsive.load(Ordering::Acquire)).await;
         missing.map_or(Ok(()), |missing| {
             Err(self.state.metrics.refusals.counted(Reason::MemberMissing, errors::members_missing(&missing)))
@@ -131,29 +127,15 @@ impl Acks {
         }
         link.wanted.fetch_max(revision.0, Ordering::AcqRel);
         let mut confirmed = link.confirmed.lock().await;
-        if confirmed.as_ref().is_some_and(|(reached, _)| *reached >= revision) {
+        if confirmed.is_some_and(|reached| reached >= revision) {
             return Ok(());
         }
         let wanted = CatchUpRequest { revision: link.wanted.load(Ordering::Acquire) };
-        // The connection is taken out of the link during the call, so that it is closed if the call is cancelled.
-        let mut kept = confirmed.take().map(|(_, member)| member);
-        loop {
-            let is_new = kept.is_none();
-            let mut member = match kept.take() {
-                Some(member) => member,
-                None => match self.peers.connect(id).await {
-                    Ok(member @ OtherMember::AsMember(_)) => member,
-                    // The client port does not serve this method.
-                    Ok(OtherMember::AsClient(..)) | Err(_) => return Err("no connection to its peer port".to_owned()),
-                },
-            };
-            match member.call(CATCH_UP, wanted).await {
-                Ok(CatchUpResponse {}) => break *confirmed = Some((Revision(wanted.revision), member)),
-                Err(error) if is_new => return Err(error.to_string()),
-                // The other side closes idle connections.
-                Err(_) => {}
-            }
-        }
+        // After a failure, even an earlier revision needs a response: the next write checks that the member is back.
+        *confirmed = None;
+        let member = self.peers.open(id).await.map_err(|_| "no connection to its peer port")?;
+        let CatchUpResponse {} = member.call(CATCH_UP, wanted).await.map_err(|error| error.to_string())?;
+        *confirmed = Some(Revision(wanted.revision));
         Ok(())
     }
 }

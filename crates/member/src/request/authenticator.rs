@@ -54,13 +54,6 @@ impl Authenticator {
         Ok((auth.is_enabled(), auth.revision()))
     }
 
-    /// A token that identifies the caller to another member; `None` if the caller has no identity.
-    pub async fn token_for_members(&self, context: &Context) -> Result<Option<String>, Error> {
-        let Some(identity) = self.authorizer.identity(context)? else { return Ok(None) };
-        let auth = self.with_secret().await?;
-        self.state.access.sign_for_members(&auth, &identity).map(Some)
-    }
-
     /// Users and roles, after creating the secret for signing tokens if there is none.
     async fn with_secret(&self) -> Result<Arc<Auth>, Error> {
         let (_, auth) = self.state.access.state.get();

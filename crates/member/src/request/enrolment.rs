@@ -17,7 +17,7 @@ use super::{Context, TopologyEditor, Writer, members};
 use crate::access::join_token;
 use crate::clock::{random, unix_ms};
 use crate::errors::Error;
-use crate::peer::survey;
+use crate::peer::{legacy, survey};
 use crate::shared::peer_url;
 use crate::state::MemberState;
 
@@ -25,8 +25,6 @@ use crate::state::MemberState;
 const NAME_BYTES_MAX: usize = 255;
 /// The most peer URLs of a joining node.
 const PEER_URLS_MAX: usize = 16;
-/// A joining node of an older release does not listen at its peer URLs before it is admitted.
-const LISTENS_WHILE_JOINING: ClusterVersion = ClusterVersion(4);
 
 /// Why a node is not admitted.
 enum NotAdmitted {
@@ -144,7 +142,7 @@ impl Enrolment {
 
     /// Connects to the node as every member will. It could otherwise hold replicas that serve no remote call.
     async fn verify_address(&self, request: &AdmitRequest, urls: &[String]) -> Result<(), NotAdmitted> {
-        if ClusterVersion(request.cluster_version) < LISTENS_WHILE_JOINING {
+        if legacy::joins_without_listening(ClusterVersion(request.cluster_version)) {
             return Ok(());
         }
         survey::verify_address(&self.state.certificates, urls, request.incarnation).await.map_err(|reason| {

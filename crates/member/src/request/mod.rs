@@ -81,7 +81,7 @@ pub use leases::Leases;
 pub use members::{ListedMember, Members};
 pub(crate) use moved::retry_moved;
 pub use node_client::{NodeClient, OnLearner};
-pub use other_member::{FORWARDED, OtherMember, Peers};
+pub use other_member::{CLOCK, OtherMember, Peers};
 pub use partitioned::Partitioned;
 pub use read::{Cursor, Reader};
 pub use read_limits::{BlockingReads, ReadPermits, ResponsePermit};
@@ -181,7 +181,7 @@ impl RequestPath {
         let (state, blocking, heat) = (|| member.clone(), || shared.blocking.clone(), member.hot_prefixes.for_thread());
         let node = Arc::new(NodeClient::new(member, shared, mailbox));
         let remote = Arc::new(Remote { state: state(), connections: shared.connections.clone() });
-        let peers = Arc::new(Peers { state: state() });
+        let peers = Arc::new(Peers { connections: shared.connections.clone() });
         let remote_reads = Arc::new(RemoteReads {
             state: state(),
             node: node.clone(),

@@ -1,92 +1,57 @@
-//! Calls to another member: methods of the client API, and a few that only members use.
+//! Calls gRPC methods of other members, on the [call connections](crate::peer::remote): methods of the client API, and
+//! a few that only members use.
 //!
-//! The calls use the peer port once all members support that. Until then they use the client port, which works only if
-//! it requires neither TLS nor a client certificate.
+//! Invariant: a call is sent at most once. If it may have arrived and has no response, its outcome is unknown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, NodeId};
+use base::NodeId;
 use prost::Message;
 use tokio::task::JoinSet;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response};
-use tonic_prost::ProstCodec;
+use tokio::time::timeout;
 
 use crate::errors::Error;
-use crate::peer::call::Connection;
-use crate::state::MemberState;
+use crate::peer::call::{self, CONNECT_TIMEOUT};
+use crate::peer::remote::Connections;
 
-/// Metadata of a forwarded request, which must not be forwarded again.
-pub const FORWARDED: &str = "sinew-passed-on";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The method that returns a member's wall-clock time.
+pub const CLOCK: &str = "/sinew.v1.Members/Clock";
 
-/// A connection to another member.
-pub enum OtherMember {
-    /// At its peer port.
-    AsMember(Connection),
-    /// At its client port, with a token for the original caller if authentication is enabled.
-    AsClient(Channel, Option<String>),
+/// Another member, to which a connection was open.
+pub struct OtherMember {
+    connections: Arc<Connections>,
+    id: NodeId,
 }
 
 impl OtherMember {
     /// Calls a gRPC method, such as `/etcdserverpb.Cluster/MemberAdd`.
-    pub async fn call<M, R>(&mut self, method: &'static str, message: M) -> Result<R, Error>
-    where
-        M: Message + 'static,
-        R: Message + Default + 'static,
-    {
-        let (channel, token) = match self {
-            Self::AsMember(connection) => return connection.call(method, &message).await,
-            Self::AsClient(channel, token) => (channel.clone(), token.clone()),
-        };
-        let mut client = Grpc::new(channel);
-        client.ready().await.map_err(|error| Error::unavailable(error.to_string()))?;
-        let mut request = Request::new(message);
-        request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
-        if let Some(token) = token {
-            let token =
-                MetadataValue::try_from(token).map_err(|_| Error::internal("the token is not valid metadata text"))?;
-            request.metadata_mut().insert("token", token);
-        }
-        let response = client.unary(request, PathAndQuery::from_static(method), ProstCodec::<M, R>::default()).await;
-        response.map(Response::into_inner).map_err(Error::from_other_member)
+    pub async fn call<M: Message, R: Message + Default>(&self, method: &'static str, message: M) -> Result<R, Error> {
+        call::decode_message(self.connections.call_method(self.id, method, message.encode_to_vec().into()).await?)
     }
 }
 
 /// Connects to other members.
 #[derive(Clone)]
 pub struct Peers {
-    pub(super) state: Arc<MemberState>,
+    pub(super) connections: Arc<Connections>,
 }
 
 impl Peers {
-    /// Connects. On failure nothing was sent, and the error names the addresses that were tried.
+    /// Opens the connection to a member, unless it is open. That member may have failed since its last response.
+    pub async fn open(&self, id: NodeId) -> Result<OtherMember, String> {
+        self.connections.open(id).await?;
+        Ok(OtherMember { connections: Arc::clone(&self.connections), id })
+    }
+
+    /// Like [`Self::open`], but checks that the member responds. Use it before a call that changes something: if the
+    /// member has failed, the change is then not applied, instead of unknown.
     pub async fn connect(&self, id: NodeId) -> Result<OtherMember, String> {
-        let urls = self.state.member_list.client_urls(id);
-        let mut failed = urls.join(",");
-        if self.state.member_list.cluster_version() >= ClusterVersion::PEER_PORT_REQUESTS {
-            let (cluster, member) = (self.state.member_list.cluster(), self.state.member_list.member(id));
-            let peer_urls = member.ok_or("it is not in the member list")?.peer_urls;
-            match Connection::open(&self.state.certificates, cluster, &peer_urls, CONNECT_TIMEOUT).await {
-                Ok(connection) => return Ok(OtherMember::AsMember(connection)),
-                // The other member may have switched its peer port to TLS before this one.
-                Err(reason) => failed = reason,
-            }
-        }
-        for url in urls.into_iter().filter(|url| url.starts_with("http://")) {
-            let Ok(endpoint) = Endpoint::from_shared(url) else { continue };
-            let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(CALL_TIMEOUT);
-            if let Ok(channel) = endpoint.connect().await {
-                return Ok(OtherMember::AsClient(channel, None));
-            }
-        }
-        Err(failed)
+        let member = self.open(id).await?;
+        let probe = timeout(CONNECT_TIMEOUT, member.call::<(), ()>(CLOCK, ())).await;
+        probe.map_err(|_| format!("no response within {CONNECT_TIMEOUT:?}"))?.map_err(|error| error.to_string())?;
+        Ok(member)
     }
 
     /// Calls several members concurrently. A member that fails or times out is left out of the responses.
@@ -97,11 +62,9 @@ impl Peers {
     {
         const TIMEOUT: Duration = Duration::from_secs(2);
         let mut calls = JoinSet::new();
-        for member in members {
-            let (peers, request) = (self.clone(), request.clone());
-            calls.spawn(tokio::time::timeout(TIMEOUT, async move {
-                peers.connect(member).await.ok()?.call(method, request).await.ok()
-            }));
+        for id in members {
+            let (member, request) = (OtherMember { connections: Arc::clone(&self.connections), id }, request.clone());
+            calls.spawn(timeout(TIMEOUT, async move { member.call(method, request).await.ok() }));
         }
         calls.join_all().await.into_iter().filter_map(|response| response.ok()?).collect()
     }

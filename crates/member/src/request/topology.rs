@@ -13,7 +13,6 @@ use mvcc::{Command, MemberStep, OutcomeResult, TopologyChange};
 use placement::admin::Cluster;
 use placement::{Report, Topology};
 use tokio::task::JoinSet;
-use tonic::Code;
 use tracing::debug;
 
 use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, reaches_version};
@@ -83,13 +82,12 @@ impl TopologyEditor {
     /// Fetches the reports of all members concurrently. It needs no leader.
     pub async fn reports(&self) -> Reports {
         let me = self.state.me;
-        let has_older_members = self.state.member_list.cluster_version() < ClusterVersion::TOPOLOGY;
         let mut calls = JoinSet::new();
         for member in self.state.member_list.members().into_iter().filter(|member| member.id != me) {
             let (peers, id) = (Arc::clone(&self.peers), member.id);
             let placeholder = self.placeholder(id);
             calls.spawn(async move {
-                let fetch = async { fetch_report(&mut peers.connect(id).await?, id, has_older_members).await };
+                let fetch = async { fetch_report(&peers.open(id).await?, id).await };
                 let placeholder = tokio::spawn(placeholder);
                 let fetched = tokio::time::timeout(REPORT_TIMEOUT, fetch).await;
                 let report = fetched.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
@@ -170,14 +168,12 @@ pub fn own_report(me: NodeId, node_status: &NodeStatus) -> ReportResponse {
 }
 
 /// Fetches the report of the member `id`.
-pub async fn fetch_report(member: &mut OtherMember, id: NodeId, may_be_older: bool) -> Result<Report, String> {
+pub async fn fetch_report(member: &OtherMember, id: NodeId) -> Result<Report, String> {
     match member.call::<_, ReportResponse>(REPORT, ReportRequest {}).await {
         Ok(response) if response.member_id == id.0 => {
             base::Reader::new(response.report).read::<Report>("report").map_err(|error| error.to_string())
         }
         Ok(response) => Err(format!("member {:x} responded at its address", response.member_id)),
-        // An older release has no report, but its response shows that it runs.
-        Err(Error::Foreign(status)) if may_be_older && status.code() == Code::Unimplemented => Ok(Report::default()),
         Err(error) => Err(error.to_string()),
     }
 }

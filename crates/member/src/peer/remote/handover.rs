@@ -11,8 +11,8 @@ use base::NodeId;
 use tls::{Coalesced, Socket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-/// Precedes the hello of a call connection: "SINEWR" and the format version.
-pub(crate) const MAGIC: &[u8; 7] = b"SINEWR\x02";
+use crate::peer::legacy;
+
 /// The maximum number of inbound call connections, and of outbound ones that wait to be opened. Each member
 /// opens one, and may replace it before the old one is closed here.
 const CONNECTIONS_MAX: usize = 2 * placement::admin::NODES_MAX;
@@ -40,7 +40,14 @@ impl Detached {
 /// A request to the node thread to open a call connection.
 pub struct Dial {
     pub(crate) to: NodeId,
-    pub(crate) result: oneshot::Sender<Result<Detached, String>>,
+    pub(crate) result: oneshot::Sender<Result<Dialled, String>>,
+}
+
+/// A call connection that this member has opened.
+pub(crate) struct Dialled {
+    pub(crate) socket: Detached,
+    /// Present if the member runs release 0.3.
+    pub(crate) legacy: Option<Arc<legacy::Peer>>,
 }
 
 /// A call connection that another member has opened.
@@ -59,14 +66,12 @@ pub(crate) struct Distributor {
 }
 
 impl Distributor {
-    /// Hands a connection to the next client thread, or closes it. Returns what became of it, for the log.
-    pub(crate) fn hand_over(&self, from: NodeId, socket: Socket) -> &'static str {
-        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return "too many call connections" };
+    /// Hands a connection to the next client thread, or closes it and returns why.
+    pub(crate) fn hand_over(&self, from: NodeId, socket: Socket) -> Result<(), &'static str> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| "too many call connections")?;
         let thread = self.next.replace((self.next.get() + 1) % self.threads.len());
-        match self.threads[thread].send(Accepted { from, socket: Detached(socket), permit }) {
-            Ok(()) => "handed to a client thread",
-            Err(_) => "this member is stopping",
-        }
+        let accepted = Accepted { from, socket: Detached(socket), permit };
+        self.threads[thread].send(accepted).map_err(|_| "this member is stopping")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Serves inbound call connections on a client thread, with one task for each [stream](super::holder_stream).
+//! Serves inbound call connections on a client thread, with one task for each stream.
 //!
 //! Invariant: at shutdown, the streams that are open get [`DRAIN_TIMEOUT`] to finish.
 
@@ -16,22 +16,26 @@ use tracing::{debug, warn};
 use super::budget::Budget;
 use super::handover::{Accepted, Detached};
 use super::holder_stream::{self, Handler};
+use super::method_stream::{self, Methods};
 use super::stream::{
     self, CONNECTION_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, SMALL_FRAME_BUDGET_BYTES,
     STREAM_WINDOW_BYTES, STREAMS_MAX,
 };
+use crate::peer::call::Incoming;
+use crate::shared::member_list::MemberList;
 
-/// Serves inbound call connections. Its clones share the budget.
+/// Serves inbound call connections. Its clones share the limits.
 #[derive(Clone)]
 pub struct Listener {
     ping_timeout: Duration,
     pub(super) budget: Budget,
+    pub(super) methods: Arc<Methods>,
 }
 
 impl Listener {
     /// A connection is closed if its member leaves a ping unanswered for `ping_timeout`.
-    pub fn new(ping_timeout: Duration) -> Self {
-        Self { ping_timeout, budget: Budget::default() }
+    pub fn new(ping_timeout: Duration, member_list: Arc<MemberList>, incoming_calls: mpsc::Sender<Incoming>) -> Self {
+        Self { ping_timeout, budget: Budget::default(), methods: Arc::new(Methods::new(member_list, incoming_calls)) }
     }
 
     /// Serves the connections of one client thread until `stop` changes; then lets their calls finish.
@@ -74,7 +78,7 @@ impl Listener {
             .max_frame_size(FRAME_BYTES_MAX)
             .max_header_list_size(HEADER_BYTES_MAX)
             .data_frame_budget(SMALL_FRAME_BUDGET_BYTES)
-            .max_concurrent_streams(STREAMS_MAX as u32)
+            .max_concurrent_streams((STREAMS_MAX + method_stream::CALLS_MAX) as u32)
             // Many clients of the caller may cancel at once, which must not fail the calls of the others.
             .max_pending_accept_reset_streams(STREAMS_MAX)
             .max_local_error_reset_streams(None)
@@ -93,11 +97,17 @@ impl Listener {
                 next = connection.accept() => {
                     let Some(next) = next else { return Ok(()) };
                     let (request, respond) = next.map_err(|error| error.to_string())?;
-                    let (handler, budget) = (Arc::clone(&handler), self.budget.clone());
-                    let serving = holder_stream::serve(from, request.into_body(), respond, handler, budget);
-                    tokio::spawn(serving.unwrap_or_else(move |error| {
+                    let log = move |error: h2::Error| {
                         debug!(id = %format_args!("{:x}", from.0), %error, "cannot reply to remote calls");
-                    }));
+                    };
+                    if request.uri().path() == method_stream::PATH {
+                        let serving = Arc::clone(&self.methods).serve(from, request.into_body(), respond);
+                        tokio::spawn(serving.unwrap_or_else(log));
+                    } else {
+                        let (handler, budget) = (Arc::clone(&handler), self.budget.clone());
+                        let serving = holder_stream::serve(from, request.into_body(), respond, handler, budget);
+                        tokio::spawn(serving.unwrap_or_else(log));
+                    }
                 }
                 () = &mut unresponsive => return Err("the peer is unresponsive".to_owned()),
             }

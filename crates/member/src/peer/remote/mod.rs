@@ -1,7 +1,8 @@
-//! Connections for remote calls ([`node::remote`]): HTTP/2 on the peer port, where small calls share streams.
+//! Call connections: HTTP/2 on the peer port. They carry all calls between members: those to holders
+//! ([`node::remote`]), of which small ones share streams, and those of [gRPC methods](super::call).
 //!
-//! A member opens one to another member when it first calls that member. The node thread connects and exchanges the
-//! hellos, with the checks of every peer connection, and then hands the socket to a client thread.
+//! A member opens one to another member when it first calls that member. The node thread connects and performs the
+//! handshake, with the checks of every peer connection, and then hands the socket to a client thread.
 //!
 //! Invariant: calls share no socket, queue or thread with consensus messages, so a large response cannot delay them.
 //!
@@ -15,12 +16,14 @@
 //! | `inbound` | accepts connections and streams |
 //! | `holder_stream` | passes the calls of a stream to a [`Handler`], and sends its replies |
 //! | `budget` | bounds the memory of a holder |
+//! | `method_stream` | sends and serves the call of a gRPC method |
 
 mod budget;
 mod caller_stream;
 pub mod handover;
 mod holder_stream;
 mod inbound;
+mod method_stream;
 mod outbound;
 mod record;
 mod stream;

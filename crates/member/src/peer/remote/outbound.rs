@@ -1,9 +1,10 @@
-//! Sends remote calls, on one connection to each member that all client threads share.
+//! Sends calls, on one connection to each member that all client threads share.
 //!
 //! A stream costs about as much as a small read, so small calls share one. No call waits for others to arrive.
 //!
 //! Invariant: [`CallFailure::NotSent`] is returned only before the body of the call is queued on a connection. Every
-//! later failure is [`CallFailure::Lost`], even if HTTP/2 reports that the stream was not processed.
+//! later failure is [`CallFailure::Lost`], even if HTTP/2 reports that the stream was not processed. The same
+//! boundary separates a call of a method that is not applied from one whose outcome is unknown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,21 +14,25 @@ use base::NodeId;
 use base::limits::ADMISSION_UNIT_BYTES;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
+use futures_util::future::BoxFuture;
 use h2::client::{Connection, SendRequest};
 use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service};
 use parking_lot::Mutex;
 use tls::{Coalesced, Socket};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 use tracing::debug;
 
 use super::caller_stream::{CallerStream, Queue, Queued};
-use super::handover::Dial;
-use super::record;
+use super::handover::{Dial, Dialled};
 use super::stream::{
     self, CONNECTION_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX,
 };
+use super::{method_stream, record};
+use crate::errors::Error;
+use crate::peer::call::{self, CONNECT_TIMEOUT};
+use crate::peer::legacy;
 
 /// How long calls wait for a new connection before they go to another holder.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -49,10 +54,11 @@ pub struct Connections {
 }
 
 /// The connection to one member.
-struct Link {
+pub(super) struct Link {
     state: watch::Sender<State>,
-    /// Bounds the calls in flight. A large call takes several permits.
-    permits: Semaphore,
+    /// Bounds the calls to the holder that are in flight. A large call takes several permits.
+    pub(super) permits: Semaphore,
+    method_permits: Semaphore,
     /// The newest stream for small calls.
     shared: Mutex<Option<Queue>>,
 }
@@ -60,15 +66,23 @@ struct Link {
 enum State {
     /// There is no connection since this time, and the member is not known to be unreachable.
     Closed(Instant),
-    /// Calls wait for the connection until this time.
+    /// Calls to a holder wait for the connection until this time.
     Connecting(Instant),
-    Open(Arc<SendRequest<Bytes>>),
-    /// The member was unreachable or unresponsive at this time. Calls do not wait for the next attempt.
-    Failed(Instant),
+    Open(Handle),
+    /// The member was unreachable or unresponsive at this time. Calls to a holder do not wait for the next attempt.
+    Failed(Instant, String),
+}
+
+/// An open connection.
+#[derive(Clone)]
+struct Handle {
+    sender: Arc<SendRequest<Bytes>>,
+    legacy: Option<Arc<legacy::Peer>>,
 }
 
 impl Connections {
-    /// A call fails if its member leaves a ping unanswered for `ping_timeout`, and in any case after `call_timeout`.
+    /// A call fails if its member leaves a ping unanswered for `ping_timeout`. One to a holder fails in any case after
+    /// `call_timeout`.
     pub fn new(dials: mpsc::Sender<Dial>, ping_timeout: Duration, call_timeout: Duration) -> Self {
         Self { dials, ping_timeout, call_timeout, links: Mutex::default(), threads: TaskTracker::new() }
     }
@@ -94,6 +108,33 @@ impl Connections {
         timeout(self.call_timeout, result).await.ok().and_then(Result::ok).unwrap_or(Err(CallFailure::Lost))
     }
 
+    /// Sends the call of a gRPC method once, and returns the encoded response.
+    pub(crate) fn call_method<'a>(
+        &'a self,
+        to: NodeId,
+        method: &'a str,
+        message: Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            let link = self.link(to);
+            let _permit = link.method_permits.try_acquire().map_err(|_| Error::Foreign(call::overloaded()))?;
+            let Handle { sender, legacy } = self.handle(to, &link).await.map_err(Error::unavailable)?;
+            if let Some(peer) = legacy {
+                return peer.call(method, message).await;
+            }
+            let response = method_stream::send(&sender, method, &message).map_err(|error| {
+                link.close(Arc::as_ptr(&sender), State::Closed(Instant::now()));
+                Error::unavailable(format!("sinew: member {:x} accepts no more calls: {error}", to.0))
+            })?;
+            call::await_response(method_stream::receive(response)).await
+        })
+    }
+
+    /// Opens the connection to a member, unless it is open.
+    pub(crate) fn open(&self, to: NodeId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.handle(to, &self.link(to)).await.map(drop) })
+    }
+
     /// Waits until all threads have stopped serving and no call is in flight, for at most [`DRAIN_TIMEOUT`]. A thread
     /// does this before it stops, because it may drive a connection or a stream that the calls of other threads use.
     pub async fn drain(&self, thread: TaskTrackerToken) {
@@ -107,17 +148,18 @@ impl Connections {
         }
     }
 
-    fn link(&self, to: NodeId) -> Arc<Link> {
+    pub(super) fn link(&self, to: NodeId) -> Arc<Link> {
         let mut links = self.links.lock();
         if let Some(link) = links.get(&to) {
             return Arc::clone(link);
         }
         links.retain(|_, link| match *link.state.borrow() {
-            State::Closed(since) | State::Failed(since) => since.elapsed() < FAILED_LINK_RETENTION,
+            State::Closed(since) | State::Failed(since, _) => since.elapsed() < FAILED_LINK_RETENTION,
             State::Connecting(_) | State::Open(_) => true,
         });
         let state = watch::Sender::new(State::Closed(Instant::now()));
-        let link = Link { state, permits: Semaphore::new(STREAMS_MAX), shared: Mutex::default() };
+        let (permits, method_permits) = (Semaphore::new(STREAMS_MAX), Semaphore::new(method_stream::CALLS_MAX));
+        let link = Link { state, permits, method_permits, shared: Mutex::default() };
         Arc::clone(links.entry(to).or_insert(Arc::new(link)))
     }
 
@@ -133,15 +175,36 @@ impl Connections {
         link.sender()
     }
 
+    /// Like [`Self::sender`], but waits for a new attempt even after a failure, since no other member can take the call.
+    async fn handle(&self, to: NodeId, link: &Arc<Link>) -> Result<Handle, String> {
+        let failed_at = match &*link.state.borrow() {
+            State::Open(handle) => return Ok(handle.clone()),
+            State::Failed(at, _) => Some(*at),
+            State::Closed(_) | State::Connecting(_) => None,
+        };
+        if let Some(at) = failed_at {
+            sleep_until(at + REDIAL_BACKOFF).await;
+        }
+        self.maybe_connect(to, link);
+        let mut state = link.state.subscribe();
+        drop(timeout(CONNECT_TIMEOUT, state.wait_for(|state| !matches!(state, State::Connecting(_)))).await);
+        match &*link.state.borrow() {
+            State::Open(handle) => Ok(handle.clone()),
+            State::Failed(_, reason) => Err(reason.clone()),
+            State::Closed(_) => Err(String::from("closed by the peer")),
+            State::Connecting(_) => Err(format!("no connection within {CONNECT_TIMEOUT:?}")),
+        }
+    }
+
     /// Starts to connect if that is due. Returns until when a call waits for the attempt in progress, if there is one.
     fn maybe_connect(&self, to: NodeId, link: &Arc<Link>) -> Option<Instant> {
         let (now, mut until) = (Instant::now(), None);
         let is_dialling = link.state.send_if_modified(|state| {
             let (wait_until, is_dialling) = match *state {
                 State::Closed(_) => (now + CONNECT_WAIT, true),
-                State::Failed(at) if now >= at + REDIAL_BACKOFF => (now, true),
+                State::Failed(at, _) if now >= at + REDIAL_BACKOFF => (now, true),
                 State::Connecting(until) => (until, false),
-                State::Failed(_) | State::Open(_) => return false,
+                State::Failed(..) | State::Open(_) => return false,
             };
             (*state, until) = (State::Connecting(wait_until), Some(wait_until));
             is_dialling
@@ -198,15 +261,15 @@ impl Link {
 
     fn sender(&self) -> Option<Arc<SendRequest<Bytes>>> {
         match &*self.state.borrow() {
-            State::Open(sender) => Some(Arc::clone(sender)),
-            State::Closed(_) | State::Connecting(_) | State::Failed(_) => None,
+            State::Open(handle) => Some(Arc::clone(&handle.sender)),
+            State::Closed(_) | State::Connecting(_) | State::Failed(..) => None,
         }
     }
 
     /// Stops using the connection with this handle, unless a newer one has replaced it.
     fn close(&self, handle: *const SendRequest<Bytes>, next: State) {
         self.state.send_if_modified(|state| {
-            let is_current = matches!(state, State::Open(sender) if Arc::as_ptr(sender) == handle);
+            let is_current = matches!(state, State::Open(open) if Arc::as_ptr(&open.sender) == handle);
             if is_current {
                 *state = next;
             }
@@ -226,19 +289,18 @@ fn may_share_stream(call: &Call) -> bool {
 /// Opens a connection and drives it until it ends, which fails the calls that are in flight on it.
 async fn run(to: NodeId, link: Arc<Link>, dials: mpsc::Sender<Dial>, ping_timeout: Duration) {
     let id = format!("{:x}", to.0);
-    let (sender, mut connection) = match connect(to, &dials).await {
+    let (open, mut connection) = match connect(to, &dials).await {
         Ok(opened) => opened,
         Err(error) => {
             // The transport, which has dialled, reports this to the operator.
             debug!(%id, %error, "cannot open a call connection");
-            link.state.send_replace(State::Failed(Instant::now()));
+            link.state.send_replace(State::Failed(Instant::now(), error));
             return;
         }
     };
-    let sender = Arc::new(sender);
     // A weak handle lets the connection close after its last call, once the link has stopped using it.
-    let handle = Arc::downgrade(&sender);
-    link.state.send_replace(State::Open(sender));
+    let handle = Arc::downgrade(&open.sender);
+    link.state.send_replace(State::Open(open));
     let pings = connection.ping_pong();
     let next = tokio::select! {
         ended = &mut connection => {
@@ -247,19 +309,17 @@ async fn run(to: NodeId, link: Arc<Link>, dials: mpsc::Sender<Dial>, ping_timeou
         }
         () = stream::until_unresponsive(pings, ping_timeout) => {
             debug!(%id, "closing the call connection to an unresponsive peer");
-            State::Failed(Instant::now())
+            State::Failed(Instant::now(), format!("no response within {ping_timeout:?}"))
         }
     };
     link.close(handle.as_ptr(), next);
 }
 
-async fn connect(
-    to: NodeId,
-    dials: &mpsc::Sender<Dial>,
-) -> Result<(SendRequest<Bytes>, Connection<Coalesced<Socket>>), String> {
+async fn connect(to: NodeId, dials: &mpsc::Sender<Dial>) -> Result<(Handle, Connection<Coalesced<Socket>>), String> {
     let (result, dialled) = oneshot::channel();
     dials.try_send(Dial { to, result }).map_err(|error| error.to_string())?;
-    let socket = dialled.await.map_err(|_| "this member is stopping")??.attach().map_err(|error| error.to_string())?;
+    let Dialled { socket, legacy } = dialled.await.map_err(|_| "this member is stopping")??;
+    let socket = socket.attach().map_err(|error| error.to_string())?;
     let handshake = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -272,5 +332,6 @@ async fn connect(
         .max_concurrent_reset_streams(STREAMS_MAX)
         .max_local_error_reset_streams(None)
         .handshake(socket);
-    handshake.await.map_err(|error| error.to_string())
+    let (sender, connection) = handshake.await.map_err(|error| error.to_string())?;
+    Ok((Handle { sender: Arc::new(sender), legacy }, connection))
 }

@@ -64,7 +64,7 @@ pub(super) fn take_reply(input: &mut BytesMut, stream: u32) -> Result<Option<(Re
     Ok(Some((recipient, reply)))
 }
 
-fn put(out: &mut Vec<u8>, stream: u32, position: u8, encode: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn put(out: &mut Vec<u8>, stream: u32, position: u8, encode: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0, 0, 0, 0, position]);
     encode(out);
@@ -75,7 +75,7 @@ fn put(out: &mut Vec<u8>, stream: u32, position: u8, encode: impl FnOnce(&mut Ve
     out.extend_from_slice(&checksum);
 }
 
-fn take(input: &mut BytesMut, stream: u32, bytes_max: usize) -> Result<Option<(u8, Bytes)>, Damaged> {
+pub(super) fn take(input: &mut BytesMut, stream: u32, bytes_max: usize) -> Result<Option<(u8, Bytes)>, Damaged> {
     let Some(&[length @ .., position]) = input.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes(length) as usize;
     if length > bytes_max {

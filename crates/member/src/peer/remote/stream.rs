@@ -6,7 +6,7 @@ use base::limits::REQUESTS_IN_FLIGHT_MAX;
 use bytes::Bytes;
 use h2::{Ping, PingPong, RecvStream};
 
-/// The maximum number of calls in flight on one connection.
+/// The maximum number of calls to a holder that are in flight on one connection.
 pub(super) const STREAMS_MAX: usize = REQUESTS_IN_FLIGHT_MAX;
 /// The flow control window of a stream. A large body takes turns with the others in frames of [`FRAME_BYTES_MAX`].
 pub(super) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;

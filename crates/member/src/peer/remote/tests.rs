@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::limits::RESPONSES_BYTES_MAX;
-use base::{GroupId, NodeId};
+use base::{ClusterId, GroupId, NodeId};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
@@ -12,13 +12,16 @@ use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Servic
 use tls::Socket;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use super::budget::Budget;
 use super::caller_stream::CallerStream;
-use super::handover::{self, Detached, NodeSide};
+use super::handover::{self, Detached, Dialled, NodeSide};
 use super::record::{self, CALLS_MAX, Recipient};
-use super::{Connections, Handler, Listener, stream};
+use super::stream::STREAMS_MAX;
+use super::{Connections, Handler, Listener, method_stream, stream};
+use crate::errors::Error;
+use crate::peer::call::{self, Incoming};
+use crate::shared::member_list::{Member, MemberList};
 
 /// Longer than any test.
 const LONG: Duration = Duration::from_secs(3600);
@@ -83,18 +86,22 @@ struct Pair {
     connections: Connections,
     node: NodeSide,
     echo: Arc<Echo>,
-    budget: Budget,
+    listener: Listener,
+    member_list: Arc<MemberList>,
     stop: watch::Sender<bool>,
+    /// The calls of methods that have arrived.
+    incoming: tokio::sync::Mutex<mpsc::Receiver<Incoming>>,
 }
 
 impl Pair {
     fn new(ping_timeout: Duration, call_timeout: Duration) -> Self {
         let (node, dials, mut accepted) = handover::channels(1);
         let (echo, stop) = (Arc::<Echo>::default(), watch::Sender::new(false));
-        let listener = Listener::new(LONG);
-        let budget = listener.budget.clone();
-        tokio::spawn(listener.serve(accepted.remove(0), Arc::clone(&echo), stop.subscribe()));
-        Self { connections: Connections::new(dials, ping_timeout, call_timeout), node, echo, budget, stop }
+        let (member_list, (calls, incoming)) = (Arc::new(MemberList::empty(ClusterId(1), NodeId(2))), mpsc::channel(8));
+        let listener = Listener::new(LONG, Arc::clone(&member_list), calls);
+        tokio::spawn(listener.clone().serve(accepted.remove(0), Arc::clone(&echo), stop.subscribe()));
+        let connections = Connections::new(dials, ping_timeout, call_timeout);
+        Self { connections, node, echo, listener, member_list, stop, incoming: incoming.into() }
     }
 
     /// Opens a connection, and returns the holder's end of it.
@@ -102,7 +109,7 @@ impl Pair {
         let (outbound, inbound) = sockets().await;
         self.connections.start_connecting(NodeId(2));
         let dial = self.node.dials.recv().await.unwrap();
-        assert!(dial.result.send(Ok(Detached::new(outbound))).is_ok());
+        assert!(dial.result.send(Ok(Dialled { socket: Detached::new(outbound), legacy: None })).is_ok());
         while !self.connections.is_open(NodeId(2)) {
             tokio::task::yield_now().await;
         }
@@ -112,7 +119,7 @@ impl Pair {
     async fn connected(call_timeout: Duration) -> Self {
         let mut pair = Self::new(LONG, call_timeout);
         let inbound = pair.dial().await;
-        pair.node.distributor.hand_over(NodeId(1), inbound);
+        pair.node.distributor.hand_over(NodeId(1), inbound).unwrap();
         pair
     }
 
@@ -140,6 +147,26 @@ impl Pair {
 
     async fn call(&self, body: impl Into<Bytes>) -> Result<Result<Bytes, HolderError>, CallFailure> {
         self.connections.call(NodeId(2), &write(body)).await.map(|reply| reply.result)
+    }
+
+    async fn call_method(&self) -> Result<String, Error> {
+        call::decode_message(self.connections.call_method(NodeId(2), "/a/B", Bytes::from_static(b"\x0a\x01m")).await?)
+    }
+
+    /// Calls a method, and responds with its message.
+    async fn echo_method(&self) -> String {
+        let serve = async {
+            let call = self.incoming.lock().await.recv().await.unwrap();
+            assert_eq!(call.method, "/a/B");
+            call.response.send(Ok(call.message)).unwrap();
+        };
+        tokio::try_join!(self.call_method(), serve.map(Ok)).unwrap().0
+    }
+
+    /// Checks that the call of a method is refused as not applied, and is not executed.
+    async fn check_method_is_refused(&self) {
+        assert_eq!(tonic::Status::from(self.call_method().await.unwrap_err()).code(), tonic::Code::Unavailable);
+        assert!(self.incoming.lock().await.is_empty());
     }
 }
 
@@ -296,8 +323,8 @@ async fn a_refusal_does_not_apply_to_a_call_that_has_started() {
     let pair = Pair::connected(LONG).await;
     let refused = async {
         pair.echo.held.notified().await;
-        assert!(pair.budget.reserve(RESPONSES_BYTES_MAX).is_none(), "the running call is not counted");
-        let everything = pair.budget.hold(vec![0; RESPONSES_BYTES_MAX]);
+        assert!(pair.listener.budget.reserve(RESPONSES_BYTES_MAX).is_none(), "the running call is not counted");
+        let everything = pair.listener.budget.hold(vec![0; RESPONSES_BYTES_MAX]);
         let overloaded = Ok(Err(HolderError::Overloaded));
         assert_eq!(tokio::join!(pair.call("a"), pair.call("b")), (overloaded.clone(), overloaded));
         drop(everything);
@@ -311,7 +338,7 @@ async fn a_refusal_does_not_apply_to_a_call_that_has_started() {
 async fn no_call_is_executed_after_a_refusal() {
     let pair = Pair::new(LONG, LONG);
     let (outbound, inbound) = sockets().await;
-    pair.node.distributor.hand_over(NodeId(1), inbound);
+    pair.node.distributor.hand_over(NodeId(1), inbound).unwrap();
     let (mut sender, connection) = h2::client::handshake(outbound).await.unwrap();
     tokio::spawn(connection);
     let head = http::Request::post("http://sinew/").body(()).unwrap();
@@ -338,4 +365,61 @@ async fn a_thread_stops_only_after_the_others_have_stopped_serving() {
     let mut first = std::pin::pin!(connections.drain(connections.register_thread()));
     assert_eq!(first.as_mut().now_or_never(), None);
     assert_eq!((connections.drain(other).now_or_never(), first.now_or_never()), (Some(()), Some(())));
+}
+
+#[tokio::test]
+async fn a_method_without_a_connection_is_not_applied_and_the_next_call_connects_again() {
+    let mut pair = Pair::new(LONG, LONG);
+    let mut dials = std::mem::replace(&mut pair.node.dials, mpsc::channel(1).1);
+    let refuse = async { drop(dials.recv().await.unwrap().result.send(Err("refused".to_owned()))) };
+    tokio::join!(pair.check_method_is_refused(), refuse);
+    let accept = async {
+        let (dial, (outbound, inbound)) = (dials.recv().await.unwrap(), sockets().await);
+        pair.node.distributor.hand_over(NodeId(1), inbound).unwrap();
+        drop(dial.result.send(Ok(Dialled { socket: Detached::new(outbound), legacy: None })));
+    };
+    assert_eq!(tokio::join!(pair.echo_method(), accept).0, "m");
+}
+
+#[tokio::test]
+async fn a_method_on_a_dead_connection_is_unknown_and_is_not_sent_again() {
+    let mut pair = Pair::new(SHORT, LONG);
+    let _never_read = pair.dial().await;
+    assert!(matches!(pair.call_method().await, Err(Error::Unknown(_))));
+    assert!(pair.node.dials.is_empty());
+}
+
+#[tokio::test]
+async fn a_silent_member_does_not_delay_the_methods_of_another() {
+    let pair = Pair::connected(LONG).await;
+    tokio::select! {
+        biased;
+        result = pair.connections.call_method(NodeId(3), "/a/B", Bytes::new()) => panic!("it ended with {result:?}"),
+        echoed = pair.echo_method() => assert_eq!(echoed, "m"),
+    }
+}
+
+#[tokio::test]
+async fn methods_and_calls_to_the_holder_do_not_share_their_limits() {
+    let pair = Pair::connected(LONG).await;
+    let everything = pair.listener.budget.hold(vec![0; RESPONSES_BYTES_MAX]);
+    assert_eq!(pair.call("a").await, Ok(Err(HolderError::Overloaded)));
+    let link = pair.connections.link(NodeId(2));
+    let in_flight = link.permits.try_acquire_many(STREAMS_MAX as u32).unwrap();
+    assert_eq!(pair.call("a").await, Err(CallFailure::NotSent));
+    assert_eq!(pair.echo_method().await, "m");
+    drop((everything, in_flight));
+
+    let _running = pair.listener.methods.permits.try_acquire_many(method_stream::CALLS_MAX as u32).unwrap();
+    pair.check_method_is_refused().await;
+    assert_eq!(pair.call("a").await, Ok(Ok("a".into())));
+}
+
+#[tokio::test]
+async fn a_removed_member_cannot_call_methods_on_its_open_connection() {
+    let pair = Pair::connected(LONG).await;
+    assert_eq!(pair.echo_method().await, "m");
+    let member = Member { id: NodeId(1), name: String::new(), peer_urls: Vec::new(), promotes: false };
+    pair.member_list.load(vec![mvcc::MemberRecord { removed: true, ..member.into() }]);
+    pair.check_method_is_refused().await;
 }

@@ -1,0 +1,124 @@
+//! Talks to running nodes of release 0.3 during a rolling upgrade. Release 0.5 can delete this module and its call
+//! sites: members of 0.4 never use it with each other, at any cluster version, and it reads no stored data.
+//!
+//! Release 0.3 opens a call connection without its starts, and calls only holders on it. It calls gRPC methods on
+//! further connections, in frames, one at a time and without a handshake.
+//!
+//! Invariant: from cluster version 4 on, both are refused, so no caller avoids the checks of [`super::call_handshake`].
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{ClusterId, ClusterVersion, NodeId};
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use tls::Socket;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use crate::errors::Error;
+use crate::peer::call::{self, CONNECT_TIMEOUT, Request};
+use crate::peer::context::Shared;
+use crate::peer::hello::{Hello, Welcome};
+use crate::peer::remote::handover::{Detached, Dialled};
+use crate::peer::socket::{self, read_frame};
+use crate::peer::transport;
+use crate::peer::vetting::{self, Refusal};
+use crate::shared::certificates::Certificates;
+
+/// Marks a request that release 0.3 has forwarded to the client port, because it could not connect to the peer port.
+/// It has a simple token, whichever kind clients use, and must not be forwarded again.
+pub const FORWARDED: &str = "sinew-passed-on";
+/// Precedes the hello of a call connection: "SINEWR" and the format version.
+pub(super) const MAGIC: &[u8; 7] = b"SINEWR\x02";
+/// How long the called member keeps an idle connection for methods.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Calls the methods of a member of release 0.3. It is dropped with the call connection, so when that member stops.
+pub(crate) struct Peer {
+    certificates: Arc<Certificates>,
+    cluster: ClusterId,
+    url: String,
+    /// A connection without a call in progress, and since when.
+    idle: Mutex<Option<(Socket, Instant)>>,
+}
+
+impl Peer {
+    /// Sends a call once, and returns the encoded response.
+    pub(super) async fn call(&self, method: &str, message: Bytes) -> Result<Bytes, Error> {
+        let idle = self.idle.lock().take().filter(|(_, since)| since.elapsed() < IDLE_TIMEOUT / 2);
+        let mut stream = match idle {
+            Some((stream, _)) => stream,
+            None => timeout(CONNECT_TIMEOUT, socket::dial(&self.certificates, &self.url))
+                .await
+                .unwrap_or_else(|_| Err(format!("no connection within {CONNECT_TIMEOUT:?}")))
+                .map_err(|error| Error::unavailable(format!("{}: {error}", self.url)))?,
+        };
+        let request = Request { cluster: self.cluster, method: method.to_owned(), message };
+        let exchange = async {
+            socket::send_frame(&mut stream, |out| request.encode(out)).await?;
+            read_frame(&mut stream, &mut BytesMut::new()).await
+        };
+        let response = call::await_response(exchange).await?;
+        *self.idle.lock() = Some((stream, Instant::now()));
+        Ok(response)
+    }
+}
+
+/// Opens a call connection to a member that lacks the call `Connect`.
+pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Dialled, String> {
+    check_cluster_version(shared).map_err(|reason| format!("{url}: {reason}"))?;
+    let (stream, welcome) = transport::send_hello(shared, to, url, MAGIC).await?;
+    transport::check_welcome(shared, to, url, welcome).await?;
+    let (certificates, cluster) = (Arc::clone(&shared.certificates), shared.member_list.cluster());
+    let peer = Peer { certificates, cluster, url: url.to_owned(), idle: Mutex::default() };
+    Ok(Dialled { socket: Detached::new(stream), legacy: Some(Arc::new(peer)) })
+}
+
+/// Responds to the hello that followed [`MAGIC`], and returns the member that is accepted.
+pub(super) async fn accept(
+    shared: &Shared,
+    stream: &mut Socket,
+    address: SocketAddr,
+    hello: Bytes,
+) -> Result<NodeId, String> {
+    let hello = Hello::decode(hello).map_err(|error| transport::not_a_peer(address, &error))?;
+    let verdict = match check_cluster_version(shared) {
+        Ok(()) => vetting::vet(shared, &hello).await,
+        Err(reason) => Err(Refusal::Unknown(reason)),
+    };
+    transport::welcome(shared, stream, address, &hello, verdict, Welcome::encode).await?;
+    Ok(hello.node)
+}
+
+/// Serves the calls of a connection for methods, beginning with `request`, until it ends.
+pub(super) async fn serve(
+    shared: &Shared,
+    mut stream: Socket,
+    mut input: BytesMut,
+    mut request: Request,
+) -> Result<(), String> {
+    loop {
+        let response = match check_cluster_version(shared) {
+            Ok(()) => call::dispatch(&shared.incoming_calls, request.method, request.message, false).await,
+            Err(reason) => Err(Status::unavailable(reason)),
+        };
+        socket::send_frame(&mut stream, |out| call::encode_response(&response, out)).await?;
+        let next = timeout(IDLE_TIMEOUT, read_frame(&mut stream, &mut input)).await;
+        let next = next.map_err(|_| "the connection was idle for too long")??;
+        request = Request::decode(next).map_err(|error| error.to_string())?;
+    }
+}
+
+/// Whether a joining node that supports this cluster version does not listen at its peer URLs until it is admitted.
+pub(crate) fn joins_without_listening(supported: ClusterVersion) -> bool {
+    supported <= ClusterVersion::THIRD
+}
+
+fn check_cluster_version(shared: &Shared) -> Result<(), String> {
+    match shared.member_list.cluster_version() {
+        version if version <= ClusterVersion::THIRD => Ok(()),
+        version => Err(format!("the cluster version is {version}, so no member may run Sinew 0.3")),
+    }
+}
