@@ -107,7 +107,8 @@ fn encode(keys: u64) -> Bytes {
 fn read((row_key, row): (Bytes, Bytes)) -> Result<(Bytes, u64), Fault> {
     let parse = |row| -> Result<u64, DecodeError> {
         let mut reader = Reader::new(row);
-        let keys = reader.varint("keys")?;
+        // The bound keeps sums of damaged rows from overflowing.
+        let keys = reader.read_if("keys", |keys: &u64| *keys <= u64::from(u32::MAX))?;
         reader.finish("end of bucket")?;
         Ok(keys)
     };
@@ -264,4 +265,16 @@ fn grown_since(view: &dyn View, span: &Span, at: i64, events_max: u64) -> Result
         }
     }
     Ok(Some(grown))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_with_an_impossible_count_is_corrupt() {
+        let count = |keys| read((Bytes::new(), encode(keys))).map(|(_, keys)| keys);
+        assert_eq!(count(5000), Ok(5000));
+        assert!(matches!(count(u64::MAX), Err(Fault::Corrupt { .. })));
+    }
 }

@@ -285,7 +285,7 @@ impl Allocator {
         let mut responses = Vec::new();
         let epoch = self.epoch.max(windows.first);
         self.confirmed.retain(|request| {
-            if i64::try_from(request.count()).unwrap_or(i64::MAX) > end - given {
+            if i64::try_from(request.count()).unwrap_or(i64::MAX) > end.saturating_sub(given) {
                 return true;
             }
             let (number, before) = (request.number, Revision(given));
@@ -312,7 +312,7 @@ impl Allocator {
         let windows = self.own_windows().filter(|_| self.extension.is_none() && !self.is_standby())?;
         let waiting: u64 = self.confirmed.iter().map(Request::count).sum();
         let (given, end) = self.range(windows);
-        let is_short = u64::try_from(end - given).unwrap_or(0) < waiting.max(self.window / 2);
+        let is_short = u64::try_from(end.saturating_sub(given)).unwrap_or(0) < waiting.max(self.window / 2);
         let reserve = Extension::Reserve(Revision(given.saturating_add_unsigned(waiting.max(self.window))));
         match self.reserved {
             Some(_) => is_short.then_some(reserve),
@@ -457,6 +457,14 @@ mod tests {
         clock.lead(Some(Leadership { ballot: A, is_active: true }));
         assert_eq!(clock.take_responses().len(), 1, "the request has waited");
         assert_eq!(allocate(&mut clock, ALLOCATION_MAX + 1), None, "nobody needs so many");
+    }
+
+    #[test]
+    fn a_malformed_reservation_issues_no_revision() {
+        let mut allocator = leading(1, 4, A, 1);
+        allocator.decided(Index(2), A, Some(Revision(i64::MIN)));
+        assert_eq!(allocate(&mut allocator, 1), None);
+        assert!(matches!(allocator.wants_extension(true), Some(Extension::Reserve(_))));
     }
 
     #[test]

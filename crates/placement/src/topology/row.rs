@@ -6,6 +6,8 @@
 //!
 //! Invariant: a replica is listed from the first order that names it until a report without it.
 
+use std::collections::BTreeSet;
+
 use base::planted::{Defect, planted};
 use base::{Index, NodeId, ReplicaId, Revision};
 
@@ -149,9 +151,11 @@ impl Row {
         }
     }
 
-    /// Records a committed membership that is not joint, which closes the order. Returns whether it was newer.
+    /// Records a committed membership that is not joint, which closes the order. Returns whether it was newer
+    /// and well-formed.
     pub fn on_report(&mut self, index: Index, members: &[Replica]) -> bool {
-        if index <= self.index || voters(members).next().is_none() {
+        let nodes: BTreeSet<NodeId> = members.iter().map(|replica| replica.node).collect();
+        if index <= self.index || voters(members).next().is_none() || nodes.len() < members.len() {
             return false;
         }
         (self.index, self.members) = (index, sorted(members.to_vec()));
@@ -167,4 +171,17 @@ fn voters(members: &[Replica]) -> impl Iterator<Item = NodeId> {
 fn sorted(mut members: Vec<Replica>) -> Vec<Replica> {
     members.sort_unstable();
     members
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_with_two_replicas_on_one_node_is_ignored() {
+        let mut row = Row::founding(&[NodeId(1)]);
+        let members = [1, 2].map(|id| Replica { id: ReplicaId(id), node: NodeId(1), is_voter: true });
+        assert!(!row.on_report(Index(5), &members));
+        assert!(row.on_report(Index(5), &members[..1]));
+    }
 }
