@@ -175,7 +175,7 @@ impl Connections {
         link.sender()
     }
 
-    /// Like [`Self::sender`], but waits for a new attempt even after a failure, since no other member can take the call.
+    /// Like [`Self::sender`], but waits for a new attempt even after a failure: no other member can take the call.
     async fn handle(&self, to: NodeId, link: &Arc<Link>) -> Result<Handle, String> {
         let failed_at = match &*link.state.borrow() {
             State::Open(handle) => return Ok(handle.clone()),
