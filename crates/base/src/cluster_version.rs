@@ -27,8 +27,8 @@ impl ClusterVersion {
     pub const LARGE_ENTRIES: Self = Self(2);
     /// Users, roles, and commands that are executed on behalf of a user.
     pub const USERS: Self = Self(2);
-    /// Members send client requests to each other's peer ports, and may use TLS there.
-    pub const PEER_PORT_REQUESTS: Self = Self(2);
+    /// Members can connect to `https://` peer URLs.
+    pub const PEER_TLS: Self = Self(2);
     /// Required to open the data of a cluster with several partitions.
     pub const PARTITIONS: Self = Self(2);
     /// The copies of a lease are sealed before a user without the root role revokes it.

@@ -33,7 +33,7 @@ pub(super) fn refuse_unsupported(member_list: &MemberList, urls: &[String]) -> R
         return Err(precondition("upgrade all members before using Unix sockets as peer URLs"));
     }
     let needs_tls = urls.iter().any(|url| PeerUrl::of(url).is_some_and(|address| address.is_secure()));
-    if needs_tls && member_list.cluster_version() < ClusterVersion::PEER_PORT_REQUESTS {
+    if needs_tls && member_list.cluster_version() < ClusterVersion::PEER_TLS {
         return Err(precondition("upgrade all members before using https:// peer URLs"));
     }
     Ok(())
