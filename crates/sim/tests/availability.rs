@@ -29,9 +29,8 @@ fn a_faulty_follower_delays_the_others_by_less_than_an_election_timeout() {
 
 #[test]
 fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
-    let managed = |seed| scenario(Config { factor: Some(Factor::All), ..Config::new(seed) }.with_partitions(4));
-    let scenario = [2, 0, 1].into_iter().map(managed).find(Scenario::follower_leads_partition);
-    let scenario = scenario.expect("a follower leads a partition that clients write to");
+    let scenario = scenario(Config { factor: Some(Factor::Three), ..Config::new(1) }.with_partitions(4));
+    assert!(scenario.follower_leads_partition());
     for outage in [Outage::CutToLeader, Outage::CutFromFollowers, Outage::PowerLoss, Outage::StalledDisk] {
         let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
         assert!(recovery < 3 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");

@@ -1,4 +1,4 @@
-//! The leaders of a managed cluster are spread over the nodes: they settle, stay quiet, and are replaced when their
+//! Under a placement table leaders are spread over the nodes: they settle, stay quiet, and are replaced when their
 //! node or its links fail.
 
 use std::collections::BTreeMap;
