@@ -404,14 +404,14 @@ impl CompactionArgs {
 }
 
 /// Converts the arguments to the key and range end of a request.
-pub(crate) fn span(words: &[OsString], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes), Failure> {
+pub(crate) fn span(operands: &[OsString], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes), Failure> {
     if prefix && from_key {
         return Err(usage("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
     }
-    if words.len() > 1 && (prefix || from_key) {
+    if operands.len() > 1 && (prefix || from_key) {
         return Err(usage("too many arguments, only accept one argument when `--prefix` or `--from-key` is set"));
     }
-    let key = words.first().map(bytes_of).unwrap_or_default();
+    let key = operands.first().map(bytes_of).unwrap_or_default();
     if (prefix || from_key) && key.is_empty() {
         return Ok((Bytes::from_static(FROM_KEY), Bytes::from_static(FROM_KEY)));
     }
@@ -420,7 +420,7 @@ pub(crate) fn span(words: &[OsString], prefix: bool, from_key: bool) -> Result<(
     } else if from_key {
         FROM_KEY.to_vec()
     } else {
-        words.get(1).map(bytes_of).unwrap_or_default()
+        operands.get(1).map(bytes_of).unwrap_or_default()
     };
     Ok((key.into(), end.into()))
 }
@@ -452,56 +452,56 @@ mod tests {
         inner: T,
     }
 
-    fn parse<T: Args>(words: &[&str]) -> T {
+    fn parse<T: Args>(line: &[&str]) -> T {
         let command = connect::flags::go_style(<Only<T> as clap::CommandFactory>::command());
-        let matches = command.no_binary_name(true).try_get_matches_from(words).expect("parses");
+        let matches = command.no_binary_name(true).try_get_matches_from(line).expect("parses");
         Only::from_arg_matches(&matches).expect("fits").inner
     }
 
     #[test]
-    fn put_takes_the_value_from_words_or_input() {
-        let request = |words: &[&str], mut input: &[u8]| parse::<PutArgs>(words).request(&mut input);
+    fn put_takes_the_value_from_arguments_or_input() {
+        let request = |line: &[&str], mut input: &[u8]| parse::<PutArgs>(line).request(&mut input);
         let put = request(&["k", "v", "--lease=7b", "--prev-kv"], b"").expect("fine");
         assert_eq!((&put.key[..], &put.value[..], put.lease, put.prev_kv), (&b"k"[..], &b"v"[..], 0x7b, true));
         assert_eq!(request(&["k"], b"from\nstdin\n").expect("fine").value, &b"from\nstdin\n"[..]);
         assert_eq!(request(&["k", "--", "-5"], b"").expect("fine").value, &b"-5"[..]);
         assert_eq!(request(&["k", "--ignore-value"], b"unread").expect("fine").value, &b""[..]);
-        for (words, input) in
+        for (line, input) in
             [(&[][..], &b"x"[..]), (&["k"], b""), (&["k", "v", "w"], b""), (&["k", "v", "--lease=zz"], b"")]
         {
-            assert!(matches!(request(words, input), Err(Failure::Usage(_))), "{words:?}");
+            assert!(matches!(request(line, input), Err(Failure::Usage(_))), "{line:?}");
         }
         assert!(request(&["k", "v", "--ignore-value"], b"").is_err());
     }
 
     #[test]
     fn restoring_an_old_value_excludes_a_new_value() {
-        for words in [&["k", "--from-revision=7", "--lease=7b"][..], &["k", "--snapshot=file"]] {
-            let arguments = parse::<PutArgs>(words);
-            assert!(arguments.is_old_value() && arguments.old_value_request().is_ok(), "{words:?}");
-            assert!(arguments.request(&mut &b"v"[..]).is_err(), "{words:?} in a transaction");
+        for line in [&["k", "--from-revision=7", "--lease=7b"][..], &["k", "--snapshot=file"]] {
+            let arguments = parse::<PutArgs>(line);
+            assert!(arguments.is_old_value() && arguments.old_value_request().is_ok(), "{line:?}");
+            assert!(arguments.request(&mut &b"v"[..]).is_err(), "{line:?} in a transaction");
         }
-        for words in
+        for line in
             [&["--from-revision=7"][..], &["k", "v", "--from-revision=7"], &["k", "--snapshot=f", "--ignore-value"]]
         {
-            assert!(matches!(parse::<PutArgs>(words).old_value_request(), Err(Failure::Usage(_))), "{words:?}");
+            assert!(matches!(parse::<PutArgs>(line).old_value_request(), Err(Failure::Usage(_))), "{line:?}");
         }
     }
 
     #[test]
     fn history_requires_a_single_key() {
-        let request = |words: &[&str]| parse::<GetArgs>(&[words, &["--history"]].concat()).any_request();
+        let request = |line: &[&str]| parse::<GetArgs>(&[line, &["--history"]].concat()).any_request();
         assert!(request(&["k", "--limit=3", "--rev=9", "--snapshot=f"]).is_ok());
-        for words in [&["k", "--prefix"][..], &["a", "b"], &["k", "--keys-only"], &["k", "--order=descend"]] {
-            assert!(matches!(request(words), Err(Failure::Usage(_))), "{words:?}");
+        for line in [&["k", "--prefix"][..], &["a", "b"], &["k", "--keys-only"], &["k", "--order=descend"]] {
+            assert!(matches!(request(line), Err(Failure::Usage(_))), "{line:?}");
         }
         assert!(parse::<GetArgs>(&["k", "--history"]).request().is_err(), "in a transaction");
     }
 
     #[test]
     fn ranges_become_key_and_end() {
-        let span = |words: &[&str]| {
-            let request = parse::<GetArgs>(words).request().expect("fine");
+        let span = |line: &[&str]| {
+            let request = parse::<GetArgs>(line).request().expect("fine");
             (request.key.to_vec(), request.range_end.to_vec())
         };
         assert_eq!(span(&["a"]), (b"a".to_vec(), vec![]));
@@ -517,9 +517,9 @@ mod tests {
 
     #[test]
     fn get_flags_reach_the_request() {
-        let words = ["k", "--rev=3", "--limit=2", "--order=descend", "--sort-by=modify", "--consistency=s"];
+        let line = ["k", "--rev=3", "--limit=2", "--order=descend", "--sort-by=modify", "--consistency=s"];
         let more = ["--min-mod-rev=1", "--max-mod-rev=9", "--min-create-rev=2", "--max-create-rev=8", "--keys-only"];
-        let request = parse::<GetArgs>(&[&words[..], &more[..]].concat()).request().expect("fine");
+        let request = parse::<GetArgs>(&[&line[..], &more[..]].concat()).request().expect("fine");
         let expected = RangeRequest {
             key: Bytes::from_static(b"k"),
             range_end: Bytes::new(),
@@ -540,7 +540,7 @@ mod tests {
 
     #[test]
     fn contradictions_are_refused() {
-        for words in [
+        for line in [
             &[][..],
             &["a", "b", "c"],
             &["a", "--prefix", "--from-key"],
@@ -551,7 +551,7 @@ mod tests {
             &["a", "--consistency=x"],
             &["a", "--min-mod-rev=5", "--max-mod-rev=4"],
         ] {
-            assert!(matches!(parse::<GetArgs>(words).request(), Err(Failure::Usage(_))), "{words:?}");
+            assert!(matches!(parse::<GetArgs>(line).request(), Err(Failure::Usage(_))), "{line:?}");
         }
         let mut style = Style { format: Format::Json, hex: false, values_only: false };
         assert!(parse::<GetArgs>(&["a", "--count-only"]).check_format(&mut style).is_err());

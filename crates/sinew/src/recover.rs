@@ -154,11 +154,11 @@ fn new_cluster(data_dir: &Path, before: &Path, recovered: &Recovered) -> Vec<Str
 
 /// The command that performs what a dry run has shown.
 fn command(options: &RecoverOptions<'_>) -> String {
-    let mut words = vec![format!("  sinew recover {}", options.data_dir.display())];
-    words.extend(options.other_dirs.iter().map(|data_dir| data_dir.display().to_string()));
-    words.extend(options.snapshot.map(|file| format!("--snapshot {}", file.display())));
-    words.extend(options.allows_missing.then(|| "--allow-missing-partitions".to_owned()));
-    words.join(" ")
+    let mut arguments = vec![format!("  sinew recover {}", options.data_dir.display())];
+    arguments.extend(options.other_dirs.iter().map(|data_dir| data_dir.display().to_string()));
+    arguments.extend(options.snapshot.map(|file| format!("--snapshot {}", file.display())));
+    arguments.extend(options.allows_missing.then(|| "--allow-missing-partitions".to_owned()));
+    arguments.join(" ")
 }
 
 fn numbers(groups: &[GroupId]) -> String {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_report_says_what_may_be_missing_and_what_to_do_next() {
+    fn the_report_states_what_may_be_missing_and_what_to_do_next() {
         let options = RecoverOptions::of(Path::new("/data"));
         let expected =
             ["ab (one) holds 3 keys, up to revision 7.", "may be missing", "Nothing was changed", "revision 17"];

@@ -29,9 +29,9 @@ impl Security {
         let mut flags: Vec<OsString> = vec!["--bcrypt-cost=4".into()];
         for (flag, file) in [("cert-file", "server.crt"), ("key-file", "server.key"), ("trusted-ca-file", "ca.crt")] {
             for side in ["", "peer-"] {
-                let mut words = OsString::from(format!("--{side}{flag}="));
-                words.push(self.folder.join(file));
-                flags.push(words);
+                let mut argument = OsString::from(format!("--{side}{flag}="));
+                argument.push(self.folder.join(file));
+                flags.push(argument);
             }
         }
         flags
@@ -55,9 +55,9 @@ impl Security {
 
     /// Adds the root user and enables authentication.
     pub(super) fn enable_authentication(&self, endpoints: &str) -> Result<(), String> {
-        for words in [&["user", "add", USER][..], &["auth", "enable"]] {
+        for arguments in [&["user", "add", USER][..], &["auth", "enable"]] {
             let mut command = Command::new(&self.binary);
-            command.args(words).args(["--endpoints", endpoints]).envs(self.certificates()).stdout(Stdio::null());
+            command.args(arguments).args(["--endpoints", endpoints]).envs(self.certificates()).stdout(Stdio::null());
             run_command(&mut command)?;
         }
         // An anonymous request must be rejected, or the run would not test authentication.

@@ -42,10 +42,10 @@ pub(super) fn adopts_orphans() -> bool {
 pub(crate) async fn run_as_init() -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::Request(format!("cannot start the worker process: {error}"));
     let mut exits = signal(SignalKind::child()).map_err(failed)?;
-    let mut words = std::env::args_os();
-    let name = words.next().unwrap_or_default();
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
     let program = std::env::current_exe().unwrap_or_else(|_| name.into());
-    let worker = Pid::from_child(&Command::new(program).args(words).spawn().map_err(failed)?);
+    let worker = Pid::from_child(&Command::new(program).args(arguments).spawn().map_err(failed)?);
     let mut stopped = Box::pin(stop());
     loop {
         tokio::select! {

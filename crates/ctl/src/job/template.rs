@@ -45,52 +45,56 @@ enum Role {
 /// A program and its arguments.
 #[derive(Debug, Clone)]
 pub(super) struct Template {
-    words: Vec<OsString>,
+    arguments: Vec<OsString>,
     roles: Vec<Role>,
 }
 
 impl Template {
-    pub(super) fn new(words: Vec<OsString>) -> Self {
-        let texts: Vec<_> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-        Self { roles: roles(&texts), words }
+    pub(super) fn new(arguments: Vec<OsString>) -> Self {
+        let texts: Vec<_> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+        Self { roles: roles(&texts), arguments }
     }
 
-    /// The words as they were given.
-    pub(super) fn words(&self) -> &[OsString] {
-        &self.words
+    /// The program and its arguments, as they were given.
+    pub(super) fn arguments(&self) -> &[OsString] {
+        &self.arguments
     }
 
     /// The first placeholder that is used.
     pub(super) fn placeholder(&self) -> Option<&'static str> {
-        self.words.iter().find_map(|word| placeholder_in(&word.to_string_lossy()))
+        self.arguments.iter().find_map(|argument| placeholder_in(&argument.to_string_lossy()))
     }
 
     /// The first placeholder that inserts a user's text into code.
     pub(super) fn placeholder_in_code(&self) -> Option<&'static str> {
-        let mut code = self.words.iter().zip(&self.roles).filter(|(_, role)| **role == Role::Code);
-        code.find_map(|(word, _)| placeholder_in(&word.to_string_lossy().replace("{task}", "")))
+        let mut code = self.arguments.iter().zip(&self.roles).filter(|(_, role)| **role == Role::Code);
+        code.find_map(|(argument, _)| placeholder_in(&argument.to_string_lossy().replace("{task}", "")))
     }
 
-    /// The words for the task with this ID, or why it cannot run.
+    /// The arguments for the task with this ID, or why it cannot run.
     pub(super) fn expand(&self, id: &str, task: &Task) -> Result<Vec<OsString>, String> {
         let target = task.target.as_deref().map(str::as_bytes);
         // A missing payload is stored as an empty one. Only a task with a target can lack it.
         let payload = Some(&task.payload[..]).filter(|payload| !payload.is_empty() || target.is_none());
         let values = [target, Some(id.as_bytes()), payload];
-        self.words.iter().zip(&self.roles).map(|(word, &role)| expand(word.as_bytes(), role, values)).collect()
+        self.arguments
+            .iter()
+            .zip(&self.roles)
+            .map(|(argument, &role)| expand(argument.as_bytes(), role, values))
+            .collect()
     }
 }
 
-fn placeholder_in(word: &str) -> Option<&'static str> {
-    PLACEHOLDERS.into_iter().find(|name| word.contains(name))
+fn placeholder_in(argument: &str) -> Option<&'static str> {
+    PLACEHOLDERS.into_iter().find(|name| argument.contains(name))
 }
 
 fn expand(mut rest: &[u8], role: Role, values: [Option<&[u8]>; 3]) -> Result<OsString, String> {
-    let mut word = Vec::new();
+    let mut argument = Vec::new();
     while let [first, after @ ..] = rest {
         let Some((name, value)) = PLACEHOLDERS.iter().zip(values).find(|(name, _)| rest.starts_with(name.as_bytes()))
         else {
-            word.push(*first);
+            argument.push(*first);
             rest = after;
             continue;
         };
@@ -102,13 +106,13 @@ fn expand(mut rest: &[u8], role: Role, values: [Option<&[u8]>; 3]) -> Result<OsS
         if role == Role::Code && !is_plain(value) {
             return Err(format!("{name} is not a plain word and could run as code; {SAFE_FORM}"));
         }
-        if role == Role::Argument && word.is_empty() && value.starts_with(b"-") {
+        if role == Role::Argument && argument.is_empty() && value.starts_with(b"-") {
             return Err(format!("{name} starts with '-' and would be read as an option; write -- before {name}"));
         }
-        word.extend_from_slice(value);
+        argument.extend_from_slice(value);
         rest = &rest[name.len()..];
     }
-    Ok(OsString::from_vec(word))
+    Ok(OsString::from_vec(argument))
 }
 
 /// Whether a shell reads this as one literal word that is not an option, inside or outside quotes.
@@ -117,32 +121,32 @@ fn is_plain(value: &[u8]) -> bool {
     str::from_utf8(value).is_ok_and(|text| !text.is_empty() && !text.starts_with('-') && text.chars().all(is_literal))
 }
 
-/// Any word may name a program, because commands are often wrapped in `env`, `sudo`, `timeout` or `docker exec`.
-fn roles(words: &[String]) -> Vec<Role> {
-    let mut roles = vec![Role::Argument; words.len()];
+/// Any argument may name a program, because commands are often wrapped in `env`, `sudo`, `timeout` or `docker exec`.
+fn roles(arguments: &[String]) -> Vec<Role> {
+    let mut roles = vec![Role::Argument; arguments.len()];
     let mut code = Vec::new();
-    for (at, word) in words.iter().enumerate() {
+    for (at, argument) in arguments.iter().enumerate() {
         let next = at + 1;
-        let name = word.rsplit('/').next().unwrap_or_default();
+        let name = argument.rsplit('/').next().unwrap_or_default();
         let name = name.trim_end_matches(|character: char| character.is_ascii_digit() || character == '.');
-        if words.get(next).is_some_and(|argument| is_script_file(name, argument)) {
+        if arguments.get(next).is_some_and(|argument| is_script_file(name, argument)) {
             // The options that follow belong to the script.
             continue;
         }
-        if word == "--" {
-            // Any other word after it may be a wrapped program, which has its own options.
-            let count = words[next..].iter().take_while(|word| placeholder_in(word).is_some()).count();
+        if argument == "--" {
+            // Any other argument after it may be a wrapped program, which has its own options.
+            let count = arguments[next..].iter().take_while(|argument| placeholder_in(argument).is_some()).count();
             roles[next..next + count].fill(Role::Operand);
         } else if name == "ssh" {
             // It joins its arguments into a script for the remote shell.
-            code.extend(next..words.len());
+            code.extend(next..arguments.len());
         } else if SHELLS.contains(&name) {
-            if let Some(script) = find_code(&words[next..], "c") {
+            if let Some(script) = find_code(&arguments[next..], "c") {
                 code.push(next + script);
                 roles[next + script..].fill(Role::Operand);
             }
         } else if let Some((_, letters)) = INTERPRETERS.iter().find(|(program, _)| *program == name) {
-            code.extend(find_code(&words[next..], letters).map(|script| next + script));
+            code.extend(find_code(&arguments[next..], letters).map(|script| next + script));
         }
     }
     code.into_iter().for_each(|at| roles[at] = Role::Code);
@@ -165,9 +169,9 @@ fn is_script_file(program: &str, argument: &str) -> bool {
 
 /// The position of the code that an option with one of these letters introduces.
 fn find_code(arguments: &[String], letters: &str) -> Option<usize> {
-    let introduces_code = |word: &String| match word.strip_prefix("--") {
+    let introduces_code = |argument: &String| match argument.strip_prefix("--") {
         Some(long) => long.starts_with("command") || long.starts_with("eval"),
-        None => word.strip_prefix('-').is_some_and(|short| {
+        None => argument.strip_prefix('-').is_some_and(|short| {
             short.chars().take_while(char::is_ascii_alphabetic).any(|letter| letters.contains(letter))
         }),
     };
@@ -186,8 +190,8 @@ mod tests {
     /// Expands a command whose words are separated by `|`.
     fn expanded(command: &str, target: Option<&str>, payload: &str) -> Result<String, String> {
         let task = Task { target: target.map(str::to_owned), payload: payload.to_owned().into(), ..Task::default() };
-        let words = Template::new(command.split('|').map(OsString::from).collect()).expand("j/1", &task)?;
-        Ok(words.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join("|"))
+        let arguments = Template::new(command.split('|').map(OsString::from).collect()).expand("j/1", &task)?;
+        Ok(arguments.iter().map(|argument| argument.to_string_lossy()).collect::<Vec<_>>().join("|"))
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl RunOptions {
                 "with --lines one process runs many tasks, so the command cannot contain {name}"
             )));
         }
-        let name = Path::new(&self.command.words()[0]);
+        let name = Path::new(&self.command.arguments()[0]);
         // A program name with a placeholder is known only per task.
         if name.as_os_str().as_encoded_bytes().contains(&b'{') {
             return Ok(());
@@ -349,12 +349,12 @@ fn describe_exit(status: ExitStatus, stderr: &[u8]) -> String {
 }
 
 fn program_name(options: &RunOptions) -> String {
-    options.command.words()[0].to_string_lossy().into_owned()
+    options.command.arguments()[0].to_string_lossy().into_owned()
 }
 
-fn command_of(words: &[OsString]) -> Command {
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]);
+fn command_of(arguments: &[OsString]) -> Command {
+    let mut command = Command::new(&arguments[0]);
+    command.args(&arguments[1..]);
     command
 }
 
@@ -451,7 +451,7 @@ async fn execute_line(
     let mut current = match coprocess.take() {
         Some(coprocess) => coprocess,
         None => {
-            let (process, Pipes { input, output, .. }) = spawn(options, command_of(options.command.words()))?;
+            let (process, Pipes { input, output, .. }) = spawn(options, command_of(options.command.arguments()))?;
             std::thread::sleep(BANNER_WAIT);
             Coprocess { process, input, output: BufReader::new(output) }
         }

@@ -170,8 +170,8 @@ async fn first_key_write(source: &Store, after: i64, through: i64) -> Result<Opt
         let mut events = update.events.iter().filter(|event| (after + 1..=through).contains(&revision_of(event)));
         if let Some(event) = events.find(|event| !is_expiry(event, &leases)) {
             let key = quoted(event.kv.as_ref().map_or(&[], |pair| &pair.key));
-            let verb = if event.r#type() == EventType::Put { "written" } else { "deleted" };
-            return Ok(Some(format!("the key {key} was {verb} at revision {}", revision_of(event))));
+            let change = if event.r#type() == EventType::Put { "written" } else { "deleted" };
+            return Ok(Some(format!("the key {key} was {change} at revision {}", revision_of(event))));
         }
         if update.complete >= through {
             return Ok(None);

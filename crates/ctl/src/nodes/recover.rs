@@ -74,8 +74,8 @@ pub(crate) async fn run(
         });
         writeln!(streams.out, "{json}")?;
     } else if acts {
-        let (verb, name) = (if no_wait { "is being" } else { "is" }, listing.name(recovery.node_id));
-        writeln!(streams.out, "partition {partition} {verb} recovered on {name}, at revision {}", recovery.revision)?;
+        let (state, name) = (if no_wait { "is being" } else { "is" }, listing.name(recovery.node_id));
+        writeln!(streams.out, "partition {partition} {state} recovered on {name}, at revision {}", recovery.revision)?;
     } else if dry_run {
         writeln!(streams.out, "dry run, nothing was changed")?;
     }

@@ -97,7 +97,7 @@ pub(crate) fn changes_of(input: impl Read) -> Result<TxnRequest, Failure> {
 
 /// Scripts paste keys into these lines, so a key with a space must not turn into a range or a flag of `del`.
 fn parse_change(line: &str) -> Result<RequestOp, String> {
-    match &split_words(line)?[..] {
+    match &split_arguments(line)?[..] {
         [_, dashes, key] if dashes == "--" && key.as_encoded_bytes().starts_with(b"-") => parse_operation(line),
         [subcommand, _, _, ..] if subcommand == "del" => {
             Err(format!("{line}: del takes one key; put a key with spaces in quotes"))
@@ -194,12 +194,12 @@ enum Operation {
 
 /// Parses one operation, written as on the command line.
 pub(crate) fn parse_operation(line: &str) -> Result<RequestOp, String> {
-    let words = split_words(line)?;
-    if words.len() < 2 {
+    let arguments = split_arguments(line)?;
+    if arguments.len() < 2 {
         return Err(format!("invalid txn request: {line}; use put KEY VALUE, get KEY or del KEY"));
     }
     let command = go_style(<Line as clap::CommandFactory>::command()).no_binary_name(true);
-    let parsed = command.try_get_matches_from(words).and_then(|matches| Line::from_arg_matches(&matches));
+    let parsed = command.try_get_matches_from(arguments).and_then(|matches| Line::from_arg_matches(&matches));
     let parsed = parsed.map_err(|error| {
         let reason = error.to_string();
         let reason = reason.lines().next().unwrap_or_default();
@@ -220,28 +220,28 @@ pub(crate) fn parse_operation(line: &str) -> Result<RequestOp, String> {
     }
 }
 
-/// Splits into words: bare ones end at ASCII white space, `'...'` is taken as it is, `"..."` has escapes.
-pub(crate) fn split_words(line: &str) -> Result<Vec<OsString>, String> {
-    let mut words = Vec::new();
+/// Splits into arguments: bare ones end at ASCII white space, `'...'` is taken as it is, `"..."` has escapes.
+pub(crate) fn split_arguments(line: &str) -> Result<Vec<OsString>, String> {
+    let mut arguments = Vec::new();
     let mut rest = line.trim_ascii_start();
     while !rest.is_empty() {
         let open = || format!("invalid txn request: {line} (a quote is not closed, or an escape sequence is invalid)");
         if rest.starts_with('"') {
             let (bytes, after) = unquote(rest).ok_or_else(open)?;
-            words.push(OsString::from_vec(bytes));
+            arguments.push(OsString::from_vec(bytes));
             rest = after;
         } else if let Some(inner) = rest.strip_prefix('\'') {
             let (text, after) = inner.split_once('\'').ok_or_else(open)?;
-            words.push(text.into());
+            arguments.push(text.into());
             rest = after;
         } else {
             let end = rest.find(|character: char| character.is_ascii_whitespace()).unwrap_or(rest.len());
-            words.push(rest[..end].into());
+            arguments.push(rest[..end].into());
             rest = &rest[end..];
         }
         rest = rest.trim_ascii_start();
     }
-    Ok(words)
+    Ok(arguments)
 }
 
 /// Whether any branch of a transaction has a put or a delete.

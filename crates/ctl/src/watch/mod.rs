@@ -96,14 +96,14 @@ impl WatchArgs {
         if !preset.0.is_empty() && !self.operands.is_empty() {
             return Err(usage("bad number of arguments (found conflicting environment key)"));
         }
-        let words = if self.operands.is_empty() { &preset.0 } else { &self.operands };
-        if words.is_empty() || words.len() > 2 {
+        let arguments = if self.operands.is_empty() { &preset.0 } else { &self.operands };
+        if arguments.is_empty() || arguments.len() > 2 {
             return Err(usage("watch needs one argument as key and an optional argument as range_end"));
         }
-        if words.len() > 1 && self.prefix {
+        if arguments.len() > 1 && self.prefix {
             return Err(usage("`range_end` and `--prefix` are mutually exclusive"));
         }
-        let (mut key, range_end) = kv::span(words, self.prefix, false)?;
+        let (mut key, range_end) = kv::span(arguments, self.prefix, false)?;
         if key.is_empty() {
             key = Bytes::from_static(b"\0");
         }
@@ -119,9 +119,9 @@ impl WatchArgs {
     }
 
     /// Parses the arguments of an interactive `watch` line.
-    fn from_line(words: Vec<OsString>) -> Result<Self, String> {
+    fn from_line(arguments: Vec<OsString>) -> Result<Self, String> {
         let grammar = go_style(Self::augment_args(clap::Command::new("watch").no_binary_name(true)));
-        let matches = grammar.try_get_matches_from(words).map_err(|error| error.to_string())?;
+        let matches = grammar.try_get_matches_from(arguments).map_err(|error| error.to_string())?;
         Self::from_arg_matches(&matches).map_err(|error| error.to_string())
     }
 }
@@ -227,15 +227,16 @@ fn reason(response: &WatchResponse) -> &str {
 }
 
 fn parse_input(line: &str, preset: &Preset) -> Result<Input, String> {
-    let mut words = txn::split_words(line).map_err(|_| format!("Invalid command: {line} (a quote is not closed)"))?;
-    if words.is_empty() {
+    let mut arguments =
+        txn::split_arguments(line).map_err(|_| format!("Invalid command: {line} (a quote is not closed)"))?;
+    if arguments.is_empty() {
         return Err(format!("Invalid command: {line} (watch and progress supported)"));
     }
-    match words.remove(0).to_str() {
-        Some("watch") if words.is_empty() && preset.0.is_empty() => {
+    match arguments.remove(0).to_str() {
+        Some("watch") if arguments.is_empty() && preset.0.is_empty() => {
             Err(format!("Invalid command {line} (command type or key is not provided)"))
         }
-        Some("watch") => match WatchArgs::from_line(words)?.plan(preset) {
+        Some("watch") => match WatchArgs::from_line(arguments)?.plan(preset) {
             Ok(plan) => Ok(Input::Watch(Box::new(plan))),
             Err(Failure::Usage(reason) | Failure::Request(reason)) => Err(format!("Invalid command {line} ({reason})")),
             Err(Failure::Silent | Failure::Exit(_)) => Err(format!("Invalid command {line}")),
@@ -267,15 +268,15 @@ fn usage(text: &str) -> Failure {
 mod tests {
     use super::*;
 
-    fn plan(words: &[&str]) -> Result<Plan, Failure> {
-        let words = words.iter().map(OsString::from).collect();
-        WatchArgs::from_line(words).map_err(Failure::Usage)?.plan(&Preset::default())
+    fn plan(arguments: &[&str]) -> Result<Plan, Failure> {
+        let arguments = arguments.iter().map(OsString::from).collect();
+        WatchArgs::from_line(arguments).map_err(Failure::Usage)?.plan(&Preset::default())
     }
 
     #[test]
     fn arguments_become_a_watch() {
-        let words = ["a", "--prefix", "--rev=7", "--prev-kv", "--progress-notify=false", "--", "echo", "-n"];
-        let plan = plan(&words).expect("fine");
+        let arguments = ["a", "--prefix", "--rev=7", "--prev-kv", "--progress-notify=false", "--", "echo", "-n"];
+        let plan = plan(&arguments).expect("fine");
         let expected = WatchCreateRequest {
             key: "a".into(),
             range_end: "b".into(),
@@ -296,8 +297,8 @@ mod tests {
 
     #[test]
     fn contradictions_are_refused() {
-        for words in [&[][..], &["a", "b", "c"], &["a", "b", "--prefix"], &["--", "echo"]] {
-            assert!(matches!(plan(words), Err(Failure::Usage(_))), "{words:?}");
+        for arguments in [&[][..], &["a", "b", "c"], &["a", "b", "--prefix"], &["--", "echo"]] {
+            assert!(matches!(plan(arguments), Err(Failure::Usage(_))), "{arguments:?}");
         }
         let arguments = WatchArgs::from_line(vec!["a".into()]).expect("fine");
         assert!(arguments.plan(&Preset(vec!["k".into()])).is_err());
