@@ -42,7 +42,6 @@ mod network;
 mod plan;
 mod planted;
 mod random;
-mod remote_backup;
 mod replica_ledger;
 mod report;
 mod revisions;

@@ -3,12 +3,14 @@
 //! Every level reads one state that the store really had. They differ only in how recent it must be. A level is never
 //! weakened: if the local state is not known to meet it, the read passes a read barrier like a strong one, or fails.
 
+mod confirmations;
 mod freshness;
 #[cfg(test)]
 mod open_transaction_tests;
 
 use base::{Consistency, Revision};
 
+pub use confirmations::Confirmations;
 pub use freshness::{Freshness, Plan};
 
 /// How recent the state of a read must be.

@@ -7,11 +7,10 @@ use mvcc::{Joined, State, View};
 use node::backup::Backup;
 use placement::{Partitioning, Table};
 
-use super::{START_US, World};
+use super::{START_US, World, remote_backup};
 use crate::backup::check;
 use crate::counters::Counter;
 use crate::machine::Machine;
-use crate::remote_backup;
 use crate::report::FailureKind;
 
 /// The least time between two snapshots that are saved for the same reason.

@@ -18,7 +18,7 @@ use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator
 use super::clients::{self, Caller};
 use super::procedure_host::{Completion, Error, SimHost};
 use super::procedures::Finished;
-use super::{SimEvent, World, remote_reads};
+use super::{SimEvent, World, reads};
 use crate::config::{Config, Profile};
 use crate::counters::Counter;
 use crate::fault::Link;
@@ -79,7 +79,7 @@ impl Calls {
 async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
     match call.service {
         Service::Write => procedure::serve_write(host, &call.partitions, call.body.clone()).await,
-        Service::Read => remote_reads::serve(host, &call.partitions, call.body.clone()).await,
+        Service::Read => reads::serve(host, &call.partitions, call.body.clone()).await,
         Service::Procedure => procedure::serve_query(host, &call.partitions, call.body.clone()).await,
         // The world serves feeds and copiers, nodes are not inspected, and `backups` reads the holders' stores itself.
         Service::Feed | Service::Split | Service::Inspect | Service::Snapshot => {

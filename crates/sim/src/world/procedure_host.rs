@@ -16,7 +16,7 @@ use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, R
 use node::routing::{MoveWait, Routing};
 use node::{LeaseRequestKind, Request, Response, TxnPart};
 
-use super::remote_reads::ReadState;
+use super::reads::ReadState;
 use crate::machine::Machine;
 use crate::stores::Stores;
 

@@ -7,7 +7,7 @@ use mvcc::partial::{Found, Query};
 use mvcc::{Joined, ListCounts, ReadError, Reject, View};
 use txn::Span;
 
-use super::confirmations::Confirmations;
+use crate::consistency::Confirmations;
 use crate::remote::{CallError, Caller, HolderError};
 use crate::routing::Routing;
 

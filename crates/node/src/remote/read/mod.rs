@@ -17,12 +17,11 @@
 //! | `snapshot` | the entry points; restarts a read after a compaction or a new partition rule |
 //! | `txn`, `stream` | read-only transactions and range streams |
 //! | `merge` | merges the pages of a range in key order, with one page per holder in memory |
-//! | `level`, `confirmations` | the revision that a consistency level requires |
+//! | `level` | the revision that a consistency level requires |
 //! | `scatter`, `coverage` | sends a request to one holder of each partition, and to others after a failure |
 //! | `holder` | serves a request from local replicas |
 //! | `host`, `message` | the interface to the server and the simulator; requests and responses |
 
-mod confirmations;
 mod coverage;
 mod holder;
 mod host;
@@ -39,7 +38,7 @@ mod test_cluster;
 #[cfg(test)]
 mod tests;
 
-pub use confirmations::Confirmations;
+pub use crate::consistency::Confirmations;
 pub use holder::serve;
 pub use host::{Error, Host};
 pub use level::{confirm, make_visible};

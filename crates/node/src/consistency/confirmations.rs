@@ -25,7 +25,7 @@ struct Confirmation {
 }
 
 impl Confirmations {
-    pub(super) fn record(&mut self, partitions: &[GroupId], requested_at: Instant, revision: Revision) {
+    pub(crate) fn record(&mut self, partitions: &[GroupId], requested_at: Instant, revision: Revision) {
         let new = Confirmation { requested_at, revision, refreshed_at: requested_at };
         for partition in partitions {
             let known = self.partitions.entry(*partition).or_insert(new);
@@ -36,13 +36,13 @@ impl Confirmations {
     }
 
     /// A revision that includes every write acknowledged `age_max` ago, if each partition was confirmed since then.
-    pub(super) fn within(&self, now: Instant, partitions: &[GroupId], age_max: Duration) -> Option<Revision> {
+    pub(crate) fn within(&self, now: Instant, partitions: &[GroupId], age_max: Duration) -> Option<Revision> {
         let recent = |partition| self.partitions.get(partition).filter(|known| now.since(known.requested_at) < age_max);
         partitions.iter().map(|partition| recent(partition).map(|known| known.revision)).min().flatten()
     }
 
     /// Records a refresh and returns true, unless one was requested for each partition within `interval`.
-    pub(super) fn maybe_refresh(&mut self, now: Instant, partitions: &[GroupId], interval: Duration) -> bool {
+    pub(crate) fn maybe_refresh(&mut self, now: Instant, partitions: &[GroupId], interval: Duration) -> bool {
         let mut known = partitions.iter().filter_map(|partition| self.partitions.get(partition));
         let is_due = known.any(|known| now.since(known.refreshed_at) >= interval);
         if is_due {
@@ -54,11 +54,11 @@ impl Confirmations {
     }
 
     /// The revision that reads at every level must include.
-    pub(super) const fn visible(&self) -> Revision {
+    pub(crate) const fn visible(&self) -> Revision {
         self.visible
     }
 
-    pub(super) fn raise_visible(&mut self, revision: Revision) {
+    pub(crate) fn raise_visible(&mut self, revision: Revision) {
         self.visible = self.visible.max(revision);
     }
 }
