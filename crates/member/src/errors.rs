@@ -16,7 +16,7 @@ use base::limits::{
 use base::{Fault, Revision};
 use kernel::Refusal;
 use mvcc::{Class, ReadError, Reject};
-use node::procedure::{Failure, HostError};
+use node::member::{Failure, HostError};
 use node::remote::{CallError, CallFailure, HolderError};
 use node::{Response, Uncertainty};
 use placement::admin::{self, RefusalKind};
@@ -328,6 +328,8 @@ impl From<Failure> for Error {
             Failure::Incomplete => Uncertainty::Timeout.into(),
             Failure::Contention => overloaded(),
             Failure::Sealed => split_timed_out(),
+            Failure::NoLeader => no_leader(),
+            Failure::NoRevision => snapshot_without_revision(),
             Failure::Rejected(reject) => reject.into(),
             Failure::Fault(fault) => fault.into(),
         }

@@ -23,11 +23,11 @@
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //! | [`moves`] | the steps of a move outside the planner, which the model checker shares |
 //!
-//! Seven modules are independent of [`Node`], and the hosts call them directly: [`procedure`] runs requests that take
-//! several steps, [`routing`] finds the partitions of a request, [`remote`] calls the members that hold them,
-//! [`consistency`] decides whether a read may use the local state, [`recipe`] is the queue behind locks and elections,
-//! [`backup`] carries the partition layout and the revisions over to a restored cluster, and [`split`] copies a
-//! partition into those that replace it.
+//! The other modules are independent of [`Node`], and the hosts call them directly: [`read`] opens the state for a
+//! read, [`procedure`] runs requests that take several steps, [`routing`] finds the partitions of a request, [`remote`]
+//! calls the members that hold them, [`consistency`] decides how recent the state of a read must be, [`recipe`] is the
+//! queue behind locks and elections, [`backup`] carries the partition layout and the revisions over to a restored
+//! cluster, and [`split`] copies a partition into those that replace it. They reach their host through [`member`].
 
 pub mod backup;
 mod cluster_version;
@@ -37,12 +37,14 @@ mod elastic;
 mod forward;
 mod group;
 mod lease;
+pub mod member;
 pub mod moves;
 mod node;
 mod partitioned;
 mod peer_liveness;
 pub mod procedure;
 pub mod protocol;
+pub mod read;
 pub mod recipe;
 pub mod refound;
 pub mod remote;

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, ListCounts, MemEngine, Space, State, View};
 use node::consistency::Freshness;
-use node::remote::read::Confirmations;
 use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId, moves};
 use placement::Topology;
 use storage::wal::{TornTail, WalIdentity, WalOptions};
@@ -130,7 +129,6 @@ impl Running {
 pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) freshness: Freshness,
-    pub(crate) confirmations: Confirmations,
     pub(crate) list_counts: Arc<ListCounts>,
     pub(crate) wal: Wal,
     pub(crate) reader: WalReader,
@@ -452,7 +450,6 @@ impl Machine {
         let node = self.node(node, recovered.into_iter().map(start).collect(), wal.next_lsn(), now)?;
         let process = Process {
             node,
-            confirmations: Confirmations::default(),
             list_counts: Arc::default(),
             freshness,
             reader,

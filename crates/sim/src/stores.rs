@@ -43,11 +43,6 @@ impl Stores {
         self.routes().with_rules(&AddedRules::load(&*self.view(GroupId::META))?)
     }
 
-    /// The groups that have a replica here, starting with group 0.
-    pub(crate) fn held(&self) -> Vec<GroupId> {
-        self.held.borrow().keys().copied().collect()
-    }
-
     pub(crate) fn holds(&self, group: GroupId) -> bool {
         self.held.borrow().contains_key(&group)
     }

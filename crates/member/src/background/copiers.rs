@@ -8,11 +8,11 @@ use node::split;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::request::SplitHost;
+use crate::request::{LocalMember, OnLearner};
 use crate::store::Stores;
 
 /// Starts copiers until `stop` changes. They run concurrently, so that a long copy does not keep another source sealed.
-pub(super) async fn run(host: Arc<SplitHost>, stores: Arc<Stores>, mut stop: watch::Receiver<bool>) {
+pub(super) async fn run(member: Arc<LocalMember>, stores: Arc<Stores>, mut stop: watch::Receiver<bool>) {
     let mut replicas_changed = stores.held_changed();
     let mut copiers = BTreeMap::<GroupId, JoinHandle<()>>::new();
     loop {
@@ -22,9 +22,10 @@ pub(super) async fn run(host: Arc<SplitHost>, stores: Arc<Stores>, mut stop: wat
             _ = stop.changed() => return copiers.values().for_each(JoinHandle::abort),
         }
         copiers.retain(|_, copier| !copier.is_finished());
-        for source in split::pending(&*host) {
-            let host = Arc::clone(&host);
-            copiers.entry(source).or_insert_with(|| tokio::spawn(async move { split::run(&*host, source).await }));
+        for source in split::pending(&member.host(OnLearner::Serve)) {
+            let member = Arc::clone(&member);
+            let copier = async move { split::run(&member.host(OnLearner::Serve), source).await };
+            copiers.entry(source).or_insert_with(|| tokio::spawn(copier));
         }
     }
 }

@@ -31,7 +31,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(stop.clone()));
     }
-    tokio::spawn(copiers::run(Arc::clone(&path.split), Arc::clone(&state.stores), stop.clone()));
+    tokio::spawn(copiers::run(Arc::clone(&path.member), Arc::clone(&state.stores), stop.clone()));
     tokio::spawn(Arc::clone(&path.members).promote_new_members(stop.clone()));
     if let Some(policy) = config.auto_compaction {
         tokio::spawn(auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));

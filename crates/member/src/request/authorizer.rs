@@ -12,11 +12,12 @@ use std::sync::{Arc, LazyLock};
 use futures_util::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use mvcc::{Auth, Command, Identity, Need, Reject, Right, Span, View};
+use node::member::retry_moved;
 use node::procedure::may_access_all_keys;
 use placement::Reach;
 
 use super::context::Sender;
-use super::{Context, NodeClient, OnLearner, Partitioned, retry_moved};
+use super::{Context, NodeClient, OnLearner, Partitioned};
 use crate::access::audit::{self, Entry};
 use crate::access::caller::{Caller, FromMember};
 use crate::access::rules;
@@ -205,7 +206,7 @@ impl Authorizer {
                 }
             };
             // Boxed to keep the future of the common case small.
-            Box::pin(retry_moved(&self.state.stores, attempt)).await
+            Box::pin(retry_moved(&self.partitioned.host(), attempt)).await
         })
     }
 

@@ -1,5 +1,5 @@
-//! Provides the contents of a snapshot file, from the local replicas or through [`node::remote::snapshot`], and serves
-//! the pages of other members' snapshots.
+//! Provides the contents of a snapshot file, from the local replicas or through [`node::remote::snapshot`], and keeps
+//! the views that other members' snapshots have pinned.
 //!
 //! Invariant: the contents include every partition. A member that cannot reach one fails instead.
 
@@ -7,17 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::limits::SNAPSHOT_CHUNK_BYTES;
-use base::{GroupId, Revision};
-use bytes::Bytes;
 use mvcc::{Joined, Reject, View};
+use node::member::retry_moved;
 use node::remote::read;
-use node::remote::snapshot::{self, Download, Host, Pins, Rows};
+use node::remote::snapshot::{Download, Host, Pins, Rows};
 use node::revision_oracle::WINDOW;
 use parking_lot::Mutex;
 use placement::Reach;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{BlockingReads, NodeClient, OnLearner, Remote, retry_moved};
+use super::{LocalMember, OnLearner, ServerHost};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::state::MemberState;
@@ -39,7 +38,7 @@ pub enum Contents {
 
 /// A snapshot that is merged from the pages of holders.
 pub struct RemoteBackup {
-    host: BackupHost,
+    member: Arc<LocalMember>,
     download: Download,
     permit: OwnedSemaphorePermit,
 }
@@ -55,29 +54,20 @@ struct Expiring {
     has_task: bool,
 }
 
-/// Opens snapshots for clients, and serves pages to other members.
+/// Opens snapshots for clients.
 pub struct Backups {
     pub(super) state: Arc<MemberState>,
-    pub(super) node: Arc<NodeClient>,
-    pub(super) remote: Arc<Remote>,
-    pub(super) blocking: Arc<BlockingReads>,
-    pub(super) pinned_views: Arc<PinnedViews>,
-}
-
-/// The host of one snapshot, or of one call.
-struct BackupHost {
-    member: Arc<Backups>,
-    on_learner: OnLearner,
+    pub(super) member: Arc<LocalMember>,
 }
 
 impl Backups {
     /// Opens a snapshot. With several partitions and a leader, it has everything that was acknowledged before the call.
     /// Otherwise it has the local state.
-    pub async fn open(self: &Arc<Self>) -> Result<Contents, Error> {
-        retry_moved(&self.state.stores, || self.open_once()).await
+    pub async fn open(&self) -> Result<Contents, Error> {
+        retry_moved(&self.member.host(OnLearner::Reject), || self.open_once()).await
     }
 
-    async fn open_once(self: &Arc<Self>) -> Result<Contents, Error> {
+    async fn open_once(&self) -> Result<Contents, Error> {
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
         let saves_own = self.state.quota.is_corrupt() && self.state.stores.holds_all();
         let is_remote = || self.state.node_status.has_leader() && self.state.locator.is_any_remote(Reach::All);
@@ -89,14 +79,14 @@ impl Backups {
             }
         }
         // Not a permit for a large read: the pages of the local replicas need those.
-        let permit = self.blocking.merge_permit().await?;
-        let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Reject };
+        let permit = self.member.blocking.merge_permit().await?;
+        let host = self.member.host(OnLearner::Reject);
         let download = Download::open(&host, clock::random(), self.state.stores.routing.founded(), WINDOW).await?;
-        Ok(Contents::Remote(RemoteBackup { host, download, permit }))
+        Ok(Contents::Remote(RemoteBackup { member: Arc::clone(&self.member), download, permit }))
     }
 
     async fn open_local(&self) -> Result<Contents, Error> {
-        let permit = self.blocking.read_permit().await?;
+        let permit = self.member.blocking.read_permit().await?;
         let (cluster, partitions) = match self.state.stores.routing.has_several() {
             // A store that is only sealed has all its keys, so a member without a leader can save them too.
             false => match self.state.stores.cluster() {
@@ -106,12 +96,6 @@ impl Backups {
             true => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions)))?,
         };
         Ok(Contents::Local { cluster, partitions, permit })
-    }
-
-    /// Serves a call of another member. A learner is a holder like any other.
-    pub(super) async fn serve(self: &Arc<Self>, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error> {
-        let host = BackupHost { member: Arc::clone(self), on_learner: OnLearner::Serve };
-        Ok(snapshot::serve(&host, partitions, body).await?)
     }
 
     /// The local replicas of all partitions at one revision.
@@ -128,9 +112,9 @@ impl Backups {
             }
             let epoch = self.state.stores.routing.epoch();
             let revision =
-                self.node.read_barrier(self.state.stores.routing.groups(Reach::All), OnLearner::Reject).await?;
+                self.member.node.read_barrier(self.state.stores.routing.groups(Reach::All), OnLearner::Reject).await?;
             // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
-            self.node.read_point(OnLearner::Reject).await?;
+            self.member.node.read_point(OnLearner::Reject).await?;
             match self.state.stores.open_backup(Some(revision)) {
                 _ if self.state.stores.routing.epoch() != epoch => return Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => {}
@@ -144,14 +128,15 @@ impl Backups {
 impl RemoteBackup {
     /// See [`Download::next`].
     pub async fn next(self) -> Result<Option<(Rows, Self)>, Error> {
-        let Self { host, download, permit } = self;
-        match download.next(&host).await {
+        let Self { member, download, permit } = self;
+        let next = download.next(&member.host(OnLearner::Reject)).await;
+        match next {
             Err(read::Error::Rejected(Reject::Compacted)) => Err(Error::unavailable(
                 "sinew: the snapshot was interrupted on a member that holds some of its partitions, and its revision \
                  has since been compacted; restart the download",
             )),
             Err(read::Error::Rejected(Reject::Moved)) => Err(errors::split_timed_out()),
-            next => Ok(next?.map(|(rows, download)| (rows, Self { host, download, permit }))),
+            next => Ok(next?.map(|(rows, download)| (rows, Self { member, download, permit }))),
         }
     }
 }
@@ -179,39 +164,12 @@ impl PinnedViews {
     }
 }
 
-impl Host for BackupHost {
-    type Error = Error;
-    type Caller = Remote;
-
-    fn caller(&self) -> &Remote {
-        &self.member.remote
-    }
-
-    fn has_leader(&self) -> bool {
-        self.member.state.node_status.has_leader()
-    }
-
+impl Host for ServerHost<'_> {
     fn page_bytes(&self) -> usize {
         SNAPSHOT_CHUNK_BYTES
     }
 
-    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Error> {
-        Ok(self.member.state.stores.view(group)?)
-    }
-
     fn pins<T>(&self, with: impl FnOnce(&mut Pins) -> T) -> T {
         self.member.pinned_views.with(with)
-    }
-
-    async fn catch_up(&self) -> Result<(), Error> {
-        self.member.node.read_point(self.on_learner).await
-    }
-
-    async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
-        self.member.node.read_barrier(partitions, self.on_learner).await
-    }
-
-    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        self.member.blocking.run(read).await
     }
 }

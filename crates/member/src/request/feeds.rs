@@ -10,14 +10,14 @@ use std::time::Duration;
 use base::{GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{EventBudget, EventQuery, View};
+use node::remote::HolderError;
 use node::remote::feed::{self, Feed, Fetched, Host, Next, POLL_TIMEOUT, Page, Poll, Replicas};
-use node::remote::{Call, CallFailure, Caller, HolderError, Locator, Reply};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 use watch_hub::PageRead;
 
-use super::{BlockingReads, NodeClient, OnLearner, Remote};
+use super::{LocalMember, OnLearner, ServerHost};
 use crate::clock;
 use crate::errors::Error;
 use crate::state::MemberState;
@@ -27,18 +27,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the waiters for locks read their keys while a partition is unavailable.
 const WAITER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Fetches changes and history from holders, and serves such calls.
+/// Fetches changes and history from holders.
 pub struct Feeds {
     pub(super) state: Arc<MemberState>,
-    pub(super) remote: Arc<Remote>,
-    pub(super) node: Arc<NodeClient>,
-    pub(super) blocking: Arc<BlockingReads>,
-}
-
-/// The host of the calls that the member makes.
-#[derive(Clone)]
-struct FeedHost {
-    member: Arc<Feeds>,
+    pub(super) member: Arc<LocalMember>,
 }
 
 impl Feeds {
@@ -53,7 +45,7 @@ impl Feeds {
         loop {
             let now = clock::now();
             let (planned, deadline, followed) = self.state.feed.with(|feed| {
-                let planned = self.remote.locator(|locator| feed.plan(locator, now));
+                let planned = self.state.locator.with(|locator| feed.plan(locator, now));
                 (planned, feed.deadline(), self.state.stores.routing.epoch())
             });
             if std::mem::replace(&mut epoch, followed) != followed {
@@ -61,8 +53,8 @@ impl Feeds {
                 self.state.key_waits.anything();
             }
             for fetch in planned {
-                let host = self.host();
-                fetches.spawn(async move { feed::fetch(&host, fetch).await });
+                let feeds = Arc::clone(&self);
+                fetches.spawn(async move { feed::fetch(&feeds.host(), fetch).await });
             }
             self.state.feed.advanced.notify_waiters();
             let backoff = deadline.map(|deadline| deadline.since(now));
@@ -87,7 +79,7 @@ impl Feeds {
     /// partition may hold back the changes of theirs. One client thread runs this.
     pub async fn poll_waiters(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         while tokio::time::timeout(WAITER_POLL_INTERVAL, stop.changed()).await.is_err() {
-            if self.state.key_waits.any() && self.remote.locator(|locator| locator.has_unavailable_partition()) {
+            if self.state.key_waits.any() && self.state.locator.with(|locator| locator.has_unavailable_partition()) {
                 self.state.key_waits.poll();
             }
         }
@@ -96,7 +88,7 @@ impl Feeds {
     /// Reads a page of history that ends at `until` at the latest, which the revision oracle must have reached. Waits
     /// for as long as one of the partitions is unavailable or sealed, and fails if one has been split.
     pub(crate) async fn history(
-        self: &Arc<Self>,
+        &self,
         partitions: &[GroupId],
         query: &EventQuery,
         until: Revision,
@@ -106,12 +98,34 @@ impl Feeds {
     }
 
     /// Reads a page of history for a watch; see [`feed::page`].
-    pub async fn page(self: &Arc<Self>, read: &PageRead) -> Result<Page, Error> {
+    pub async fn page(&self, read: &PageRead) -> Result<Page, Error> {
         Ok(feed::page(&self.host(), read).await?)
     }
 
+    /// Passes the result of a fetch to the hubs and to the requests that wait for a key.
+    fn publish(&self, fetched: Fetched) {
+        let steps = self.state.feed.with(|feed| {
+            let steps: Vec<_> = feed.receive(fetched).into_iter().map(Arc::new).collect();
+            steps.iter().for_each(|step| self.state.publisher.publish_step(step));
+            steps
+        });
+        if steps.iter().any(|step| step.changes.is_none()) {
+            self.state.key_waits.anything();
+        } else if self.state.key_waits.any() {
+            for change in steps.iter().flat_map(|step| step.changes.iter().flatten()) {
+                self.state.key_waits.changed(std::slice::from_ref(&**change));
+            }
+        }
+    }
+
+    fn host(&self) -> ServerHost<'_> {
+        self.member.host(OnLearner::Serve)
+    }
+}
+
+impl LocalMember {
     /// Serves a feed call of a member, which may be this one.
-    pub(super) async fn serve(
+    pub(super) async fn serve_feed(
         self: &Arc<Self>,
         from: NodeId,
         partitions: &[GroupId],
@@ -151,29 +165,9 @@ impl Feeds {
         self.holder(|holder| holder.barrier_ended(partition));
         self.state.publisher.polls_changed.notify_waiters();
     }
-
-    /// Passes the result of a fetch to the hubs and to the requests that wait for a key.
-    fn publish(&self, fetched: Fetched) {
-        let steps = self.state.feed.with(|feed| {
-            let steps: Vec<_> = feed.receive(fetched).into_iter().map(Arc::new).collect();
-            steps.iter().for_each(|step| self.state.publisher.publish_step(step));
-            steps
-        });
-        if steps.iter().any(|step| step.changes.is_none()) {
-            self.state.key_waits.anything();
-        } else if self.state.key_waits.any() {
-            for change in steps.iter().flat_map(|step| step.changes.iter().flatten()) {
-                self.state.key_waits.changed(std::slice::from_ref(&**change));
-            }
-        }
-    }
-
-    fn host(self: &Arc<Self>) -> FeedHost {
-        FeedHost { member: Arc::clone(self) }
-    }
 }
 
-impl Replicas for Feeds {
+impl Replicas for LocalMember {
     fn holder<T>(&self, with: impl FnOnce(&mut feed::Holder) -> T) -> T {
         with(&mut self.state.publisher.holder.lock())
     }
@@ -200,41 +194,12 @@ impl Replicas for Feeds {
     }
 }
 
-impl Caller for FeedHost {
-    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        self.member.remote.locator(with)
-    }
-
-    fn now(&self) -> Instant {
-        self.member.remote.now()
-    }
-
-    fn retry_timeout(&self) -> Duration {
-        self.member.remote.retry_timeout()
-    }
-
-    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        if to != self.member.state.me {
-            return self.member.remote.send(to, call).await;
-        }
-        Ok(Reply { leaders: Vec::new(), result: self.member.serve(to, &call.partitions, call.body.clone()).await })
-    }
-
-    fn pause(&self, duration: Duration) -> impl Future<Output = ()> {
-        self.member.remote.pause(duration)
-    }
-}
-
-impl Host for FeedHost {
+impl Host for ServerHost<'_> {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
         self.member.state.feed.with(with)
     }
 
     fn checks_permissions(&self) -> bool {
         self.member.checks_permissions()
-    }
-
-    async fn catch_up(&self) -> bool {
-        self.member.node.read_point(OnLearner::Serve).await.is_ok()
     }
 }

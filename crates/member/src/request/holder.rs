@@ -7,21 +7,18 @@ use std::sync::Arc;
 
 use base::{GroupId, NodeId};
 use bytes::Bytes;
-use node::remote::{Call, HolderError, Reply, Service};
+use node::remote::{Call, HolderError, Reply, Service, inspect, read, snapshot};
+use node::{procedure, split};
 
-use super::{Backups, Feeds, Inspection, Partitioned, RemoteReads, SplitHost};
+use super::{LocalMember, OnLearner};
+use crate::errors::Error;
 use crate::peer::remote::Handler;
 use crate::state::MemberState;
 
 /// Serves remote calls.
 pub struct Holder {
     pub(super) state: Arc<MemberState>,
-    pub(super) partitioned: Arc<Partitioned>,
-    pub(super) reads: Arc<RemoteReads>,
-    pub(super) feeds: Arc<Feeds>,
-    pub(super) inspection: Arc<Inspection>,
-    pub(super) backups: Arc<Backups>,
-    pub(super) split: Arc<SplitHost>,
+    pub(super) member: Arc<LocalMember>,
 }
 
 impl Holder {
@@ -42,15 +39,18 @@ impl Holder {
             return Err(HolderError::NotHere);
         }
         let (partitions, body) = (&call.partitions[..], call.body.clone());
+        // A learner is a holder like any other, except for writes and their steps.
+        let is_for_write = matches!(call.service, Service::Write | Service::Procedure);
+        let host = &self.member.host(if is_for_write { OnLearner::Reject } else { OnLearner::Serve });
         let result = match call.service {
-            Service::Write => self.partitioned.serve_write(partitions, body).await,
-            Service::Read => self.reads.serve(partitions, body).await,
+            Service::Write => procedure::serve_write(host, partitions, body).await,
+            Service::Read => read::serve(host, partitions, body).await.map_err(Error::from),
             // Boxed, so that the other calls do not enlarge the task of every write and read.
-            Service::Feed => return Box::pin(self.feeds.serve(from, partitions, body)).await,
-            Service::Inspect => Box::pin(self.inspection.serve(partitions, body)).await,
-            Service::Snapshot => Box::pin(self.backups.serve(partitions, body)).await,
-            Service::Procedure => Box::pin(self.partitioned.serve_query(partitions, body)).await,
-            Service::Split => return Box::pin(node::split::serve(&*self.split, partitions, body)).await,
+            Service::Feed => return Box::pin(self.member.serve_feed(from, partitions, body)).await,
+            Service::Inspect => Box::pin(inspect::serve(host, partitions, body)).await.map_err(Error::from),
+            Service::Snapshot => Box::pin(snapshot::serve(host, partitions, body)).await.map_err(Error::from),
+            Service::Procedure => Box::pin(procedure::serve_query(host, partitions, body)).await,
+            Service::Split => return Box::pin(split::serve(host, partitions, body)).await,
         };
         result.map_err(HolderError::from)
     }

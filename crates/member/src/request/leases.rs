@@ -6,14 +6,15 @@ use base::limits::RESPONSE_BYTES_MAX;
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
+use node::member::retry_moved;
 use node::procedure::AttachedKeys;
+use node::read::ReadView;
 use node::{LeaseRequestKind, LeaseTimes};
 
 use super::lease_ids::LeaseIds;
-use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer, retry_moved};
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer};
 use crate::errors::{self, Error};
 use crate::state::MemberState;
-use crate::store::ReadView;
 
 /// The maximum number of generated ids to try for a grant that specifies none.
 const ID_ATTEMPTS_MAX: usize = 8;
@@ -89,7 +90,7 @@ impl Leases {
                 true => self.partitioned.attached_keys(id).await,
             }
         };
-        let (revision, keys) = retry_moved(&self.state.stores, read).await?;
+        let (revision, keys) = retry_moved(&self.partitioned.host(), read).await?;
         self.authorizer.confirm_leases(context, &verdict).await?;
         let keys = match keys {
             AttachedKeys::Found(keys) => keys,

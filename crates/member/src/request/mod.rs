@@ -19,14 +19,12 @@
 //! | [`Acks`] | confirmation of a write by all members |
 //! | [`Authorizer`] | permission checks and the audit log |
 //! | [`Partitioned`] | requests that take several steps in a partitioned cluster |
-//! | [`SplitHost`] | the steps of a split, for this member's copiers and for those of others |
-//! | [`Backups`] | the contents of a snapshot file, as the serving member and as a holder |
-//! | [`Inspection`] | hashes, samples and revision counts of the whole store, likewise |
-//! | [`Views`] | a view of the state that is as recent as a read requires |
-//! | [`Feeds`] | changes and history for watches of remote partitions, likewise |
-//! | [`RemoteReads`] | reads of remote partitions, as the serving member and as a holder |
+//! | [`Backups`] | the contents of a snapshot file |
+//! | [`Inspection`] | hashes, samples and revision counts of the whole store |
+//! | [`Views`] | views of all keys that are as recent as a request requires |
+//! | [`Feeds`] | changes and history for watches of remote partitions |
+//! | [`LocalMember`], [`ServerHost`] | the member on which the reads, procedures, splits and calls of [`node`] run |
 //! | [`BlockingReads`] | large reads and large responses, a few at a time |
-//! | [`Remote`] | calls to the holders of remote partitions |
 //! | [`NodeClient`], [`Peers`] | typed calls to the local node; calls to other members |
 
 mod accesses;
@@ -40,6 +38,7 @@ mod enrolment;
 mod feeds;
 mod fence;
 mod holder;
+mod host;
 mod import;
 mod insight;
 mod inspection;
@@ -47,14 +46,11 @@ mod kv;
 mod lease_ids;
 mod leases;
 mod members;
-mod moved;
 mod node_client;
 mod other_member;
 mod partitioned;
 mod read;
 mod read_limits;
-mod remote;
-mod remote_read;
 mod split;
 mod topology;
 mod views;
@@ -73,21 +69,18 @@ pub use enrolment::Enrolment;
 pub use feeds::Feeds;
 pub use fence::Fences;
 pub(crate) use holder::Holder;
+pub(crate) use host::{LocalMember, ServerHost};
 pub use import::Importer;
 pub use insight::{Insight, Inspector, Size, Stored};
 pub use inspection::Inspection;
 pub use kv::Kv;
 pub use leases::Leases;
 pub use members::{ListedMember, Members};
-pub(crate) use moved::retry_moved;
 pub use node_client::{NodeClient, OnLearner};
 pub use other_member::{CLOCK, OtherMember, Peers};
 pub use partitioned::Partitioned;
 pub use read::{Cursor, Reader};
 pub use read_limits::{BlockingReads, ReadPermits, ResponsePermit};
-pub(crate) use remote::Remote;
-pub(crate) use remote_read::RemoteReads;
-pub(crate) use split::SplitHost;
 pub use topology::{Proposal, REPORT, Reports, TopologyEditor, fetch_report, own_report};
 pub(crate) use views::Views;
 pub use write::Writer;
@@ -96,8 +89,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ClusterVersion;
-use node::remote::read::Confirmations;
-use parking_lot::Mutex;
 
 use crate::clock::random;
 use crate::errors::{self, Error};
@@ -124,7 +115,6 @@ const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Shared {
     admission: Arc<Admission>,
     blocking: Arc<BlockingReads>,
-    confirmations: Arc<Mutex<Confirmations>>,
     lease_ids: Arc<LeaseIds>,
     last_stored: Arc<LastStored>,
     ack_links: Arc<AckLinks>,
@@ -138,7 +128,6 @@ impl Shared {
         Self {
             admission: Arc::default(),
             blocking: Arc::new(BlockingReads::new(state)),
-            confirmations: Arc::default(),
             lease_ids: Arc::new(LeaseIds::new(random())),
             last_stored: Arc::default(),
             ack_links: Arc::default(),
@@ -171,7 +160,7 @@ pub struct RequestPath {
     pub backups: Arc<Backups>,
     pub inspection: Arc<Inspection>,
     pub feeds: Arc<Feeds>,
-    pub(crate) split: Arc<SplitHost>,
+    pub(crate) member: Arc<LocalMember>,
     pub holder: Arc<Holder>,
 }
 
@@ -180,43 +169,29 @@ impl RequestPath {
     pub fn new(member: &Arc<MemberState>, shared: &Shared, mailbox: &Arc<Mailbox>) -> Self {
         let (state, blocking, heat) = (|| member.clone(), || shared.blocking.clone(), member.hot_prefixes.for_thread());
         let node = Arc::new(NodeClient::new(member, shared, mailbox));
-        let remote = Arc::new(Remote { state: state(), connections: shared.connections.clone() });
         let peers = Arc::new(Peers { connections: shared.connections.clone() });
-        let remote_reads = Arc::new(RemoteReads {
+        let local = Arc::new(LocalMember {
             state: state(),
             node: node.clone(),
-            remote: remote.clone(),
+            mailbox: mailbox.clone(),
+            connections: shared.connections.clone(),
             blocking: blocking(),
-            confirmations: shared.confirmations.clone(),
-        });
-        let feeds =
-            Arc::new(Feeds { state: state(), node: node.clone(), remote: remote.clone(), blocking: blocking() });
-        let views = Arc::new(Views { state: state(), node: node.clone(), remote: remote_reads.clone() });
-        let inspection = Arc::new(Inspection {
-            state: state(),
-            node: node.clone(),
-            remote: remote.clone(),
-            views: views.clone(),
-            blocking: blocking(),
-        });
-        let backups = Arc::new(Backups {
-            state: state(),
-            node: node.clone(),
-            remote: remote.clone(),
-            blocking: blocking(),
+            write_limits: WriteLimits { state: state(), reserve: Reserve::Member },
             pinned_views: shared.pinned_views.clone(),
         });
-        let split = Arc::new(SplitHost { state: state(), mailbox: mailbox.clone(), remote: remote.clone() });
-        let write_limits = WriteLimits { state: state(), reserve: Reserve::Member };
-        let partitioned =
-            Arc::new(Partitioned { state: state(), write_limits, node: node.clone(), remote, blocking: blocking() });
+        let feeds = Arc::new(Feeds { state: state(), member: local.clone() });
+        let views = Arc::new(Views { member: local.clone() });
+        let inspection =
+            Arc::new(Inspection { state: state(), member: local.clone(), views: views.clone(), blocking: blocking() });
+        let backups = Arc::new(Backups { state: state(), member: local.clone() });
+        let partitioned = Arc::new(Partitioned { member: local.clone() });
         let authorizer = Arc::new(Authorizer { state: state(), node: node.clone(), partitioned: partitioned.clone() });
         let links = shared.ack_links.clone();
         let acks = Arc::new(Acks { state: state(), links, views: views.clone(), peers: peers.clone() });
         let reader = Arc::new(Reader {
             state: state(),
             views,
-            remote: remote_reads.clone(),
+            member: local.clone(),
             feeds: feeds.clone(),
             authorizer: authorizer.clone(),
             blocking: blocking(),
@@ -267,15 +242,7 @@ impl RequestPath {
                 last_stored: shared.last_stored.clone(),
                 inspection: inspection.clone(),
             }),
-            holder: Arc::new(Holder {
-                state: state(),
-                partitioned: partitioned.clone(),
-                reads: remote_reads,
-                feeds: feeds.clone(),
-                inspection: inspection.clone(),
-                backups: backups.clone(),
-                split: split.clone(),
-            }),
+            holder: Arc::new(Holder { state: state(), member: local.clone() }),
             state: state(),
             blocking: blocking(),
             topology_editor: editor,
@@ -289,7 +256,7 @@ impl RequestPath {
             backups,
             inspection,
             feeds,
-            split,
+            member: local,
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The path of a read: validate, open a view, authorize, read, and confirm the authorization.
+//! The path of a read: validate, open the state, authorize, read, and confirm the authorization.
 //!
-//! A read that reaches a remote partition opens a [`Snapshot`] instead of a view; see [`Source`]. Its futures are
-//! boxed, so that they do not enlarge those of local reads. A read that a split interrupts starts again.
+//! [`node::read`] decides which [`Source`] a read sees. The futures of a remote one are boxed, so that they do not
+//! enlarge those of local reads. A read that a split interrupts starts again.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,18 +15,19 @@ use mvcc::{
     Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
 use node::consistency::Recency;
-use node::remote::read::{Host as _, Snapshot, Stream, Subject};
+use node::member::{Member as _, retry_moved};
+use node::read::{ReadView, Source, Subject};
+use node::remote::read::{Snapshot, Stream};
 
 use super::authorizer::Verdict;
-use super::remote_read::ReadHost;
 use super::{
-    AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, OnLearner, RemoteReads, ResponsePermit, Views,
-    accesses, retry_moved,
+    AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, LocalMember, OnLearner, ResponsePermit,
+    ServerHost, Views, accesses,
 };
 use crate::errors::{self, Error};
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
-use crate::store::{Bookmark, ReadView, StoreError};
+use crate::store::{Bookmark, StoreError, read_in};
 
 /// A read that returns no more than this runs on the client thread. A larger one runs on a blocking thread, so that it
 /// does not delay other clients.
@@ -47,13 +48,6 @@ pub struct Cursor {
     progress: Box<Progress>,
 }
 
-/// The state that a read sees.
-enum Source {
-    Local(ReadView),
-    /// At least one partition is remote.
-    Remote(Box<(ReadHost, Snapshot)>),
-}
-
 enum ChunkSource {
     Local {
         stream: RangeStream,
@@ -61,7 +55,7 @@ enum ChunkSource {
         first: Option<ReadView>,
         bookmark: Bookmark,
     },
-    Remote(ReadHost, Stream),
+    Remote(Option<Consistency>, Stream),
 }
 
 /// How far a range has been read, so that another source can continue it if a replica leaves or a partition is split.
@@ -95,7 +89,7 @@ impl Progress {
 pub struct Reader {
     pub(super) state: Arc<MemberState>,
     pub(super) views: Arc<Views>,
-    pub(super) remote: Arc<RemoteReads>,
+    pub(super) member: Arc<LocalMember>,
     pub(super) feeds: Arc<Feeds>,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) blocking: Arc<BlockingReads>,
@@ -108,8 +102,7 @@ impl Reader {
         Box::pin(async move {
             request.validate()?;
             self.count(&request);
-            let (subject, recency) = (Subject::Range(&request), recency_of(context, &request));
-            self.read(context, subject, recency, |source| self.read_range(source, &request)).await
+            self.read(context, Subject::Range(&request), |source| self.read_range(context, source, &request)).await
         })
     }
 
@@ -121,10 +114,7 @@ impl Reader {
     ) -> BoxFuture<'a, Result<(Revision, TxnResult), Error>> {
         Box::pin(async move {
             accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
-            // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
-            let (serializable, revision) = (txn.is_serializable(), txn.latest_requested());
-            let recency = Recency { level: context.consistency, serializable, revision };
-            let outcome = self.read(context, Subject::Txn(&txn), recency, |source| self.read_txn(source, &txn)).await?;
+            let outcome = self.read(context, Subject::Txn(&txn), |source| self.read_txn(context, source, &txn)).await?;
             match outcome.result {
                 OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
                 OutcomeResult::ResponseTooLarge => Err(errors::response_too_large()),
@@ -139,16 +129,16 @@ impl Reader {
         &self,
         context: &Context,
         subject: Subject<'_>,
-        recency: Recency,
         read: impl Fn(Source) -> F,
     ) -> Result<T, Error> {
+        let recency = subject.recency(context.consistency);
         let attempt = || async {
             let (source, verdict) = self.open(context, subject, recency).await?;
             let result = read(source).await?;
             self.authorizer.confirm(context, &verdict)?;
             Ok(result)
         };
-        retry_moved(&self.state.stores, attempt).await
+        retry_moved(&self.host(None), attempt).await
     }
 
     /// Opens the state for a read, and then authorizes it, so that users and roles are as recent as that state.
@@ -158,14 +148,7 @@ impl Reader {
         subject: Subject<'_>,
         recency: Recency,
     ) -> Result<(Source, Verdict), Error> {
-        let source = match self.views.open(Some(subject), recency).await? {
-            Some(view) => Source::Local(view),
-            None => {
-                let host = self.remote.host(OnLearner::of(recency.level));
-                let snapshot = boxed(Snapshot::open(&host, subject, recency)).await?;
-                Source::Remote(Box::new((host, snapshot)))
-            }
-        };
+        let source = node::read::open(&self.host(recency.level), subject, recency).await?;
         let needs = || match subject {
             Subject::Range(request) => request.needs(),
             Subject::Txn(txn) => txn.needs(),
@@ -184,8 +167,8 @@ impl Reader {
             return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
         }
         self.count(&request);
-        let open = || self.open_source(&context, &request, recency_of(&context, &request));
-        let (verdict, source, opened_at) = retry_moved(&self.state.stores, open).await?;
+        let open = || self.open_source(&context, &request, Subject::Range(&request).recency(context.consistency));
+        let (verdict, source, opened_at) = retry_moved(&self.host(None), open).await?;
         let revision = if request.revision.0 > 0 { request.revision } else { opened_at };
         let progress = Progress { rest: RangeRequest { revision, ..request }, returned: 0, skipped: 0, opened_at };
         Ok(Cursor { context, verdict, source: Some(source), progress: Box::new(progress) })
@@ -197,7 +180,7 @@ impl Reader {
         let read = match self.read_chunk(source, keys_max).await {
             Err(Error::Rejected(Reject::Moved)) => {
                 progress.skipped = progress.returned;
-                boxed(retry_moved(&self.state.stores, || self.resume(&progress.rest, keys_max))).await
+                boxed(retry_moved(&self.host(None), || self.resume(&progress.rest, keys_max))).await
             }
             read => read,
         };
@@ -220,14 +203,13 @@ impl Reader {
                 let open = |view: &dyn View| -> Result<_, Error> {
                     Ok((RangeStream::open(view, request.clone())?, mvcc::state(view)?.revision))
                 };
-                let (stream, revision) = view.read(&self.state.stores, open)?;
-                Ok((verdict, ChunkSource::Local { stream, bookmark: view.bookmark(), first: Some(view) }, revision))
+                let (stream, revision) = read_in(&self.state.stores, &view, open)?;
+                Ok((verdict, ChunkSource::Local { stream, bookmark: Bookmark::of(&view), first: Some(view) }, revision))
             }
-            (Source::Remote(remote), verdict) => {
-                let (host, snapshot) = *remote;
-                let stream = boxed(snapshot.stream(&host, request)).await?;
+            (Source::Remote(snapshot), verdict) => {
+                let stream = boxed(snapshot.stream(&self.host(recency.level), request)).await?;
                 let revision = stream.revision();
-                Ok((verdict, ChunkSource::Remote(host, stream), revision))
+                Ok((verdict, ChunkSource::Remote(recency.level, stream), revision))
             }
         }
     }
@@ -245,9 +227,9 @@ impl Reader {
                 let (stream, chunk) = self.blocking.read(view, read).await??;
                 Ok((ChunkSource::Local { stream, first: None, bookmark }, chunk))
             }
-            ChunkSource::Remote(host, mut stream) => {
-                let chunk = stream.chunk(&host, keys_max, bytes_max).await?;
-                Ok((ChunkSource::Remote(host, stream), chunk))
+            ChunkSource::Remote(level, mut stream) => {
+                let chunk = stream.chunk(&self.host(level), keys_max, bytes_max).await?;
+                Ok((ChunkSource::Remote(level, stream), chunk))
             }
         }
     }
@@ -269,27 +251,32 @@ impl Reader {
     ) -> Result<EventPage, Error> {
         let query = EventQuery { span: Span::Key(key.clone()), from, prev_kv: false };
         let verdict = self.authorizer.allow(context, || vec![Need::Keys(Right::Read, query.span.clone())]).await?;
-        let page = retry_moved(&self.state.stores, || self.history(&query, budget)).await?;
+        let page = retry_moved(&self.host(None), || self.history(&query, budget)).await?;
         self.authorizer.confirm(context, &verdict)?;
         Ok(page)
     }
 
     /// Waits until a read of all keys could be served at `level`.
     pub fn wait_until_readable(&self, level: Consistency) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { retry_moved(&self.state.stores, || self.try_readable(level)).await })
+        Box::pin(async move { retry_moved(&self.host(None), || self.try_readable(level)).await })
     }
 
     async fn try_readable(&self, level: Consistency) -> Result<(), Error> {
-        if self.views.if_all_held(self.views.wait_until_readable(level)).await?.is_some() {
+        if self.views.if_all_held(self.views.open_all(Recency::at(level))).await?.is_some() {
             return Ok(());
         }
         // Only a read shows that a holder of every partition responds.
         let all = Bytes::from_static(b"\0");
         let count = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..RangeRequest::default() };
-        let host = self.remote.host(OnLearner::Serve);
+        let host = self.host(Some(level));
         let snapshot = Snapshot::open(&host, Subject::Range(&count), Recency::at(level)).await?;
         snapshot.range(&host, &count, RESPONSE_BYTES_MAX).await?;
         Ok(())
+    }
+
+    /// The host of a read at this level.
+    fn host(&self, level: Option<Consistency>) -> ServerHost<'_> {
+        self.member.host(OnLearner::of(level))
     }
 
     fn count(&self, request: &RangeRequest) {
@@ -306,7 +293,7 @@ impl Reader {
 
     /// A holder may have reported a change that a local replica lacks, so this reads up to the oracle's revision.
     async fn remote_history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
-        let current = self.remote.host(OnLearner::Reject).read_barrier(Vec::new()).await?;
+        let current = self.host(None).read_barrier(Vec::new()).await?;
         if query.from > current {
             return Ok(EventPage { changes: Vec::new(), next: query.from, current });
         }
@@ -315,16 +302,16 @@ impl Reader {
         self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
-    async fn read_range(&self, source: Source, request: &RangeRequest) -> Result<Ranged, Error> {
+    async fn read_range(&self, context: &Context, source: Source, request: &RangeRequest) -> Result<Ranged, Error> {
         let view = match source {
             Source::Local(view) => view,
-            Source::Remote(remote) => {
-                let (host, snapshot) = *remote;
+            Source::Remote(snapshot) => {
+                let host = self.host(context.consistency);
                 return self.with_permit(boxed(snapshot.range(&host, request, RESPONSE_BYTES_MAX)).await?).await;
             }
         };
         if request.is_cheap() {
-            let small = view.read(&self.state.stores, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
+            let small = read_in(&self.state.stores, &view, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
             if let Some(response) = small {
                 return Ok(Ranged { response, permit: None });
             }
@@ -342,17 +329,17 @@ impl Reader {
         Ok(Ranged { response, permit })
     }
 
-    async fn read_txn(&self, source: Source, txn: &Txn) -> Result<mvcc::Outcome, Error> {
+    async fn read_txn(&self, context: &Context, source: Source, txn: &Txn) -> Result<mvcc::Outcome, Error> {
         let view = match source {
             Source::Local(view) => view,
-            Source::Remote(remote) => {
-                let (host, snapshot) = *remote;
+            Source::Remote(snapshot) => {
+                let host = self.host(context.consistency);
                 let (revision, result) = boxed(snapshot.txn(&host, txn, RESPONSE_BYTES_MAX)).await?;
                 return Ok(mvcc::Outcome { revision, result: OutcomeResult::Txn(result) });
             }
         };
         if txn.reads_are_cheap() {
-            let outcome = view.read(&self.state.stores, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
+            let outcome = read_in(&self.state.stores, &view, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
             if outcome.result != OutcomeResult::ResponseTooLarge {
                 return Ok(outcome);
             }
@@ -361,10 +348,6 @@ impl Reader {
         let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, RESPONSE_BYTES_MAX));
         Ok(self.blocking.read(view, read).await??)
     }
-}
-
-const fn recency_of(context: &Context, request: &RangeRequest) -> Recency {
-    Recency { level: context.consistency, serializable: request.serializable, revision: request.revision }
 }
 
 fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {

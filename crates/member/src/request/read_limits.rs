@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use base::limits::{RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
 use mvcc::{ListCounts, View};
+use node::read::ReadView;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::errors::{self, Error};
 use crate::shared::call_timing::{self, Stage};
 use crate::state::MemberState;
-use crate::store::{ReadView, Stores};
+use crate::store::{Stores, read_in};
 
 /// Concurrent large reads per member.
 const LARGE_READS_MAX: usize = 4;
@@ -61,7 +62,7 @@ impl BlockingReads {
         read: impl FnOnce(&dyn View) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let stores = Arc::clone(&self.stores);
-        self.run(move || view.read(&stores, read)).await
+        self.run(move || read_in(&stores, &view, read)).await
     }
 }
 

@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use base::{Ack, GroupId, Revision};
 use futures_util::future::BoxFuture;
 use mvcc::{AuthChange, Command, Outcome, OutcomeResult, Reject};
-use node::routing::MoveWait;
+use node::member::wait_for_move;
+use node::routing::{Layout, MoveWait};
 
 use super::write_authorizer::{Authorized, WriteAuthorizer};
 use super::write_limits::WriteLimits;
-use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses, moved};
+use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses};
 use crate::errors::{self, Error};
 use crate::metrics::refusals::Reason;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// How long a write is retried because users or roles changed while it was in flight.
 const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ impl Writer {
                 Err(error) => break Err(error),
             };
             let Some(result) = proposed.transpose() else {
-                match Box::pin(moved::pause(&self.state.stores, layout.epoch(), &mut wait)).await {
+                match Box::pin(wait_for_move(&self.partitioned.host(), layout.epoch(), &mut wait)).await {
                     Ok(()) => continue,
                     Err(error) => break Err(error),
                 }

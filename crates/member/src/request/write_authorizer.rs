@@ -9,13 +9,13 @@ use base::ClusterVersion;
 use mvcc::{Command, Identity, Lease, LeaseInstance, LeaseStep, Right};
 use node::procedure::may_access_all_keys;
 use node::revision_oracle::Authorization;
+use node::routing::Layout;
 
 use super::authorizer::is_about_leases;
 use super::context::Sender;
 use super::{Authorizer, Context, Partitioned};
 use crate::errors::Error;
 use crate::state::MemberState;
-use crate::store::Layout;
 
 /// The permission to propose a write.
 pub(super) struct Authorized {

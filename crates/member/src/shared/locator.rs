@@ -53,11 +53,6 @@ impl SharedLocator {
         groups.is_some_and(|groups| self.with(|locator| groups.iter().any(|group| locator.is_remote(*group))))
     }
 
-    /// See [`Locator::has_lost_any`].
-    pub(crate) fn has_lost_any(&self, reach: Reach) -> bool {
-        self.is_enabled() && self.with(|locator| locator.has_lost_any(&self.stores.routing.groups(reach)))
-    }
-
     /// Runs `with` on the locator.
     pub(crate) fn with<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
         let (locator, reflected) = &mut *self.current.lock();

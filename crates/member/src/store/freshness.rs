@@ -46,7 +46,7 @@ impl SharedFreshness {
 
     /// The highest revision that was acknowledged, or at which all partitions are complete.
     pub(crate) fn newest(&self) -> Revision {
-        self.with(|known| known.newest().max(known.frontier().complete_to()))
+        self.with(|known| known.known_revision())
     }
 
     /// The gap that blocks the frontier; see [`node::revision_oracle::Frontier::gap`]. A single partition has none.

@@ -16,8 +16,7 @@ mod stores;
 mod topology;
 
 pub use freshness::SharedFreshness;
-pub(crate) use read_view::{Bookmark, ReadView};
-pub(crate) use routing::Layout;
+pub(crate) use read_view::{Bookmark, read_in};
 pub use routing::SharedRouting;
 pub(crate) use stores::Parts;
 pub use stores::{StoreError, Stores, groups, groups_of};

@@ -1,48 +1,17 @@
-//! The state that a read sees.
-//!
-//! Invariant: a view of several partitions shows all of them at the same revision.
-
-use std::sync::Arc;
+//! Reads the state that [`node::read`] has opened.
 
 use base::Revision;
 use mvcc::View;
+use node::read::ReadView;
 use placement::Reach;
 
 use super::{StoreError, Stores};
 
-/// The state that a read sees.
-#[derive(Clone)]
-pub(crate) enum ReadView {
-    /// The store of group 0 at the time of the read. With one partition, that is all data.
-    Meta,
-    /// One or all of several partitions, at a revision.
-    At(Arc<dyn View>, Reach, Revision),
-}
-
-impl ReadView {
-    /// Opens these partitions at a revision.
-    pub(crate) fn at(stores: &Stores, reach: Reach, revision: Revision) -> Result<Self, StoreError> {
-        Ok(Self::At(stores.open(reach, Some(revision))?.into(), reach, revision))
-    }
-
-    /// Runs `read` on this view.
-    pub(crate) fn read<T>(&self, stores: &Stores, read: impl FnOnce(&dyn View) -> T) -> T {
-        match self {
-            Self::Meta => read(&*stores.cluster()),
-            Self::At(view, ..) => read(&**view),
-        }
-    }
-
-    /// Whether the view has every key of the cluster.
-    pub(crate) const fn has_all_keys(&self) -> bool {
-        matches!(self, Self::Meta | Self::At(_, Reach::All, _))
-    }
-
-    pub(crate) const fn bookmark(&self) -> Bookmark {
-        match self {
-            Self::Meta => Bookmark(None),
-            Self::At(_, reach, revision) => Bookmark(Some((*reach, *revision))),
-        }
+/// Runs `read` on a view.
+pub(crate) fn read_in<T>(stores: &Stores, view: &ReadView, read: impl FnOnce(&dyn View) -> T) -> T {
+    match view {
+        ReadView::Meta => read(&*stores.cluster()),
+        ReadView::At(view, ..) => read(&**view),
     }
 }
 
@@ -51,7 +20,15 @@ impl ReadView {
 pub(crate) struct Bookmark(Option<(Reach, Revision)>);
 
 impl Bookmark {
+    pub(crate) const fn of(view: &ReadView) -> Self {
+        match view {
+            ReadView::Meta => Self(None),
+            ReadView::At(_, reach, revision) => Self(Some((*reach, *revision))),
+        }
+    }
+
     pub(crate) fn reopen(self, stores: &Stores) -> Result<ReadView, StoreError> {
-        self.0.map_or(Ok(ReadView::Meta), |(reach, revision)| ReadView::at(stores, reach, revision))
+        let Some((reach, revision)) = self.0 else { return Ok(ReadView::Meta) };
+        Ok(ReadView::At(stores.open(reach, Some(revision))?.into(), reach, revision))
     }
 }

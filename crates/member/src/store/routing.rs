@@ -8,27 +8,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use base::{Fault, GroupId};
 use mvcc::AddedRules;
-use node::routing::Routing;
+use node::routing::{Layout, Routing};
 use parking_lot::RwLock;
 use placement::{PartitionSplit, Partitioning, Reach, Topology};
-
-/// How the keys are distributed at one moment.
-pub(crate) enum Layout {
-    /// Group 0 holds all data.
-    Single,
-    /// Several partitions hold the keys, according to this routing table.
-    Partitioned(Arc<Routing>),
-}
-
-impl Layout {
-    /// The number of splits that the layout reflects.
-    pub(crate) fn epoch(&self) -> u32 {
-        match self {
-            Self::Single => 0,
-            Self::Partitioned(routing) => routing.epoch(),
-        }
-    }
-}
 
 /// The current routing table. No other lock is taken while its lock is held.
 pub struct SharedRouting {

@@ -5,9 +5,10 @@ use node::consistency::Plan;
 use placement::{Division, Growth};
 use storage::EngineOptions;
 
+use node::routing::Layout;
+
 use super::*;
 use crate::clock;
-use crate::store::Layout;
 
 fn open_all(stores: &Stores) -> Result<Vec<Box<dyn View>>, StoreError> {
     stores.open_each(&stores.routing.groups(Reach::All))

@@ -11,7 +11,7 @@ use base::{GroupId, Instant, Revision};
 
 /// The last confirmation of each partition, and the last write that was acknowledged by all members.
 #[derive(Debug, Default)]
-pub struct Confirmations {
+pub(crate) struct Confirmations {
     partitions: BTreeMap<GroupId, Confirmation>,
     visible: Revision,
 }
@@ -36,13 +36,13 @@ impl Confirmations {
     }
 
     /// A revision that includes every write acknowledged `age_max` ago, if each partition was confirmed since then.
-    pub(crate) fn within(&self, now: Instant, partitions: &[GroupId], age_max: Duration) -> Option<Revision> {
+    pub(super) fn within(&self, now: Instant, partitions: &[GroupId], age_max: Duration) -> Option<Revision> {
         let recent = |partition| self.partitions.get(partition).filter(|known| now.since(known.requested_at) < age_max);
         partitions.iter().map(|partition| recent(partition).map(|known| known.revision)).min().flatten()
     }
 
     /// Records a refresh and returns true, unless one was requested for each partition within `interval`.
-    pub(crate) fn maybe_refresh(&mut self, now: Instant, partitions: &[GroupId], interval: Duration) -> bool {
+    pub(super) fn maybe_refresh(&mut self, now: Instant, partitions: &[GroupId], interval: Duration) -> bool {
         let mut known = partitions.iter().filter_map(|partition| self.partitions.get(partition));
         let is_due = known.any(|known| now.since(known.refreshed_at) >= interval);
         if is_due {
@@ -54,7 +54,7 @@ impl Confirmations {
     }
 
     /// The revision that reads at every level must include.
-    pub(crate) const fn visible(&self) -> Revision {
+    pub(super) const fn visible(&self) -> Revision {
         self.visible
     }
 

@@ -26,9 +26,15 @@ use base::{Consistency, GroupId, Instant, Revision};
 use mvcc::State;
 use txn::{OpenWrites, Span};
 
+use super::confirmations::Confirmations;
+use super::level::{Recency, least_revision, refresh_interval};
 use crate::revision_oracle::Frontier;
 
-/// How a read is served.
+/// How often eventual reads of several partitions through holders request the current revision. Otherwise an idle
+/// partition, whose holder does not learn of new revisions, would hold them back for ever.
+const EVENTUAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How a read of local replicas is served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Plan {
     /// From the local state.
@@ -42,6 +48,17 @@ pub enum Plan {
     Behind,
     /// After a read barrier.
     Barrier,
+}
+
+/// The revision at which holders serve a read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum HolderPlan {
+    /// The oracle's current one.
+    Current,
+    /// The oracle's current one, which holders confirm first, so that later reads can use it without a leader.
+    Confirm,
+    /// Any from `revision` on. For `refresh`, see [`Plan::Local`].
+    AtLeast { revision: Revision, refresh: bool },
 }
 
 /// What is known of one partition on this node.
@@ -76,7 +93,7 @@ impl Partition {
     }
 }
 
-/// How recent the state of each local partition is.
+/// How recent the state of each partition is, in the local replicas and at holders.
 #[derive(Debug, Default)]
 pub struct Freshness {
     /// The readable replicas.
@@ -95,6 +112,8 @@ pub struct Freshness {
     acknowledged_elsewhere: BTreeMap<GroupId, Revision>,
     /// The cursor of group 0, while the cluster is a standby.
     import_cursor: Option<Revision>,
+    /// How recent the holders of partitions are.
+    pub(crate) holders: Confirmations,
 }
 
 impl Freshness {
@@ -176,6 +195,12 @@ impl Freshness {
     #[must_use]
     pub const fn newest(&self) -> Revision {
         self.newest
+    }
+
+    /// The highest revision that was acknowledged, or at which all partitions are complete.
+    #[must_use]
+    pub fn known_revision(&self) -> Revision {
+        self.newest.max(self.frontier.complete_to())
     }
 
     /// How far all of several partitions are complete together.
@@ -329,21 +354,12 @@ impl Freshness {
         level: Consistency,
         named: Revision,
     ) -> Plan {
-        let least = match level {
-            Consistency::Strong => return Plan::Barrier,
-            _ if !self.tracks(groups) => return Plan::Barrier,
-            Consistency::Bounded(age_max) if self.age(now, groups) >= age_max && !planted(Defect::AgeIgnored) => {
-                return Plan::Barrier;
-            }
-            Consistency::Bounded(_) if !planted(Defect::KeysConfirmAll) => {
-                groups.iter().map(|group| self.partitions[group].confirmed_to).min().unwrap_or_default()
-            }
-            Consistency::Session(least) if !planted(Defect::SessionIgnored) => least,
-            Consistency::Bounded(_) | Consistency::Session(_) | Consistency::Snapshot => Revision::default(),
-            Consistency::Eventual => match groups {
-                [only] => self.partitions[only].acknowledged,
-                _ => self.acknowledged_across,
-            },
+        if !self.tracks(groups) {
+            return Plan::Barrier;
+        }
+        let confirmed_within = |age_max| self.confirmed_within(now, groups, age_max);
+        let Some(least) = least_revision(level, self.acknowledged(groups), confirmed_within) else {
+            return Plan::Barrier;
         };
         let of = || groups.iter().map(|group| &self.partitions[group]);
         let lowest = of().map(|partition| partition.readable_to(keys)).min().unwrap_or_default();
@@ -360,8 +376,47 @@ impl Freshness {
         if of().any(|partition| partition.passed.is_some() && partition.complete_to < revision) {
             self.record_returned(groups, revision);
         }
-        let refresh = matches!(level, Consistency::Bounded(age_max) if self.maybe_refresh(now, groups, age_max / 2));
+        let refresh = refresh_interval(level).is_some_and(|interval| self.maybe_refresh(now, groups, interval));
         Plan::Local { revision, refresh }
+    }
+
+    /// Whether a read through holders should get the current revision if a leader responds, although it needs none.
+    pub(crate) fn prefers_confirmation(&self, now: Instant, partitions: &[GroupId], recency: Recency) -> bool {
+        let is_eventual_of_several = recency.level == Some(Consistency::Eventual) && partitions.len() > 1;
+        // Serializable revisions must not decrease from one partition to the next while there is a leader.
+        recency.is_serializable()
+            || is_eventual_of_several && self.holders.within(now, partitions, EVENTUAL_INTERVAL).is_none()
+    }
+
+    /// How to serve a read of these partitions, at least one of which is remote.
+    pub(crate) fn plan_at_holders(&mut self, now: Instant, partitions: &[GroupId], recency: Recency) -> HolderPlan {
+        let ((level, named), acknowledged) = (recency.minimum(), self.acknowledged(partitions));
+        let confirmed_within = |age_max| self.holders.within(now, partitions, age_max);
+        let Some(least) = least_revision(level, acknowledged, confirmed_within) else {
+            return if refresh_interval(level).is_some() { HolderPlan::Confirm } else { HolderPlan::Current };
+        };
+        // Until this member has learnt a revision after its start, one idle partition would make the store look as old
+        // as that partition is.
+        let knows_revision = acknowledged.max(self.frontier.complete_to()).0 != 0;
+        if partitions.len() > 1 && !knows_revision && confirmed_within(Duration::MAX).is_none() {
+            return HolderPlan::Confirm;
+        }
+        // Holders lag by different amounts, but the revisions that this member returns must not decrease. It may also
+        // have served earlier reads from its own replicas.
+        let returned = acknowledged.max(self.complete_to(partitions)).max(self.holders.visible());
+        let refresh =
+            refresh_interval(level).is_some_and(|interval| self.holders.maybe_refresh(now, partitions, interval));
+        HolderPlan::AtLeast { revision: least.max(named).max(returned), refresh }
+    }
+
+    /// A revision that includes every write acknowledged `age_max` ago, if each of these tracked partitions was
+    /// confirmed since then.
+    fn confirmed_within(&self, now: Instant, groups: &[GroupId], age_max: Duration) -> Option<Revision> {
+        if self.age(now, groups) >= age_max && !planted(Defect::AgeIgnored) {
+            return None;
+        }
+        let confirmed_to = groups.iter().map(|group| self.partitions[group].confirmed_to).min();
+        Some(confirmed_to.filter(|_| !planted(Defect::KeysConfirmAll)).unwrap_or_default())
     }
 
     /// A revision up to which a tracked partition lacks only the writes of open transactions.

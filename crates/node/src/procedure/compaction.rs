@@ -17,24 +17,25 @@ use futures_util::future::{Either, join_all, select};
 use mvcc::{CompactResult, Outcome, OutcomeResult, Reject};
 use placement::Reach;
 
-use super::host::{Failure, Host, HostError};
+use super::host::Host;
 use super::partition_write::propose_step;
 use super::reroute::Reroute;
 use super::scatter::{current_revision, settle};
+use crate::member::{Failure, HostError};
 
 /// How long the partitions may take to settle together, before each continues on its own.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Raises the floor of every partition. `payload` is the encoded compaction.
 pub(super) async fn compact<H: Host>(host: &H, floor: Revision, payload: Bytes) -> Result<Outcome, H::Error> {
-    let partitions = host.routing().groups(Reach::All);
+    let partitions = host.partitions();
     let revision = current_revision(host, Vec::new()).await?;
     let rejected = |reject| Ok(Outcome { revision, result: OutcomeResult::Rejected(reject) });
     if floor > revision {
         return rejected(Reject::FutureRevision);
     }
     // A partition may compact only revisions at which no transaction is open.
-    let is_settled = match select(pin!(settle(host, &partitions)), pin!(host.sleep(SETTLE_TIMEOUT))).await {
+    let is_settled = match select(pin!(settle(host, &partitions)), pin!(host.pause(SETTLE_TIMEOUT))).await {
         Either::Left((Ok(Some(highest)), _)) if floor <= highest => return rejected(Reject::Compacted),
         Either::Left((Ok(_), _)) => true,
         Either::Left((Err(error), _)) if error.is_moved() => return Err(error),

@@ -7,10 +7,11 @@ use std::time::Duration;
 use base::limits::{IMPORT_LEASES_MAX, RESPONSE_BYTES_MAX};
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Identity, ImportCursor, Joined, RangeRequest, ReadError, Reject, View};
+use mvcc::{Identity, ImportCursor, Joined, RangeRequest, ReadError, Reject};
 
-use super::host::{Failure, Host};
+use super::host::Host;
 use super::query::{LeaseNeed, Query, Response};
+use crate::member::{Failure, Store};
 use crate::remote::{CallError, HolderError};
 
 /// How often compactions may overtake a view.
@@ -34,7 +35,7 @@ pub(super) async fn respond<H: Host>(host: &H, partitions: &[GroupId], query: &Q
     match query {
         Query::Settle => {
             host.read_barrier(partitions.to_vec()).await?;
-            Ok(Response::Floor(mvcc::newest_state(&views(host, partitions)?).map_err(Failure::Fault)?.compacted))
+            Ok(Response::Floor(mvcc::newest_state(&host.views(partitions)?).map_err(Failure::Fault)?.compacted))
         }
         Query::CountKeys(prefix) => count_keys(host, partitions, prefix).await,
         Query::Prepare { space_bytes, copies } => {
@@ -47,24 +48,14 @@ pub(super) async fn respond<H: Host>(host: &H, partitions: &[GroupId], query: &Q
         Query::CheckImport(changes) => {
             host.admit_bytes(partitions, changes.space_bytes())?;
             let (store, changes) = (imported_to(host, partitions, changes.from).await?, changes.clone());
-            host.run_read(move || mvcc::check_import(store.view(), &changes)).await?.map_err(Failure::from)?;
+            host.run(move || mvcc::check_import(store.view(), &changes)).await?.map_err(Failure::from)?;
             Ok(Response::Done)
         }
         &Query::ImportedLeases { revision, first } => {
             let store = imported_to(host, partitions, ImportCursor::after(revision)).await?;
-            let leases = host.run_read(move || mvcc::attached_leases(store.view(), first, IMPORT_LEASES_MAX)).await?;
+            let leases = host.run(move || mvcc::attached_leases(store.view(), first, IMPORT_LEASES_MAX)).await?;
             Ok(Response::Leases(leases.map_err(Failure::Fault)?))
         }
-    }
-}
-
-/// A view for [`Host::run_read`]. If the closure held the trait object itself, the compiler could not prove the
-/// procedure's future to be `Send`.
-struct Store(Box<dyn View>);
-
-impl Store {
-    fn view(&self) -> &dyn View {
-        &*self.0
     }
 }
 
@@ -76,13 +67,13 @@ async fn imported_to<H: Host>(host: &H, partitions: &[GroupId], cursor: ImportCu
         return Err(CallError::Holder(HolderError::Invalid(message)).into());
     };
     for poll in 0..IMPORT_POLLS_MAX {
-        let store = Store(host.view(partition).map_err(Failure::Fault)?);
+        let store = Store(host.view(partition)?);
         if mvcc::import_state(store.view()).map_err(Failure::Fault)?.is_none_or(|state| state.cursor >= cursor) {
             return Ok(store);
         }
         match poll {
             0 => drop(host.read_barrier(vec![partition]).await?),
-            _ => host.sleep(IMPORT_POLL_INTERVAL).await,
+            _ => host.pause(IMPORT_POLL_INTERVAL).await,
         }
     }
     Err(Failure::Contention.into())
@@ -94,7 +85,7 @@ async fn count_keys<H: Host>(host: &H, partitions: &[GroupId], prefix: &Bytes) -
     let range_end = mvcc::end_of_prefix(prefix);
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let (revision, view) = latest(host, partitions).await?;
-    let response = host.run_read(move || mvcc::range(&view, &request)).await?.map_err(Failure::from)?;
+    let response = host.run(move || mvcc::range(&view, &request)).await?.map_err(Failure::from)?;
     Ok(Response::KeyCount(revision, response.result.count))
 }
 
@@ -118,7 +109,7 @@ async fn attached<H: Host>(
     bytes_max: usize,
 ) -> Result<Response, H::Error> {
     let (_, view) = latest(host, partitions).await?;
-    let keys = host.run_read(move || mvcc::attached(&view, lease, bytes_max.min(RESPONSE_BYTES_MAX))).await?;
+    let keys = host.run(move || mvcc::attached(&view, lease, bytes_max.min(RESPONSE_BYTES_MAX))).await?;
     Ok(Response::Attached(keys.map_err(Failure::from)?))
 }
 
@@ -126,14 +117,10 @@ async fn attached<H: Host>(
 async fn latest<H: Host>(host: &H, partitions: &[GroupId]) -> Result<(Revision, Joined), H::Error> {
     for _ in 0..VIEW_ATTEMPTS {
         let revision = host.read_barrier(partitions.to_vec()).await?;
-        match Joined::new(views(host, partitions)?, revision) {
+        match Joined::new(host.views(partitions)?, revision) {
             Err(ReadError::Reject(Reject::Compacted)) => {}
             view => return Ok((revision, view.map_err(Failure::from)?)),
         }
     }
     Err(Failure::Contention.into())
-}
-
-fn views(host: &impl Host, partitions: &[GroupId]) -> Result<Vec<Box<dyn View>>, Failure> {
-    partitions.iter().map(|partition| host.view(*partition).map_err(Failure::Fault)).collect()
 }

@@ -17,10 +17,11 @@ use futures_util::future::join_all;
 use mvcc::{Command, Identity, Import, ImportChanges, ImportCursor, ImportState, Outcome, OutcomeResult, Reject};
 use placement::Reach;
 
-use super::host::{Failure, Host, HostError};
+use super::host::Host;
 use super::partition_write::propose_step;
 use super::query::{Query, Response};
 use super::scatter::{execute, scatter};
+use crate::member::{Failure, HostError, Member};
 
 /// Whether the cluster is still a standby: the local replica of group 0 may not have applied the finish yet.
 pub(super) async fn is_standby<H: Host>(host: &H) -> Result<bool, H::Error> {
@@ -52,7 +53,7 @@ enum Stop<E> {
     Failed(E),
 }
 
-type Step<T, H> = Result<T, Stop<<H as Host>::Error>>;
+type Step<T, H> = Result<T, Stop<<H as Member>::Error>>;
 
 impl<E: HostError> Stop<E> {
     /// After an earlier step was applied, an error must not claim that nothing was.
@@ -121,7 +122,7 @@ impl<H: Host> Importer<'_, H> {
     /// Group 0 is last, because the revision oracle and the lease timers start when it has finished.
     async fn finish_frozen(&self, revision: Revision) -> Step<ImportCursor, H> {
         let number = self.read_cluster()?.0.copy_number.ok_or(Stop::Rejected(Reject::ImportCursorMoved))?;
-        let partitions = self.host.routing().groups(Reach::All);
+        let partitions = self.host.partitions();
         let openings: Vec<_> = partitions.into_iter().map(|partition| self.open(partition, revision, number)).collect();
         all(openings).await?;
         self.propose(GroupId::META, Import::Finish(revision)).await
@@ -153,10 +154,8 @@ impl<H: Host> Importer<'_, H> {
 
     /// The progress of the import and the recorded changes, as the local replica of group 0 has them.
     fn read_cluster(&self) -> Step<(ImportState, Option<ImportChanges>), H> {
-        let read = || {
-            let view = self.host.view(GroupId::META)?;
-            Ok((mvcc::import_state(&*view)?, mvcc::recorded_changes(&*view)?))
-        };
+        let view = self.host.view(GroupId::META).map_err(Stop::Failed)?;
+        let read = || Ok((mvcc::import_state(&*view)?, mvcc::recorded_changes(&*view)?));
         let (state, recorded) = read().map_err(|fault| Stop::Failed(Failure::Fault(fault).into()))?;
         Ok((state.ok_or(Stop::Rejected(Reject::NotImporting))?, recorded))
     }

@@ -10,8 +10,9 @@ use mvcc::{
 
 use super::remote_tests::keys;
 use super::test_cluster::{Cluster, PARTITIONS};
-use super::tests::Error;
-use super::{AttachedKeys, Failure, attached_keys, write};
+use super::{AttachedKeys, attached_keys, write};
+use crate::member::Failure;
+use crate::member::test_cluster::Error;
 use crate::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);

@@ -9,8 +9,9 @@ use std::time::Duration;
 use base::{GroupId, LeaseId};
 use mvcc::{Lease, Need, Outcome, OutcomeResult, Reject};
 
-use super::host::{Failure, Host};
+use super::host::Host;
 use crate::LeaseRequestKind;
+use crate::member::Failure;
 
 /// Attempts at a write when only some of its leases exist.
 const ATTEMPTS_WITH_MISSING_LEASE: usize = 3;
@@ -86,7 +87,7 @@ impl LeaseCopies {
             sealed.push(local_copy(host, lease, partition)?.filter(|copy| copy.is_sealed).map(|copy| copy.instance));
         }
         if sealed.iter().any(Option::is_some) {
-            host.sleep(SEAL_BACKOFF).await;
+            host.pause(SEAL_BACKOFF).await;
         }
         let mut existing = 0;
         for (&(lease, partition), sealed) in self.0.iter().zip(sealed) {
@@ -97,9 +98,9 @@ impl LeaseCopies {
     }
 }
 
-fn local_copy(host: &impl Host, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, Failure> {
-    let view = host.view(partition).map_err(Failure::Fault)?;
+fn local_copy<H: Host>(host: &H, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, H::Error> {
+    let view = host.view(partition)?;
     // A sealed partition accepts no copy, so the request for one would only wait.
     mvcc::state(&*view).map_err(Failure::Fault)?.check_readable().map_err(Failure::Rejected)?;
-    mvcc::lease(&*view, lease).map_err(Failure::Fault)
+    Ok(mvcc::lease(&*view, lease).map_err(Failure::Fault)?)
 }

@@ -11,13 +11,13 @@ use futures_util::future::{join, join_all};
 use mvcc::{
     Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right, Span,
 };
-use placement::Reach;
 
-use super::host::{Failure, Host};
+use super::host::Host;
 use super::partition_write::propose_step;
 use super::query::{LeaseNeed, Query, Response};
 use super::scatter::{by_holder, current_revision, execute, scatter};
 use crate::LeaseRequestKind;
+use crate::member::Failure;
 
 /// The keys of a lease.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub async fn authorize_leases<H: Host>(host: &H, identity: &Identity, needs: &[N
     for need in &needs {
         partitions.extend(match need.lease {
             Some(id) => with_partitions(host, id)?.1,
-            None => host.routing().groups(Reach::All),
+            None => host.partitions(),
         });
     }
     let partitions: Vec<_> = partitions.into_iter().collect();
@@ -118,14 +118,14 @@ pub(super) async fn revoke<H: Host>(host: &H, lease: LeaseId, payload: Bytes) ->
     Ok(outcome)
 }
 
-fn stored_lease(host: &impl Host, id: LeaseId) -> Result<Option<Lease>, Failure> {
-    host.view(GroupId::META).and_then(|view| mvcc::lease(&*view, id)).map_err(Failure::Fault)
+fn stored_lease<H: Host>(host: &H, id: LeaseId) -> Result<Option<Lease>, H::Error> {
+    Ok(mvcc::lease(&*host.view(GroupId::META)?, id).map_err(Failure::Fault)?)
 }
 
 /// A lease, and the partitions that may have its keys. An import notes them only when it is finished.
-fn with_partitions(host: &impl Host, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), Failure> {
+fn with_partitions<H: Host>(host: &H, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), H::Error> {
     let (is_importing, lease) = (host.is_importing(), stored_lease(host, id)?);
     let noted = lease.iter().flat_map(|lease| &lease.noted).map(|(partition, _)| *partition);
-    let partitions = if is_importing { host.routing().groups(Reach::All) } else { noted.collect() };
+    let partitions = if is_importing { host.partitions() } else { noted.collect() };
     Ok((lease, partitions))
 }

@@ -43,7 +43,7 @@ mod test_cluster;
 mod tests;
 
 pub use holder::serve_query;
-pub use host::{Decision, Failure, Host, HostError};
+pub use host::{Decision, Host};
 pub use leases::{AttachedKeys, attached_keys, authorize_leases, may_access_all_keys, seal};
 pub use partition_write::serve_write;
 pub use rules::{RuleRefusal, add_rule, decide_proposed_rule};

@@ -49,8 +49,9 @@ pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
 pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Bytes) -> Result<Outcome, H::Error> {
     loop {
         // Group 0 is on every member, and takes these steps even after it has been retired as a partition.
-        if let Some(caller) = host.caller().filter(|_| group != GroupId::META)
-            && let Some(outcome) = write_remote(caller, group, payload.clone()).await?
+        if host.has_remote_calls()
+            && group != GroupId::META
+            && let Some(outcome) = write_remote(host, group, payload.clone()).await?
         {
             return Ok(outcome);
         }
@@ -71,14 +72,12 @@ pub(super) async fn write_partition<H: Host>(
 ) -> Result<Outcome, H::Error> {
     let marked = authorized.mark(payload);
     loop {
-        if let Some(caller) = host.caller()
-            && caller.locator(|locator| locator.is_remote(partition))
-        {
+        if host.has_remote_calls() && host.locator(|locator| locator.is_remote(partition)) {
             host.admit_remote(payload)?;
             // Boxed to keep the future of a local put small.
-            if let Some(outcome) = Box::pin(write_remote(caller, partition, marked.clone())).await? {
+            if let Some(outcome) = Box::pin(write_remote(host, partition, marked.clone())).await? {
                 if !matches!(outcome.result, OutcomeResult::Rejected(_)) {
-                    host.acknowledge(partition, outcome.revision);
+                    host.acknowledge(&[partition], outcome.revision);
                 }
                 return Ok(outcome);
             }

@@ -9,8 +9,9 @@ use mvcc::{
 };
 
 use super::test_cluster::{Cluster, PARTITIONS};
-use super::tests::Error;
-use super::{AttachedKeys, Failure, Host, RuleRefusal, add_rule, attached_keys, authorize_leases, seal, write};
+use super::{AttachedKeys, Host, RuleRefusal, add_rule, attached_keys, authorize_leases, seal, write};
+use crate::member::Failure;
+use crate::member::test_cluster::Error;
 use crate::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);
@@ -35,7 +36,7 @@ fn run(cluster: &Cluster, member: u64, command: &Command) -> Result<Revision, Er
 
 /// A key with this prefix in each partition.
 pub(super) fn keys(cluster: &Cluster, prefix: &str) -> [Bytes; 2] {
-    let routing = cluster.member(1).routing();
+    let routing = cluster.stored_routing();
     PARTITIONS.map(|partition| {
         let mut keys = (0..).map(|number| Bytes::from(format!("{prefix}{number}/key")));
         keys.find(|key| routing.map().partition_of(key).group() == partition).unwrap()

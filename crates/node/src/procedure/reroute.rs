@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use mvcc::Reject;
 
-use super::host::{Failure, Host, HostError};
+use super::host::Host;
 use super::rules::{added_rules, decide_proposed_rule};
+use crate::member::{Failure, HostError};
 use crate::routing::{MoveWait, Routing};
 
 /// A write that has waited this long decides an undecided rule itself, because its proposer may have crashed.

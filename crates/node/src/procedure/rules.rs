@@ -11,12 +11,13 @@ use base::planted::planted;
 use base::{Defect, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRules, Command, OutcomeResult, RuleFate, RuleStep};
-use placement::{BadRules, Reach, Rule};
+use placement::{BadRules, Rule};
 
-use super::host::{Failure, Host};
+use super::host::Host;
 use super::partition_write::propose_step;
 use super::query::{Query, Response};
 use super::scatter::{scatter, settle};
+use crate::member::Failure;
 
 /// Why a rule was not added.
 #[derive(Debug, PartialEq, Eq)]
@@ -69,7 +70,7 @@ pub async fn decide_proposed_rule<H: Host>(host: &H) -> Result<(), H::Error> {
     let rules = added_rules(host)?;
     let Some(rule) = rules.proposed() else { return Ok(()) };
     let number = rules.count();
-    let partitions = host.routing().groups(Reach::All);
+    let partitions = host.partitions();
     if !planted(Defect::RuleNotAnnounced) {
         for &partition in &partitions {
             let step = RuleStep::Add { number, prefix: rule.prefix.clone(), text: rule.text.clone() };
@@ -91,15 +92,15 @@ async fn propose<H: Host>(host: &H, group: GroupId, step: RuleStep) -> Result<()
     }
 }
 
-pub(super) fn added_rules(host: &impl Host) -> Result<AddedRules, Failure> {
-    host.view(GroupId::META).and_then(|view| AddedRules::load(&*view)).map_err(Failure::Fault)
+pub(super) fn added_rules<H: Host>(host: &H) -> Result<AddedRules, H::Error> {
+    Ok(AddedRules::load(&*host.view(GroupId::META)?).map_err(Failure::Fault)?)
 }
 
 /// Counts the keys with this prefix, each holder at its current revision. Returns the highest of those revisions too.
 /// Once no write under the prefix can appear, a partition without such keys has none at that revision either.
 async fn count_keys<H: Host>(host: &H, prefix: &Bytes) -> Result<(Revision, i64), H::Error> {
     let expect = |response| if let Response::KeyCount(at, keys) = response { Some((at, keys)) } else { None };
-    let partitions = host.routing().groups(Reach::All);
+    let partitions = host.partitions();
     let (mut revision, mut total) = (Revision(0), 0_i64);
     for (at, keys) in scatter(host, &partitions, &Query::CountKeys(prefix.clone()), expect).await? {
         (revision, total) = (revision.max(at), total.saturating_add(keys));

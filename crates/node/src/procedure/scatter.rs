@@ -9,7 +9,7 @@ use mvcc::State;
 use super::holder::respond;
 use super::host::{Host, has_moved};
 use super::query::{Query, Response};
-use crate::remote::{self, Call, CallError, Caller, HolderError, Retry, Service, Target};
+use crate::remote::{self, Call, CallError, HolderError, Retry, Service, Target};
 
 /// Returns what `expect` extracts from each response; it returns `None` for the response to another kind of query.
 /// `partitions` must be in ascending order.
@@ -19,13 +19,13 @@ pub(super) async fn scatter<H: Host, T>(
     query: &Query,
     expect: fn(Response) -> Option<T>,
 ) -> Result<Vec<T>, H::Error> {
-    let responses = match host.caller() {
+    let responses = match host.has_remote_calls() {
         _ if partitions.is_empty() => Vec::new(),
-        Some(caller) => {
-            let attempt = |target, partitions| attempt(host, caller, target, partitions, query);
-            remote::scatter(caller, Service::Procedure, partitions, attempt).await?
+        true => {
+            let attempt = |target, partitions| attempt(host, target, partitions, query);
+            remote::scatter(host, Service::Procedure, partitions, attempt).await?
         }
-        None => vec![respond(host, partitions, query).await?],
+        false => vec![respond(host, partitions, query).await?],
     };
     let results: Option<Vec<T>> = responses.into_iter().map(expect).collect();
     Ok(results.ok_or_else(|| internal("the response of a holder does not match its request".to_owned()))?)
@@ -44,14 +44,16 @@ pub(super) async fn settle<H: Host>(host: &H, partitions: &[GroupId]) -> Result<
 
 /// Groups partitions by the member that would serve them.
 pub(super) async fn by_holder<H: Host>(host: &H, partitions: Vec<GroupId>) -> Result<Vec<Vec<GroupId>>, H::Error> {
-    let Some(caller) = host.caller() else { return Ok(vec![partitions]) };
-    Ok(Retry::new(caller, Service::Procedure).assign(caller, &partitions).await?.into_values().collect())
+    if !host.has_remote_calls() {
+        return Ok(vec![partitions]);
+    }
+    Ok(Retry::new(host, Service::Procedure).assign(host, &partitions).await?.into_values().collect())
 }
 
 /// The revision oracle's current revision. The same read barrier settles those of `partitions` that are not remote.
 pub(super) async fn current_revision<H: Host>(host: &H, mut partitions: Vec<GroupId>) -> Result<Revision, H::Error> {
-    if let Some(caller) = host.caller() {
-        caller.locator(|locator| partitions.retain(|partition| !locator.is_remote(*partition)));
+    if host.has_remote_calls() {
+        host.locator(|locator| partitions.retain(|partition| !locator.is_remote(*partition)));
     }
     let revision = match host.read_barrier(partitions.clone()).await {
         Err(error) if has_moved(host, &partitions, &error) => host.read_barrier(Vec::new()).await,
@@ -62,7 +64,6 @@ pub(super) async fn current_revision<H: Host>(host: &H, mut partitions: Vec<Grou
 
 async fn attempt<H: Host>(
     host: &H,
-    caller: &H::Caller,
     target: Target,
     partitions: Vec<GroupId>,
     query: &Query,
@@ -75,7 +76,7 @@ async fn attempt<H: Host>(
     };
     let call = Call { service: Service::Procedure, partitions, body: query.encode() };
     let malformed = |error| internal(format!("cannot decode the response of a holder: {error}"));
-    Ok(remote::call(caller, holder, &call).await.and_then(|body| Response::decode(body).map_err(malformed)))
+    Ok(remote::call(host, holder, &call).await.and_then(|body| Response::decode(body).map_err(malformed)))
 }
 
 const fn internal(message: String) -> CallError {

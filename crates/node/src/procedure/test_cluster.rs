@@ -1,28 +1,21 @@
-//! Members for tests of procedures with absent replicas. They share the rows of real state machines, but a member that
-//! touches a partition that it does not hold fails the test.
-//!
-//! Every future is ready at once. Time passes only in pauses.
+//! A cluster for tests of procedures with absent replicas.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
+use base::{GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use mvcc::cross_partition::{Evaluation, Part};
-use mvcc::{
-    AddedRules, Auth, Command, Engine as _, GroupEngine, Lease, LeaseInstance, LeaseStep, Machine, MemEngine, Need,
-    Outcome, Reject, Space, View,
-};
-use placement::{PartitionCount, PartitionMap, Table};
+use mvcc::{Auth, Command, Engine as _, Lease, LeaseInstance, LeaseStep, Need, Outcome, Reject};
+use placement::Table;
 
-use super::tests::Error;
-use super::{Decision, Failure, Host, serve_query, serve_write};
-use crate::remote::{Call, CallFailure, Caller, HolderError, Holders, Locator, Reply, Service};
+use super::{Decision, Host, serve_query, serve_write};
+use crate::member::Failure;
+use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
+use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply, Service};
 use crate::revision_oracle::split_authorized;
-use crate::routing::Routing;
 use crate::{LeaseRequestKind, TxnPart};
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
@@ -31,10 +24,7 @@ const LEASE_NOT_FOUND: &[u8] = b"\x01\0\0\x01\0\0\x0a\0\0\0";
 
 /// Members 2 and 3 hold the first partition, and members 3 and 4 the second. Member 1 holds none.
 pub(super) struct Cluster {
-    stores: RefCell<BTreeMap<GroupId, (GroupEngine<MemEngine>, Machine)>>,
-    /// The oracle's revision.
-    pub(super) revision: Cell<Revision>,
-    now: Cell<Instant>,
+    base: Base,
     /// The members that execute calls, but whose replies are lost.
     pub(super) mute: RefCell<BTreeSet<u64>>,
     /// Whether the replies to writes are lost.
@@ -49,35 +39,26 @@ pub(super) struct Cluster {
     pub(super) proposals_left: Cell<usize>,
 }
 
+deref_to_base!(Cluster);
+
+type Member<'a> = test_cluster::Member<'a, Cluster>;
+
 impl Cluster {
     pub(super) fn new() -> Self {
-        let (shared, mut stores) = (Arc::new(MemEngine::new()), BTreeMap::new());
-        for group in [GroupId::META].into_iter().chain(PARTITIONS) {
-            let engine = GroupEngine::new(Arc::clone(&shared), Space::of(group).unwrap());
-            let machine = Machine::open(&engine).unwrap();
-            stores.insert(group, (engine, machine));
-        }
-        let (now, mute, loses_writes, full, committed) = Default::default();
-        Self {
-            stores: RefCell::new(stores),
-            revision: Cell::new(Revision(1)),
-            now,
-            mute,
-            loses_writes,
-            full,
-            leaving: RefCell::default(),
-            committed,
-            proposals_left: Cell::new(usize::MAX),
-        }
+        let (mute, loses_writes, full, leaving, committed) = Default::default();
+        let (base, proposals_left) = (Base::new(2, 0), Cell::new(usize::MAX));
+        Self { base, mute, loses_writes, full, leaving, committed, proposals_left }
     }
 
     /// A cluster that imports from its first revision on.
     pub(super) fn standby() -> Self {
         let cluster = Self::new();
-        for (engine, machine) in cluster.stores.borrow_mut().values_mut() {
-            let mut apply = machine.begin(engine.view()).unwrap();
-            apply.begin_import(mvcc::State::FRESH.compacted).unwrap();
-            engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
+        for group in [GroupId::META].into_iter().chain(PARTITIONS) {
+            cluster.machine(group, |machine| {
+                let mut apply = machine.begin(cluster.view(group)).unwrap();
+                apply.begin_import(mvcc::State::FRESH.compacted).unwrap();
+                cluster.store(group).write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
+            });
         }
         cluster
     }
@@ -85,11 +66,7 @@ impl Cluster {
     pub(super) fn member(&self, id: u64) -> Member<'_> {
         let mut locator = Locator::new(NodeId(id));
         locator.update(Holders::Table(Table::fixed([2, 3, 4].map(NodeId), PARTITIONS, 2)));
-        Member { cluster: self, id, locator: RefCell::new(locator) }
-    }
-
-    pub(super) fn view(&self, group: GroupId) -> Box<dyn View> {
-        self.stores.borrow()[&group].0.view()
+        Member::new(self, id, locator)
     }
 
     pub(super) fn lease(&self, group: GroupId, id: LeaseId) -> Option<Lease> {
@@ -99,36 +76,22 @@ impl Cluster {
     /// Applies an encoded command; in a partition, at the next revision unless it is an import.
     pub(super) fn apply(&self, group: GroupId, mut payload: Bytes) -> Outcome {
         if group != GroupId::META && !mvcc::is_import(&payload) {
-            self.revision.set(Revision(self.revision.get().0 + 1));
-            payload = mvcc::stamp(&payload, self.revision.get());
+            payload = self.stamped(&payload);
         }
-        let mut stores = self.stores.borrow_mut();
-        let (engine, machine) = stores.get_mut(&group).unwrap();
-        let mut apply = machine.begin(engine.view()).unwrap();
-        let outcome = apply.command(&payload, true).unwrap().unwrap();
-        engine.write(apply.finish(Bytes::from_static(b"mark")).0).unwrap();
-        if group == GroupId::META && machine.import().is_some() {
-            self.revision.set(machine.state().revision);
+        let outcome = self.execute(group, &payload);
+        if group == GroupId::META && self.machine(group, |machine| machine.import().is_some()) {
+            self.revision.set(self.machine(group, |machine| machine.state().revision));
         }
         outcome
     }
 }
 
-pub(super) struct Member<'a> {
-    cluster: &'a Cluster,
-    id: u64,
-    locator: RefCell<Locator>,
-}
-
 impl Member<'_> {
-    fn assert_holds(&self, group: GroupId) {
-        assert!(group == GroupId::META || self.locator.borrow().holds(group), "member {} lacks {group}", self.id);
-    }
-
     /// Fails if this member is the one that loses its replicas. Only member 3 holds the partitions afterwards.
     fn use_replicas(&self, groups: &[GroupId]) -> Result<(), Error> {
-        groups.iter().for_each(|group| self.assert_holds(*group));
-        let is_due = |(id, _): &mut (u64, Error)| *id == self.id && groups.iter().any(|group| *group != GroupId::META);
+        self.assert_holds(groups);
+        let is_due =
+            |(id, _): &mut (u64, Error)| *id == self.id.0 && groups.iter().any(|group| *group != GroupId::META);
         let Some((_, error)) = self.cluster.leaving.borrow_mut().take_if(is_due) else { return Ok(()) };
         let table = Table::fixed([NodeId(3)], PARTITIONS, 1);
         self.locator.borrow_mut().update(Holders::Table(table));
@@ -150,56 +113,26 @@ impl Member<'_> {
     }
 }
 
-impl Caller for Member<'_> {
-    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        with(&mut self.locator.borrow_mut())
-    }
-
-    fn now(&self) -> Instant {
-        self.cluster.now.get()
-    }
-
-    fn retry_timeout(&self) -> Duration {
-        Duration::from_secs(1)
-    }
-
+impl Scenario for Cluster {
     async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        let cluster = self.cluster;
-        let result = cluster.member(to.0).serve(call);
-        let is_lost =
-            cluster.mute.borrow().contains(&to.0) || call.service == Service::Write && cluster.loses_writes.get();
+        let result = self.member(to.0).serve(call);
+        let is_lost = self.mute.borrow().contains(&to.0) || call.service == Service::Write && self.loses_writes.get();
         if is_lost { Err(CallFailure::Lost) } else { Ok(Reply { leaders: Vec::new(), result }) }
     }
 
-    async fn pause(&self, duration: Duration) {
-        self.cluster.now.set(self.now() + duration);
+    fn barrier(member: &Member<'_>, partitions: &[GroupId], _: Option<&[txn::Span]>) -> Result<Revision, Error> {
+        member.use_replicas(partitions)?;
+        Ok(member.cluster.revision.get())
     }
 }
 
 impl Host for Member<'_> {
-    type Error = Error;
-    type Caller = Self;
-
-    fn routing(&self) -> Arc<Routing> {
-        let map = PartitionMap::new(PartitionCount::new(2).unwrap(), Vec::new()).unwrap();
-        Arc::new(Routing::new(&map, &[], &AddedRules::load(&*self.cluster.view(GroupId::META)).unwrap()).unwrap())
-    }
-
     fn auth(&self) -> Arc<Auth> {
-        Arc::clone(self.cluster.stores.borrow()[&GroupId::META].1.auth())
+        self.cluster.machine(GroupId::META, |machine| Arc::clone(machine.auth()))
     }
 
     fn is_importing(&self) -> bool {
-        self.cluster.stores.borrow()[&GroupId::META].1.import().is_some()
-    }
-
-    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
-        self.assert_holds(group);
-        Ok(self.cluster.view(group))
-    }
-
-    fn known_revision(&self) -> Revision {
-        Revision(0)
+        self.cluster.machine(GroupId::META, |machine| machine.import().is_some())
     }
 
     fn needs_exact_revision(&self) -> bool {
@@ -211,19 +144,13 @@ impl Host for Member<'_> {
     }
 
     fn admit_bytes(&self, _: &[GroupId], space_bytes: u64) -> Result<(), Error> {
-        let is_refused = space_bytes > 0 && self.cluster.full.get() == Some(self.id);
+        let is_refused = space_bytes > 0 && self.cluster.full.get() == Some(self.id.0);
         if is_refused { Err(Failure::Rejected(Reject::NoSpace).into()) } else { Ok(()) }
-    }
-
-    fn caller(&self) -> Option<&Self> {
-        Some(self)
     }
 
     fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {
         Ok(())
     }
-
-    fn acknowledge(&self, _: GroupId, _: Revision) {}
 
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
         self.use_replicas(&[group])?;
@@ -246,19 +173,10 @@ impl Host for Member<'_> {
         Ok(Decision { committed_at: Some(Revision(100)), evaluations: vec![Evaluation::default().encode()] })
     }
 
-    async fn catch_up(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Error> {
-        self.use_replicas(&partitions)?;
-        Ok(self.cluster.revision.get())
-    }
-
     async fn lease(&self, id: LeaseId, request: LeaseRequestKind) -> Result<bool, Error> {
         let cluster = self.cluster;
         let LeaseRequestKind::EnsureCopy { partition, .. } = request else { return Ok(false) };
-        self.assert_holds(partition);
+        self.assert_holds(&[partition]);
         let Some(Lease { instance, .. }) = cluster.lease(GroupId::META, id) else { return Ok(false) };
         let note = LeaseStep::Note(vec![(LeaseInstance { id, instance }, partition)]);
         cluster.apply(GroupId::META, Command::LeaseStep(note).encode());
@@ -266,10 +184,4 @@ impl Host for Member<'_> {
         cluster.apply(partition, Command::LeaseStep(LeaseStep::Copy(vec![LeaseInstance { id, instance }])).encode());
         Ok(true)
     }
-
-    async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        Ok(read())
-    }
-
-    async fn sleep(&self, _: Duration) {}
 }

@@ -2,80 +2,59 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-use base::{Fault, GroupId, Index, LeaseId, NodeId, Revision};
+use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
-use mvcc::{
-    AddedRules, Auth, Command, Compact, CompactResult, Engine, LeaseRevoke, MemEngine, Outcome, OutcomeResult, Put,
-    PutResult, Reject, View,
-};
-use placement::{PartitionCount, PartitionMap, Table};
+use mvcc::{Auth, Command, Compact, CompactResult, LeaseRevoke, Outcome, OutcomeResult, Put, PutResult, Reject};
+use placement::Table;
 
-use super::{Decision, Failure, Host, HostError, serve_write, write};
+use super::{Decision, Host, serve_write, write};
+use crate::member::Failure;
+use crate::member::test_cluster::{Base, Error, Member, Scenario, deref_to_base};
 use crate::remote::scripted::{ScriptedCaller, ending_with};
-use crate::remote::{CallError, CallFailure, HolderError, Holders};
+use crate::remote::{Call, CallError, CallFailure, Caller as _, HolderError, Holders, Reply};
 use crate::revision_oracle::{Authorization, authorized_at};
-use crate::routing::Routing;
 use crate::{LeaseRequestKind, TxnPart};
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Error {
-    NotApplied,
-    Unknown,
-    Procedure(Failure),
-}
-
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
-        Self::Procedure(failure)
-    }
-}
-
-impl From<CallError> for Error {
-    fn from(error: CallError) -> Self {
-        match error {
-            CallError::Holder(HolderError::Rejected(reject)) => Failure::Rejected(reject).into(),
-            _ if error.is_unknown() => Self::Unknown,
-            _ => Self::NotApplied,
-        }
-    }
-}
-
-impl HostError for Error {
-    fn is_unknown(&self) -> bool {
-        *self == Self::Unknown
-    }
-
-    fn is_moved(&self) -> bool {
-        *self == Self::Procedure(Failure::Rejected(Reject::Moved))
-    }
-}
-
 /// Two empty partitions at revision 9. Proposals get the scripted results, in order.
-#[derive(Default)]
 struct Scripted {
+    base: Base,
     results: RefCell<VecDeque<Result<OutcomeResult, Error>>>,
     /// The response to lease requests; `None` makes them fail.
     lease_exists: Option<bool>,
-    /// With a caller, all partitions are remote.
-    caller: Option<ScriptedCaller>,
+    caller: ScriptedCaller,
+    /// With remote calls, all partitions are remote.
+    has_remote_calls: bool,
     /// How many writes were checked against the quota.
     admitted: Cell<usize>,
-    acknowledged: Cell<Option<Revision>>,
 }
 
-impl Host for Scripted {
-    type Error = Error;
-    type Caller = ScriptedCaller;
+deref_to_base!(Scripted);
 
-    fn routing(&self) -> Arc<Routing> {
-        let map = PartitionMap::new(PartitionCount::new(2).unwrap(), Vec::new()).unwrap();
-        Arc::new(Routing::new(&map, &[], &AddedRules::default()).unwrap())
+impl Scripted {
+    fn host(&self) -> Member<'_, Self> {
+        Member { cluster: self, id: NodeId(1), locator: Rc::clone(&self.caller.locator) }
+    }
+}
+
+impl Scenario for Scripted {
+    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
+        self.caller.send(to, call).await
     }
 
+    fn has_remote_calls(&self) -> bool {
+        self.has_remote_calls
+    }
+
+    fn barrier(_: &Member<'_, Self>, _: &[GroupId], _: Option<&[txn::Span]>) -> Result<Revision, Error> {
+        Ok(Revision(9))
+    }
+}
+
+impl Host for Member<'_, Scripted> {
     fn auth(&self) -> Arc<Auth> {
         Arc::default()
     }
@@ -84,20 +63,12 @@ impl Host for Scripted {
         false
     }
 
-    fn view(&self, _: GroupId) -> Result<Box<dyn View>, Fault> {
-        Ok(MemEngine::default().view())
-    }
-
-    fn known_revision(&self) -> Revision {
-        Revision(1)
-    }
-
     fn needs_exact_revision(&self) -> bool {
         false
     }
 
     fn admit(&self, _: GroupId, _: &Command, _: &Bytes) -> Result<(), Error> {
-        self.admitted.set(self.admitted.get() + 1);
+        self.cluster.admitted.set(self.cluster.admitted.get() + 1);
         Ok(())
     }
 
@@ -105,20 +76,12 @@ impl Host for Scripted {
         Ok(())
     }
 
-    fn caller(&self) -> Option<&ScriptedCaller> {
-        self.caller.as_ref()
-    }
-
     fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {
         Ok(())
     }
 
-    fn acknowledge(&self, _: GroupId, revision: Revision) {
-        self.acknowledged.set(Some(revision));
-    }
-
     async fn propose(&self, _: GroupId, _: Bytes) -> Result<Outcome, Error> {
-        let result = self.results.borrow_mut().pop_front().expect("more proposals than the script allows")?;
+        let result = self.cluster.results.borrow_mut().pop_front().expect("more proposals than the script allows")?;
         Ok(Outcome { revision: Revision(1), result })
     }
 
@@ -126,23 +89,9 @@ impl Host for Scripted {
         panic!("no scripted command spans partitions")
     }
 
-    async fn catch_up(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    async fn read_barrier(&self, _: Vec<GroupId>) -> Result<Revision, Error> {
-        Ok(Revision(9))
-    }
-
     async fn lease(&self, _: LeaseId, _: LeaseRequestKind) -> Result<bool, Error> {
-        self.lease_exists.ok_or(Error::NotApplied)
+        self.cluster.lease_exists.ok_or(Error::NotApplied)
     }
-
-    async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        Ok(read())
-    }
-
-    async fn sleep(&self, _: Duration) {}
 }
 
 /// Runs a write, which must use up the script.
@@ -151,9 +100,11 @@ fn run(
     lease_exists: Option<bool>,
     results: impl IntoIterator<Item = Result<OutcomeResult, Error>>,
 ) -> Result<OutcomeResult, Error> {
-    let host = Scripted { results: RefCell::new(results.into_iter().collect()), lease_exists, ..Scripted::default() };
+    let results = RefCell::new(results.into_iter().collect());
+    let caller = ScriptedCaller::new(Holders::All(vec![NodeId(1)]), []);
+    let host = Scripted { results, lease_exists, caller, has_remote_calls: false, ..member(Vec::new()) };
     let outcome =
-        write(&host, command, None, &Authorization::at(Index(0))).now_or_never().expect("the host never blocks");
+        write(&host.host(), command, None, &Authorization::at(Index(0))).now_or_never().expect("the host never blocks");
     assert!(host.results.borrow().is_empty(), "fewer proposals than the script expects");
     outcome.map(|outcome| outcome.result)
 }
@@ -214,7 +165,8 @@ fn a_revocation_is_complete_only_when_the_keys_are_deleted() {
 fn member(calls: Vec<Result<Bytes, CallError>>) -> Scripted {
     let table = Table::from_iter([1, 2].map(|partition| (GroupId(partition), vec![NodeId(2), NodeId(3)])));
     let caller = ScriptedCaller::new(Holders::Table(table), calls.into_iter().map(ending_with));
-    Scripted { results: RefCell::new([applied()].into()), caller: Some(caller), ..Scripted::default() }
+    let (base, results) = (Base::new(2, 0), RefCell::new([applied()].into()));
+    Scripted { base, results, lease_exists: None, caller, has_remote_calls: true, admitted: Cell::new(0) }
 }
 
 #[test]
@@ -236,11 +188,12 @@ fn a_remote_write_has_three_outcomes_wherever_its_call_breaks() {
         (vec![Ok(Bytes::from_static(b"no outcome"))], Err(Error::Unknown), None),
     ] {
         let host = member(calls.clone());
-        let result =
-            write(&host, &put(0), None, &Authorization::at(Index(0))).now_or_never().expect("the host never blocks");
+        let result = write(&host.host(), &put(0), None, &Authorization::at(Index(0)))
+            .now_or_never()
+            .expect("the host never blocks");
         assert_eq!(result.map(|outcome| outcome.result), expected, "{calls:?}");
-        assert_eq!(host.caller.as_ref().unwrap().called().len(), calls.len(), "{calls:?}");
-        assert_eq!(host.acknowledged.get(), acknowledged.map(Revision), "{calls:?}");
+        assert_eq!(host.caller.called().len(), calls.len(), "{calls:?}");
+        assert_eq!(host.host().known_revision(), Revision(acknowledged.unwrap_or(0)), "{calls:?}");
         assert_eq!((host.admitted.get(), host.results.borrow().len()), (0, 1), "a local proposal after {calls:?}");
     }
 }
@@ -249,14 +202,17 @@ fn a_remote_write_has_three_outcomes_wherever_its_call_breaks() {
 fn a_holder_proposes_only_well_formed_writes_and_never_calls_onward() {
     let serve = |partitions: &[GroupId], body| {
         let holder = member(Vec::new());
-        let response = serve_write(&holder, partitions, body).now_or_never().expect("the host never blocks");
-        assert_eq!(holder.caller.as_ref().unwrap().called(), []);
+        let response = serve_write(&holder.host(), partitions, body).now_or_never().expect("the host never blocks");
+        assert_eq!(holder.caller.called(), []);
         assert_eq!(holder.admitted.get(), usize::from(response.is_ok()));
         response.map(|response| Outcome::decode(response).unwrap().result)
     };
     let sender = member(vec![Err(CallError::Failed(CallFailure::Lost))]);
-    assert_eq!(write(&sender, &put(0), None, &Authorization::at(Index(7))).now_or_never(), Some(Err(Error::Unknown)));
-    let (_, call) = sender.caller.unwrap().sent.take().remove(0);
+    assert_eq!(
+        write(&sender.host(), &put(0), None, &Authorization::at(Index(7))).now_or_never(),
+        Some(Err(Error::Unknown))
+    );
+    let (_, call) = sender.caller.sent.take().remove(0);
     assert_eq!(call.body, b"\0\x07".iter().copied().chain(put(0).encode()).collect::<Bytes>());
     assert_eq!(serve(&call.partitions, call.body.clone()), applied());
     assert_eq!(serve(&[GroupId(1), GroupId(2)], call.body), Err(Error::NotApplied));

@@ -11,7 +11,7 @@ use mvcc::{
 };
 
 use super::compaction::compact;
-use super::host::{Failure, Host, HostError};
+use super::host::Host;
 use super::import::{finish_import, import_changes, is_standby};
 use super::lease_copies::LeaseCopies;
 use super::leases::revoke;
@@ -20,7 +20,7 @@ use super::query::{Query, Response};
 use super::reroute::Reroute;
 use super::scatter::{current_revision, execute, scatter};
 use crate::TxnPart;
-use crate::remote::Caller as _;
+use crate::member::{Failure, HostError};
 use crate::revision_oracle::Authorization;
 use crate::routing::{self, Route, Routing};
 
@@ -123,7 +123,7 @@ async fn write_metadata<H: Host>(
         }
     }
     // With a table, the loss of one partition must not delay leases or the changes of the topology that repair it.
-    let has_table = host.caller().is_some_and(|caller| caller.locator(|locator| locator.has_table()));
+    let has_table = host.has_remote_calls() && host.locator(|locator| locator.has_table());
     let any_partition = if has_table { Vec::new() } else { routing.groups(routing.map().partitions_of(b"", b"")) };
     let (revision, outcome) = match command {
         Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) => {

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Instant, NodeId};
@@ -10,7 +11,7 @@ use super::{Call, CallError, CallFailure, Caller, Holders, Locator, Reply};
 
 /// Member 1. Time passes only in pauses.
 pub(crate) struct ScriptedCaller {
-    locator: RefCell<Locator>,
+    pub(crate) locator: Rc<RefCell<Locator>>,
     now: Cell<Instant>,
     results: RefCell<VecDeque<Result<Reply, CallFailure>>>,
     /// The calls so far, each with the number of its holder.
@@ -23,7 +24,7 @@ impl ScriptedCaller {
         let mut locator = Locator::new(NodeId(1));
         locator.update(holders);
         let results = RefCell::new(results.into_iter().collect());
-        Self { locator: RefCell::new(locator), now: Cell::default(), results, sent: RefCell::default() }
+        Self { locator: Rc::new(RefCell::new(locator)), now: Cell::default(), results, sent: RefCell::default() }
     }
 
     /// The numbers of the holders that were called.

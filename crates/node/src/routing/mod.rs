@@ -10,4 +10,4 @@ mod table;
 
 pub use move_wait::{MOVE_TIMEOUT, MoveWait};
 pub use route::{Route, of_command, of_txn};
-pub use table::Routing;
+pub use table::{Layout, Routing};

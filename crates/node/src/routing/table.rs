@@ -3,6 +3,8 @@
 //! Invariant: no key existed under a prefix when its rule took effect. A read at an earlier revision scans every
 //! partition, and a read at a later one follows the rule. A split copies the history, so it applies to all revisions.
 
+use std::sync::Arc;
+
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRules, RuleFate, Span, prefix_overlaps};
@@ -97,6 +99,32 @@ impl Routing {
             Span::Key(key) => self.map.partitions_of(key, b""),
             Span::Range(from, to) => self.map.partitions_of(from, to),
             Span::From(from) => self.map.partitions_of(from, &[0]),
+        }
+    }
+}
+
+/// How the keys are distributed at one moment.
+pub enum Layout {
+    /// Group 0 holds all data.
+    Single,
+    /// Several partitions hold the keys, according to this routing table.
+    Partitioned(Arc<Routing>),
+}
+
+impl Layout {
+    /// The number of splits that the layout reflects.
+    pub fn epoch(&self) -> u32 {
+        match self {
+            Self::Single => 0,
+            Self::Partitioned(routing) => routing.epoch(),
+        }
+    }
+
+    /// See [`Routing::groups`].
+    pub fn groups(&self, reach: Reach) -> Vec<GroupId> {
+        match self {
+            Self::Single => vec![GroupId::META],
+            Self::Partitioned(routing) => routing.groups(reach),
         }
     }
 }

@@ -26,7 +26,7 @@ pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Re
     else {
         return Err(HolderError::Invalid("sinew: malformed step of a split".to_owned()));
     };
-    if host.topology().role(target) != Role::Target || host.view(target).is_none() {
+    if host.topology().role(target) != Role::Target || host.replica(target).is_none() {
         return Err(HolderError::NotHere);
     }
     host.admit(target, space_bytes).map_err(HolderError::Rejected)?;

@@ -1,35 +1,30 @@
-//! The interface between the copier and the member that runs it.
+//! What the copier needs of its member beyond [`Member`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId};
+use base::{GroupId, NodeId};
 use bytes::Bytes;
 use mvcc::{Outcome, Reject, View};
 use placement::Topology;
 
-use crate::remote::{Call, CallFailure, HolderError, Reply};
-use crate::routing::Routing;
+use crate::member::Member;
+use crate::remote::HolderError;
 
-/// The member that runs a copier, or serves its calls. Any of the futures may be dropped before it completes.
-pub trait Host {
+/// The member that runs a copier, or serves its calls. It makes calls even while the cluster has one
+/// partition, and passes those of other members to [`super::serve`], although its replica is not readable.
+pub trait Host: Member {
     /// This member.
     fn me(&self) -> NodeId;
 
-    /// The time on the member's monotonic clock.
-    fn now(&self) -> Instant;
-
     /// The newest topology that the member follows.
     fn topology(&self) -> Arc<Topology>;
-
-    /// The routing that the member has installed.
-    fn routing(&self) -> Arc<Routing>;
 
     /// The groups that this member believes it leads, including group 0.
     fn led_groups(&self) -> Vec<GroupId>;
 
     /// The current state of the local replica of a group, even if it is sealed or otherwise not readable for clients.
-    fn view(&self, group: GroupId) -> Option<Box<dyn View>>;
+    fn replica(&self, group: GroupId) -> Option<Box<dyn View>>;
 
     /// Checks this member's quota and disk space for a step with these [`mvcc::Command::space_bytes`].
     ///
@@ -42,16 +37,9 @@ pub trait Host {
     /// order in which their futures are first polled.
     fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, HolderError>>;
 
-    /// Like [`crate::remote::Caller::send`], but also while the cluster has one partition. The other member passes the
-    /// call to [`super::serve`], although its replica is not readable.
-    fn send(&self, to: NodeId, call: &Call) -> impl Future<Output = Result<Reply, CallFailure>>;
-
-    /// Runs a read that may be slow. Returns `None` if the member is stopping.
+    /// Like [`Member::run`], but ahead of the reads of clients. Returns `None` if the member is stopping.
     fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static)
     -> impl Future<Output = Option<T>>;
-
-    /// Waits for the given time.
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()>;
 
     /// The most events in a page. Tests lower it, so that a small store takes several pages.
     fn page_events_max(&self) -> usize {

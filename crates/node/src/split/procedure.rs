@@ -15,6 +15,7 @@ use super::copier::{Copier, Decision, Observation, has_work};
 use super::delivery::Delivery;
 use super::host::{Host, Milestone};
 use super::pages::Proposal;
+use crate::member::Store;
 use crate::routing::Routing;
 
 /// How often a host calls [`pending`] at least. A new leader of a sealed source may wait that long before it continues.
@@ -34,7 +35,7 @@ pub fn pending<H: Host>(host: &H) -> Vec<GroupId> {
     // The copier reports a store that cannot be read.
     let needs_copier =
         |group, view: Box<dyn View>| mvcc::state(&*view).ok().is_none_or(|state| has_work(&topology, group, &state));
-    groups.retain(|group| host.view(*group).is_some_and(|view| needs_copier(*group, view)));
+    groups.retain(|group| host.replica(*group).is_some_and(|view| needs_copier(*group, view)));
     groups
 }
 
@@ -49,7 +50,7 @@ pub async fn run<H: Host>(host: &H, source: GroupId) {
             Ok(Iteration::Blocked) => {
                 let is_sealed = driver.copier.sealed_time_left(host.now()).is_some();
                 backoff = backoff.min(if is_sealed { BACKOFF_SEALED_MAX } else { BACKOFF_MAX });
-                host.sleep(backoff).await;
+                host.pause(backoff).await;
                 backoff *= 2;
             }
             Err(fault) => return driver.report(Milestone::Retrying(fault.to_string())),
@@ -71,21 +72,11 @@ struct Driver<'a, H> {
     delivery: Delivery,
 }
 
-/// A view for [`Host::run_read`]. If the closure held the trait object itself, the compiler could not prove the future
-/// to be `Send`.
-struct Store(Box<dyn View>);
-
-impl Store {
-    fn view(&self) -> &dyn View {
-        &*self.0
-    }
-}
-
 impl<H: Host> Driver<'_, H> {
     async fn iterate(&mut self) -> Result<Iteration, Fault> {
         let host = self.host;
         let (topology, routing) = (host.topology(), host.routing());
-        let Some(store) = host.view(self.source).map(Store) else { return Ok(Iteration::Done) };
+        let Some(store) = host.replica(self.source).map(Store) else { return Ok(Iteration::Done) };
         let (state, has_all_rules) = (mvcc::state(store.view())?, has_all_rules(host, &topology, &routing)?);
         let seen = Observation { now: host.now(), topology: &topology, routing: &routing, has_all_rules, state };
         let proposals = match self.copier.decide(&seen) {
@@ -135,7 +126,7 @@ impl<H: Host> Driver<'_, H> {
         let Some(time_left) = self.copier.sealed_time_left(self.host.now()).filter(|_| is_for_targets) else {
             return Some(join_all(attempts).await);
         };
-        match select(pin!(join_all(attempts)), pin!(self.host.sleep(time_left))).await {
+        match select(pin!(join_all(attempts)), pin!(self.host.pause(time_left))).await {
             Either::Left((results, _)) => Some(results),
             Either::Right(_) => None,
         }
@@ -148,7 +139,7 @@ impl<H: Host> Driver<'_, H> {
 
 /// See [`Observation::has_all_rules`]. After a restart, the topology may be ahead of the store of group 0.
 fn has_all_rules<H: Host>(host: &H, topology: &Topology, routing: &Routing) -> Result<bool, Fault> {
-    let Some(cluster) = host.view(GroupId::META) else { return Ok(false) };
+    let Some(cluster) = host.replica(GroupId::META) else { return Ok(false) };
     let is_current = mvcc::topology(&*cluster)?.is_some_and(|(version, _)| version >= topology.version);
     let rules = AddedRules::load(&*cluster)?;
     Ok(is_current && rules.proposed().is_none() && rules.count() == routing.known())

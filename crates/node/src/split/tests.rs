@@ -2,7 +2,6 @@
 //! events are the concern of `explore::split`.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::{pending as never, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,14 +12,12 @@ use base::limits::{SPLIT_SEALED_MAX, SPLIT_STALL_MAX};
 use base::{GroupId, Instant, NodeId};
 use bytes::Bytes;
 use futures_util::FutureExt;
-use mvcc::{
-    AddedRules, Command, Engine, GroupEngine, Machine, MemEngine, Outcome, Put, Reject, Space, SplitState, SplitStep,
-    TopologyChange, View,
-};
+use mvcc::{AddedRules, Command, Outcome, Put, Reject, SplitState, SplitStep, TopologyChange, View};
 use placement::{Division, Factor, Growth, PartitionId, PartitionMap, Table, Topology};
 
 use super::{Host, Milestone, pending, run, serve};
-use crate::remote::{Call, CallFailure, HolderError, Reply};
+use crate::member::test_cluster::{Base, Member, Scenario, deref_to_base};
+use crate::remote::{Call, CallFailure, HolderError, Locator, Reply};
 use crate::routing::Routing;
 
 const ME: NodeId = NodeId(1);
@@ -42,17 +39,17 @@ enum Trouble {
 /// A cluster with one partition that is being split. It plays all members.
 struct Cluster {
     trouble: Trouble,
-    engine: Arc<MemEngine>,
-    machines: RefCell<BTreeMap<GroupId, Machine>>,
-    now: Cell<Instant>,
+    base: Base,
     switches: Cell<u32>,
     milestones: RefCell<Vec<Milestone>>,
 }
 
+deref_to_base!(Cluster);
+
 impl Cluster {
     fn new(trouble: Trouble) -> Self {
-        let (engine, machines, now, switches, milestones) = Default::default();
-        let cluster = Self { trouble, engine, machines, now, switches, milestones };
+        let (switches, milestones) = Default::default();
+        let cluster = Self { trouble, base: Base::new(1, 0), switches, milestones };
         for number in 0..KEYS {
             let put = Put { key: format!("/{number}/{number}/key").into(), ..Put::default() };
             cluster.apply(GroupId::META, &Command::Put(put));
@@ -64,21 +61,21 @@ impl Cluster {
         cluster
     }
 
-    fn store(&self, group: GroupId) -> GroupEngine<MemEngine> {
-        GroupEngine::new(Arc::clone(&self.engine), Space::of(group).unwrap())
-    }
-
     fn state(&self, group: GroupId) -> mvcc::State {
-        mvcc::state(&*self.store(group).view()).unwrap()
+        mvcc::state(&*self.view(group)).unwrap()
     }
 
     fn apply(&self, group: GroupId, command: &Command) -> Outcome {
-        let (store, mut machines) = (self.store(group), self.machines.borrow_mut());
-        let machine = machines.entry(group).or_insert_with(|| Machine::open(&store).unwrap());
-        let mut apply = machine.begin(store.view()).unwrap();
-        let outcome = apply.execute(command, true).unwrap().unwrap();
-        store.write(apply.finish(Bytes::new()).0).unwrap();
-        outcome
+        self.execute(group, &command.encode())
+    }
+
+    fn host(&self) -> Member<'_, Self> {
+        Member::new(self, ME.0, Locator::new(ME))
+    }
+
+    fn topology(&self) -> Arc<Topology> {
+        let (_, stored) = mvcc::topology(&*self.view(GroupId::META)).unwrap().unwrap();
+        Arc::new(Topology::decode(stored).unwrap())
     }
 
     fn store_topology(&self, topology: &Topology) {
@@ -88,64 +85,67 @@ impl Cluster {
     }
 }
 
-impl Host for Cluster {
-    fn me(&self) -> NodeId {
-        ME
+impl Scenario for Cluster {
+    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
+        assert_eq!(call.partitions, [TARGETS[1]], "a local target is reached without a call");
+        match self.trouble {
+            Trouble::Unreachable(members) if members.contains(&to.0) => Err(CallFailure::NotSent),
+            Trouble::FrozenAfterSeal if self.state(GroupId::META).is_sealed() => never().await,
+            _ => Ok(Reply {
+                leaders: Vec::new(),
+                result: serve(&self.host(), &call.partitions, call.body.clone()).await,
+            }),
+        }
     }
 
-    fn now(&self) -> Instant {
-        self.now.get()
-    }
-
-    fn topology(&self) -> Arc<Topology> {
-        let (_, stored) = mvcc::topology(&*self.store(GroupId::META).view()).unwrap().unwrap();
-        Arc::new(Topology::decode(stored).unwrap())
+    /// The time passes only if the sleep is polled again, so that whatever else is ready comes first.
+    async fn pause(&self, duration: Duration) {
+        let mut was_polled = false;
+        poll_fn(|_| if std::mem::replace(&mut was_polled, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+        self.now.set(self.now.get() + duration);
     }
 
     fn routing(&self) -> Arc<Routing> {
         Arc::new(Routing::new(&PartitionMap::default(), &self.topology().splits, &AddedRules::default()).unwrap())
+    }
+}
+
+impl Host for Member<'_, Cluster> {
+    fn me(&self) -> NodeId {
+        ME
+    }
+
+    fn topology(&self) -> Arc<Topology> {
+        self.cluster.topology()
     }
 
     fn led_groups(&self) -> Vec<GroupId> {
         vec![GroupId::META, TARGETS[0]]
     }
 
-    fn view(&self, group: GroupId) -> Option<Box<dyn View>> {
-        Some(self.store(group).view())
+    fn replica(&self, group: GroupId) -> Option<Box<dyn View>> {
+        Some(self.cluster.view(group))
     }
 
     fn admit(&self, target: GroupId, space_bytes: u64) -> Result<(), Reject> {
-        let is_full = self.trouble == Trouble::NoSpace && target == TARGETS[1] && space_bytes > 0;
+        let is_full = self.cluster.trouble == Trouble::NoSpace && target == TARGETS[1] && space_bytes > 0;
         if is_full { Err(Reject::NoSpace) } else { Ok(()) }
     }
 
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, HolderError> {
         let command = Command::decode(payload).unwrap();
         let is_switch = matches!(&command, Command::Split(step) if matches!(**step, SplitStep::Switch(_)));
-        if is_switch && self.switches.replace(self.switches.get() + 1) < 3 && self.trouble == Trouble::BusyPlanner {
-            self.store_topology(&self.topology().next());
+        if is_switch
+            && self.cluster.switches.replace(self.cluster.switches.get() + 1) < 3
+            && self.cluster.trouble == Trouble::BusyPlanner
+        {
+            self.cluster.store_topology(&self.cluster.topology().next());
         }
-        Ok(self.apply(group, &command))
-    }
-
-    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        assert_eq!(call.partitions, [TARGETS[1]], "a local target is reached without a call");
-        match self.trouble {
-            Trouble::Unreachable(members) if members.contains(&to.0) => Err(CallFailure::NotSent),
-            Trouble::FrozenAfterSeal if self.state(GroupId::META).is_sealed() => never().await,
-            _ => Ok(Reply { leaders: Vec::new(), result: serve(self, &call.partitions, call.body.clone()).await }),
-        }
+        Ok(self.cluster.apply(group, &command))
     }
 
     async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         Some(read())
-    }
-
-    /// The time passes only if the sleep is polled again, so that whatever else is ready comes first.
-    async fn sleep(&self, duration: Duration) {
-        let mut was_polled = false;
-        poll_fn(|_| if std::mem::replace(&mut was_polled, true) { Poll::Ready(()) } else { Poll::Pending }).await;
-        self.now.set(self.now.get() + duration);
     }
 
     fn page_events_max(&self) -> usize {
@@ -153,19 +153,20 @@ impl Host for Cluster {
     }
 
     fn report(&self, _: GroupId, _: u64, milestone: Milestone) {
-        self.milestones.borrow_mut().push(milestone);
+        self.cluster.milestones.borrow_mut().push(milestone);
     }
 }
 
 /// Runs a copier to its end. Returns the cluster, and the reason if the attempt was aborted.
 fn check(trouble: Trouble) -> (Cluster, Option<String>) {
     let cluster = Cluster::new(trouble);
-    assert_eq!(pending(&cluster), [GroupId::META]);
+    assert_eq!(pending(&cluster.host()), [GroupId::META]);
     {
-        let mut copier = pin!(run(&cluster, GroupId::META));
+        let host = cluster.host();
+        let mut copier = pin!(run(&host, GroupId::META));
         assert!((0..10_000).any(|_| copier.as_mut().now_or_never().is_some()), "the copier does not end");
     }
-    assert_eq!(pending(&cluster), []);
+    assert_eq!(pending(&cluster.host()), []);
     let (source, reason) = (cluster.state(GroupId::META), cluster.topology().growth.clone().map(|it| it.last_error));
     if reason.is_some() {
         assert_eq!((source.split, source.keys), (SplitState::Reopened { attempt: 1 }, KEYS));
@@ -189,7 +190,7 @@ fn a_split_without_faults_takes_these_steps_and_never_sleeps() {
 #[test]
 fn a_switch_that_loses_against_the_planner_is_repeated_at_once() {
     let (cluster, reason) = check(Trouble::BusyPlanner);
-    assert_eq!((reason, cluster.switches.get(), cluster.now()), (None, 4, Instant(0)));
+    assert_eq!((reason, cluster.switches.get(), cluster.now.get()), (None, 4, Instant(0)));
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn a_target_is_reached_through_its_next_holder() {
 fn an_unreachable_target_aborts_the_attempt_without_a_seal() {
     let (cluster, reason) = check(Trouble::Unreachable(&[2, 3]));
     assert!(reason.as_ref().is_some_and(|it| it.contains("no progress for 60 s: group 2: member")), "{reason:?}");
-    assert!(cluster.now().since(Instant(0)) >= SPLIT_STALL_MAX);
+    assert!(cluster.now.get().since(Instant(0)) >= SPLIT_STALL_MAX);
     assert!(!cluster.milestones.borrow().contains(&Milestone::Sealed));
 }
 
@@ -209,14 +210,14 @@ fn an_unreachable_target_aborts_the_attempt_without_a_seal() {
 fn a_frozen_target_does_not_keep_the_source_sealed() {
     let (cluster, reason) = check(Trouble::FrozenAfterSeal);
     assert!(reason.as_ref().is_some_and(|it| it.contains("paused for 5 s")), "{reason:?}");
-    assert!(cluster.now().since(Instant(0)) < SPLIT_SEALED_MAX + Duration::from_millis(100));
+    assert!(cluster.now.get().since(Instant(0)) < SPLIT_SEALED_MAX + Duration::from_millis(100));
 }
 
 #[test]
 fn a_lack_of_space_aborts_the_attempt_at_once() {
     let (cluster, reason) = check(Trouble::NoSpace);
     assert!(reason.as_ref().is_some_and(|it| it.contains("partition 2 has too little quota")), "{reason:?}");
-    assert!(cluster.now().since(Instant(0)) < Duration::from_secs(1));
+    assert!(cluster.now.get().since(Instant(0)) < Duration::from_secs(1));
 }
 
 #[test]
@@ -224,7 +225,7 @@ fn a_holder_proposes_only_the_steps_of_a_target() {
     let cluster = Cluster::new(Trouble::None);
     let step = |step| Command::Split(Box::new(step)).encode();
     let receive = step(SplitStep::Receive { floor: base::Revision(1) });
-    let serve = |groups: &[GroupId], body: &Bytes| serve(&cluster, groups, body.clone()).now_or_never().unwrap();
+    let serve = |groups: &[GroupId], body: &Bytes| serve(&cluster.host(), groups, body.clone()).now_or_never().unwrap();
     for body in [Bytes::from_static(b"\xff"), step(SplitStep::Retire), Command::Put(Put::default()).encode()] {
         assert!(matches!(serve(&TARGETS[..1], &body), Err(HolderError::Invalid(_))), "{body:?}");
     }

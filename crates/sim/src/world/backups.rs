@@ -140,8 +140,7 @@ impl World<'_> {
         let replica = |group| self.machines[self.index_of(usable.holders(group)[0])].view(group);
         let expected = Joined::new(usable.partitions().map(replica).collect(), revision);
         let expected = expected.map_err(|error| format!("partitions cannot be joined: {error}"))?;
-        let stores = self.machines.iter().map(|machine| (machine.id, machine.stores())).collect();
-        let cluster = remote_backup::Cluster::new(stores, usable.clone(), revision);
+        let cluster = remote_backup::Cluster::new(self.machines.iter(), usable, revision);
         let rows = cluster.save(self.machines[machine].id, &self.founded(), self.plan.shape.window);
         self.check_snapshot(machine, rows, &expected)
     }

@@ -12,13 +12,14 @@ use std::rc::Rc;
 
 use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
-use node::procedure::{self, Failure};
-use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service};
+use node::member::Failure;
+use node::procedure;
+use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service, read};
 
 use super::clients::{self, Caller};
 use super::procedure_host::{Completion, Error, SimHost};
 use super::procedures::Finished;
-use super::{SimEvent, World, reads};
+use super::{SimEvent, World};
 use crate::config::{Config, Profile};
 use crate::counters::Counter;
 use crate::fault::Link;
@@ -79,7 +80,7 @@ impl Calls {
 async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
     match call.service {
         Service::Write => procedure::serve_write(host, &call.partitions, call.body.clone()).await,
-        Service::Read => reads::serve(host, &call.partitions, call.body.clone()).await,
+        Service::Read => Ok(read::serve(host, &call.partitions, call.body.clone()).await?),
         Service::Procedure => procedure::serve_query(host, &call.partitions, call.body.clone()).await,
         // The world serves feeds and copiers, nodes are not inspected, and `backups` reads the holders' stores itself.
         Service::Feed | Service::Split | Service::Inspect | Service::Snapshot => {
@@ -92,12 +93,16 @@ async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
 async fn reply_to(host: &SimHost, call: &Call) -> Result<Reply, Error> {
     let result = match serve(host, call).await {
         Ok(body) => Ok(body),
-        Err(Error::NotApplied | Error::Procedure(Failure::Sealed)) => Err(HolderError::Unavailable(String::new())),
+        Err(Error::NotApplied | Error::Procedure(Failure::Sealed | Failure::NoLeader)) => {
+            Err(HolderError::Unavailable(String::new()))
+        }
         Err(Error::Unknown | Error::Procedure(Failure::Incomplete)) => Err(HolderError::Unknown(String::new())),
         Err(Error::Procedure(Failure::Contention)) => Err(HolderError::Overloaded),
         Err(Error::Procedure(Failure::Rejected(reject))) => Err(HolderError::Rejected(reject)),
         Err(_) if host.locator(|locator| locator.has_lost_any(&call.partitions)) => Err(HolderError::NotHere),
-        Err(error @ (Error::Unexpected(_) | Error::Procedure(Failure::Fault(_)))) => return Err(error),
+        Err(error @ (Error::Unexpected(_) | Error::Procedure(Failure::Fault(_) | Failure::NoRevision))) => {
+            return Err(error);
+        }
     };
     Ok(host.locator(|locator| reply(locator, &call.partitions, result)))
 }

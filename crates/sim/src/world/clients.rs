@@ -43,7 +43,7 @@ pub(crate) enum Caller {
     Refresh,
 }
 
-/// The read to serve after a read barrier.
+/// What a read reads.
 #[derive(Clone, Debug)]
 pub(crate) enum Reading {
     Range(RangeRequest),
@@ -59,7 +59,7 @@ pub(crate) struct Call {
     pub(crate) life: u64,
     /// The group that serves the request.
     pub(crate) group: GroupId,
-    /// The read to serve once the node is fresh enough.
+    /// The request, if it is a read.
     pub(crate) read: Option<Reading>,
 }
 

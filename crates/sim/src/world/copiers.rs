@@ -9,12 +9,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId};
+use base::{GroupId, NodeId};
 use bytes::Bytes;
 use mvcc::{Outcome, Reject, SplitState, View};
-use node::procedure::{self, HostError as _};
-use node::remote::{Call, CallFailure, Caller, HolderError, Reply};
-use node::routing::Routing;
+use node::member::HostError as _;
+use node::procedure;
+use node::remote::{Call, Caller as _, HolderError, Reply};
 use node::split::{self, Milestone};
 use placement::Topology;
 
@@ -50,8 +50,8 @@ impl Copiers {
     }
 }
 
-struct CopierHost {
-    host: Rc<SimHost>,
+/// The part of a [`SimHost`] that a copier uses.
+pub(super) struct Copier {
     me: NodeId,
     shared: Rc<RefCell<Shared>>,
     page_events_max: usize,
@@ -59,29 +59,32 @@ struct CopierHost {
     delay: Duration,
 }
 
-impl split::Host for CopierHost {
-    fn me(&self) -> NodeId {
-        self.me
+impl SimHost {
+    fn with_copier(&self, copier: Copier) -> &Self {
+        self.copier.get_or_init(|| copier);
+        self
     }
 
-    fn now(&self) -> Instant {
-        self.host.now()
+    fn copier(&self) -> &Copier {
+        self.copier.get().expect("the host was given its copier")
+    }
+}
+
+impl split::Host for SimHost {
+    fn me(&self) -> NodeId {
+        self.copier().me
     }
 
     fn topology(&self) -> Arc<Topology> {
-        Arc::clone(&self.shared.borrow().topology)
-    }
-
-    fn routing(&self) -> Arc<Routing> {
-        procedure::Host::routing(&*self.host)
+        Arc::clone(&self.copier().shared.borrow().topology)
     }
 
     fn led_groups(&self) -> Vec<GroupId> {
-        self.shared.borrow().led.clone()
+        self.copier().shared.borrow().led.clone()
     }
 
-    fn view(&self, group: GroupId) -> Option<Box<dyn View>> {
-        self.host.stores.holds(group).then(|| self.host.stores.view(group))
+    fn replica(&self, group: GroupId) -> Option<Box<dyn View>> {
+        self.stores.holds(group).then(|| self.stores.view(group))
     }
 
     /// Simulated members have no quota.
@@ -91,40 +94,32 @@ impl split::Host for CopierHost {
 
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, HolderError> {
         if group == GroupId::META {
-            self.host.pause(self.delay).await;
+            self.pause(self.copier().delay).await;
         }
-        procedure::Host::propose(&*self.host, group, payload).await.map_err(|error| match error.is_unknown() {
+        procedure::Host::propose(self, group, payload).await.map_err(|error| match error.is_unknown() {
             true => HolderError::Unknown(format!("{error:?}")),
             false => HolderError::Unavailable(format!("{error:?}")),
         })
     }
 
-    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        self.host.send(to, call).await
-    }
-
     async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let is_sealed = |source: &GroupId| {
-            let state = self.view(*source).and_then(|view| mvcc::state(&*view).ok());
+            let state = self.replica(*source).and_then(|view| mvcc::state(&*view).ok());
             state.is_some_and(|state| matches!(state.split, SplitState::Sealed(..)))
         };
-        let is_slow = self.shared.borrow().running.iter().any(is_sealed);
+        let is_slow = self.copier().shared.borrow().running.iter().any(is_sealed);
         if is_slow {
-            self.host.pause(self.delay).await;
+            self.pause(self.copier().delay).await;
         }
         Some(read())
     }
 
-    async fn sleep(&self, duration: Duration) {
-        self.host.pause(duration).await;
-    }
-
     fn page_events_max(&self) -> usize {
-        self.page_events_max
+        self.copier().page_events_max
     }
 
     fn report(&self, source: GroupId, attempt: u64, milestone: Milestone) {
-        self.shared.borrow_mut().milestones.push((source, attempt, milestone));
+        self.copier().shared.borrow_mut().milestones.push((source, attempt, milestone));
     }
 }
 
@@ -138,14 +133,14 @@ impl World<'_> {
         shared.borrow_mut().led = led.map(|(group, _)| group).collect();
         shared.borrow_mut().topology = Arc::clone(&process.topology);
         let locator = self.locator(machine);
-        let host = Rc::new(SimHost::new(&self.machines[machine], locator));
-        for source in split::pending(&self.copier_host(machine)(host)) {
+        let host = SimHost::new(&self.machines[machine], locator);
+        for source in split::pending(host.with_copier(self.new_copier(machine))) {
             if shared.borrow_mut().running.insert(source) {
-                let (ticket, new_host) = (self.ticket(), self.copier_host(machine));
+                let (ticket, copier) = (self.ticket(), self.new_copier(machine));
                 self.start_procedure(ticket, self.own_call(machine), async move |host| {
-                    let host = new_host(host);
-                    split::run(&host, source).await;
-                    host.shared.borrow_mut().running.remove(&source);
+                    let host = host.with_copier(copier);
+                    split::run(host, source).await;
+                    host.copier().shared.borrow_mut().running.remove(&source);
                     Ok(Finished::Background)
                 });
             }
@@ -154,11 +149,11 @@ impl World<'_> {
 
     /// Serves the call `ticket` of another node's copier.
     pub(super) fn serve_split(&mut self, machine: usize, ticket: u64, call: Call) {
-        let new_host = self.copier_host(machine);
+        let copier = self.new_copier(machine);
         self.start_procedure(ticket, self.own_call(machine), async move |host| {
-            let host = new_host(host);
-            let result = split::serve(&host, &call.partitions, call.body).await;
-            let leaders = host.host.locator(|locator| locator.leaders(&call.partitions));
+            let host = host.with_copier(copier);
+            let result = split::serve(host, &call.partitions, call.body).await;
+            let leaders = host.locator(|locator| locator.leaders(&call.partitions));
             Ok(Finished::Call(Reply { leaders, result }))
         });
     }
@@ -186,14 +181,14 @@ impl World<'_> {
         }
     }
 
-    fn copier_host(&mut self, machine: usize) -> impl FnOnce(Rc<SimHost>) -> CopierHost + use<> {
+    fn new_copier(&mut self, machine: usize) -> Copier {
         let (me, shared) = (self.machines[machine].id, Rc::clone(self.copiers.0.entry(machine).or_default()));
         // Each node has its own page size, so a new copier does not repeat the pages of the last one.
         let prng = &mut stream(self.config.seed ^ (me.0 << 32), 93);
         let (wanted, delay) = (*pick(prng, &[2, 7, 30]), Duration::from_millis(*pick(prng, &[0, 30, 150, 300])));
         // A page must fit into a segment of the simulated log, which is far smaller than a real one.
         let page_events_max = wanted.min((self.plan.shape.segment_bytes / EVENT_BYTES_MAX - 1) as usize);
-        move |host| CopierHost { host, me, shared, page_events_max, delay }
+        Copier { me, shared, page_events_max, delay }
     }
 
     /// A request that a machine makes for itself.

@@ -3,19 +3,16 @@
 //! Invariant: as in the server, a node whose feed is enabled receives the steps of all partitions from it, and none
 //! from its own replicas. It is enabled from the start in runs with remote calls, and otherwise by a split.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId, Revision};
+use base::{GroupId, NodeId, Revision};
 use mvcc::{Change, Span, View};
-use node::procedure;
 use node::remote::feed::{
     self, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
 };
-use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
+use node::remote::{Call, CallError, HolderError};
 use watch_hub::{PageRead, Query, StreamId, WatcherId};
 
 use super::procedure_host::SimHost;
@@ -45,45 +42,14 @@ pub(super) enum FeedResult {
     Page(StreamId, WatcherId, Result<Page, CallError>),
 }
 
-struct FeedHost {
-    host: Rc<SimHost>,
-    feed: Rc<RefCell<Feed>>,
-}
-
-impl Caller for FeedHost {
-    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        self.host.locator(with)
-    }
-
-    fn now(&self) -> Instant {
-        self.host.now()
-    }
-
-    fn retry_timeout(&self) -> Duration {
-        self.host.retry_timeout()
-    }
-
-    async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        self.host.send(to, call).await
-    }
-
-    async fn pause(&self, duration: Duration) {
-        self.host.pause(duration).await;
-    }
-}
-
-impl feed::Host for FeedHost {
+impl feed::Host for SimHost {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
-        with(&mut self.feed.borrow_mut())
+        with(&mut self.feed.as_ref().expect("a procedure runs only on a running machine").borrow_mut())
     }
 
     /// Simulated runs have no users.
     fn checks_permissions(&self) -> bool {
         false
-    }
-
-    async fn catch_up(&self) -> bool {
-        procedure::Host::catch_up(&*self.host).await.is_ok()
     }
 }
 
@@ -205,7 +171,7 @@ impl World<'_> {
     /// Reads a page of history from the holders of its partitions.
     pub(super) fn fetch_history(&mut self, machine: usize, stream: StreamId, read: PageRead) {
         self.start_feed_procedure(machine, async move |host| {
-            FeedResult::Page(stream, read.watcher, feed::page(&host, &read).await)
+            FeedResult::Page(stream, read.watcher, feed::page(host, &read).await)
         });
     }
 
@@ -265,7 +231,7 @@ impl World<'_> {
         let (feed, settling) = (Rc::clone(&local.feed), std::mem::take(&mut local.settling));
         let fetches = feed.borrow_mut().plan(&locator.borrow(), now);
         for fetch in fetches {
-            self.start_feed_procedure(machine, async move |host| FeedResult::Fetched(feed::fetch(&host, fetch).await));
+            self.start_feed_procedure(machine, async move |host| FeedResult::Fetched(feed::fetch(host, fetch).await));
         }
         let deadline = feed.borrow().deadline();
         if let Some(at) = deadline.map(|deadline| self.machines[machine].clock.when(deadline).max(world + 1))
@@ -301,13 +267,13 @@ impl World<'_> {
         self.plan_soon(machine);
     }
 
-    fn start_feed_procedure(&mut self, machine: usize, procedure: impl AsyncFnOnce(FeedHost) -> FeedResult + 'static) {
-        let Some(feed) = self.local_feed(machine).map(|local| Rc::clone(&local.feed)) else { return };
+    fn start_feed_procedure(&mut self, machine: usize, procedure: impl AsyncFnOnce(&SimHost) -> FeedResult + 'static) {
+        if self.machines[machine].process.is_none() {
+            return;
+        }
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         let call = clients::Call { caller: clients::Caller::Hub, machine, life, group: GroupId::META, read: None };
-        self.start_procedure(ticket, call, async move |host| {
-            Ok(Finished::Feed(Box::new(procedure(FeedHost { host, feed }).await)))
-        });
+        self.start_procedure(ticket, call, async move |host| Ok(Finished::Feed(Box::new(procedure(&host).await))));
         // There is always a fetch in progress, so the end of the run must not wait for it.
         self.clients.calls.remove(&ticket);
     }

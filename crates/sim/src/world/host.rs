@@ -554,8 +554,8 @@ impl World<'_> {
         let (revisions, is_stamped) = (apply.take_revisions(), apply.stamped() == count);
         let (batch, changes) = apply.finish(encode_mark(mark));
         store.write(batch)?;
+        process.freshness.applied(group, &revisions, &running.state.state());
         if group != GroupId::META {
-            process.freshness.applied(group, &revisions, &running.state.state());
             let first_stamp = revisions.first().copied().filter(|_| is_stamped);
             process.watches.feed.holder.borrow_mut().applied(group, &state_after, first_stamp);
             self.leases.saw(group, &changes, now);

@@ -94,9 +94,7 @@ impl World<'_> {
         running.state = mvcc::Machine::open(&store)?;
         running.handed = index.max(running.handed);
         let installed = running.state.state();
-        if group != GroupId::META {
-            process.freshness.applied(group, &[], &installed);
-        }
+        process.freshness.applied(group, &[], &installed);
         self.trace.note(at, 9, || format!("{node} installs a snapshot at {index}"));
         self.counters.count(Counter::SnapshotsInstalled);
         self.timeline.installs(node, at);

@@ -19,7 +19,6 @@ mod importer;
 mod install;
 mod io;
 mod links;
-mod local_reads;
 mod locks;
 mod lost_partition;
 mod monitor;
@@ -146,8 +145,6 @@ pub(crate) struct World<'a> {
     calls: Calls,
     /// How many partition rules the run has tried to add.
     rules_started: u32,
-    /// When the read barriers of bounded-staleness reads were requested, on their node's clock.
-    confirming: BTreeMap<u64, base::Instant>,
     /// A job, if there is one.
     jobs: Option<Work>,
     /// The clients of a standby.
@@ -220,7 +217,6 @@ impl<'a> World<'a> {
             procedures: Procedures::default(),
             calls: Calls::new(config),
             rules_started: 0,
-            confirming: BTreeMap::new(),
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
             importers: config.imports.then(|| Importers::new(config)),
             operator: Operator::new(config.nodes, plan.victims()),

@@ -9,44 +9,17 @@ use base::{GroupId, Revision};
 use kernel::Record;
 use mvcc::cross_partition::batch::BatchPart;
 use mvcc::{Joined, ReadError, Reject};
-use node::remote::read::Subject;
-use node::{Event, Request, Ticket};
 use txn::OpenWrites;
 
 use super::World;
-use super::clients::Reading;
 use super::expiry::commands;
 use crate::counters::Counter;
-use crate::history::{ClientReply, ClientRequest};
 use crate::leases::is_internal;
 use crate::report::FailureKind;
 use crate::revisions::LogPosition;
 use crate::settled::{Settled, unstamped};
 
 impl World<'_> {
-    /// The read barrier request for a linearizable read.
-    pub(super) fn read_barrier(&self, machine: usize, read: &Reading) -> Request {
-        let subject = match read {
-            Reading::Range(request) => Subject::Range(request),
-            Reading::Txn(txn) => Subject::Txn(txn),
-        };
-        Request::ReadKeys { groups: self.groups_of(machine, read), keys: subject.keys() }
-    }
-
-    pub(super) fn groups_of(&self, machine: usize, read: &Reading) -> Vec<GroupId> {
-        self.machines[machine].routes().groups_of(&match read {
-            Reading::Range(request) => ClientRequest::Read(request.clone()),
-            Reading::Txn(txn) => ClientRequest::ReadTxn(txn.clone()),
-        })
-    }
-
-    /// Whether the machine's replica of one of these groups rejects reads, by the check that every read makes.
-    pub(super) fn is_any_sealed(&self, machine: usize, groups: &[GroupId]) -> bool {
-        let Some(process) = &self.machines[machine].process else { return false };
-        let mut replicas = groups.iter().filter_map(|group| process.groups.get(*group));
-        replicas.any(|running| running.state.state().check_readable().is_err())
-    }
-
     /// The stores of these partitions at a revision; none if it was compacted. None of them may be sealed.
     pub(super) fn stores_at(&mut self, machine: usize, groups: &[GroupId], revision: Revision) -> Option<Joined> {
         match self.machines[machine].stores().joined(groups, revision) {
@@ -80,36 +53,6 @@ impl World<'_> {
                 self.check(FailureKind::Agreement, result);
             }
         }
-    }
-
-    /// Serves a read whose barrier has passed at `revision`. If that revision has been compacted in the meantime,
-    /// requests a new barrier and returns `None`, because the client did not choose the revision.
-    pub(super) fn read_partitions(
-        &mut self,
-        machine: usize,
-        ticket: Ticket,
-        read: &Reading,
-        revision: Revision,
-        open: &[(GroupId, Arc<OpenWrites>)],
-    ) -> Option<ClientReply> {
-        let groups = self.groups_of(machine, read);
-        let result = self.revisions.read(ticket.0, revision);
-        self.check(FailureKind::Agreement, result);
-        self.check_keys_read(machine, &groups, revision, open);
-        let Some(joined) = self.stores_at(machine, &groups, revision) else {
-            self.procedures.read_epochs.insert(ticket.0, self.machines[machine].routes().routing().epoch());
-            self.notify(machine, Event::Request(ticket, self.read_barrier(machine, read)));
-            return None;
-        };
-        if open.is_empty() {
-            self.maybe_back_up_at(machine, &groups, revision);
-        }
-        self.counters.count(if groups.len() > 1 {
-            Counter::CrossPartitionReads
-        } else {
-            Counter::SinglePartitionReads
-        });
-        Some(self.read(&joined, read))
     }
 
     /// A read barrier has shown these partitions to be complete at a revision.

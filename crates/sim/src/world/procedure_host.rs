@@ -1,7 +1,9 @@
-//! The simulator's implementation of `node::procedure::Host` and `node::remote::Caller`. It reads the machine's stores
-//! directly, and queues everything else as a step for the world to execute.
+//! The simulator's implementation of `node::member::Member` and of `node::procedure::Host`. It reads the machine's
+//! stores directly, and queues everything else as a step for the world to execute.
+//!
+//! The file of each other feature implements its subtrait for the same [`SimHost`].
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,12 +13,18 @@ use std::time::Duration;
 use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Outcome, Reject, View};
-use node::procedure::{Decision, Failure, Host, HostError};
+use node::consistency::Freshness;
+use node::member::{Failure, HostError, Member};
+use node::procedure::{Decision, Host};
+use node::remote::feed::Feed;
+use node::remote::snapshot::Pins;
 use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
-use node::routing::{MoveWait, Routing};
+use node::routing::Routing;
 use node::{LeaseRequestKind, Request, Response, TxnPart};
 
+use super::copiers::Copier;
 use super::reads::ReadState;
+use crate::config::Config;
 use crate::machine::Machine;
 use crate::stores::Stores;
 
@@ -119,35 +127,50 @@ impl HostError for Error {
 pub(super) struct SimHost {
     pub(super) stores: Stores,
     locator: Rc<RefCell<Locator>>,
-    /// Updated before each poll, like `now`.
-    pub(super) known_revision: Cell<Revision>,
+    /// The process lends it for the duration of each poll.
+    pub(super) freshness: RefCell<Freshness>,
+    /// Updated before each poll, like the next two.
     pub(super) now: Cell<Instant>,
-    /// The remote writes acknowledged during the last poll.
-    pub(super) acknowledged: RefCell<Vec<(GroupId, Revision)>>,
-    pub(super) reads: ReadState,
+    pub(super) has_leader: Cell<bool>,
+    has_remote_calls: Cell<bool>,
     /// The steps queued during the last poll.
     pub(super) steps: RefCell<Vec<(Step, Promise)>>,
+    pub(super) reads: ReadState,
+    /// `None` if the machine is down.
+    pub(super) feed: Option<Rc<RefCell<Feed>>>,
+    /// Set if the procedure is a copier, or serves one.
+    pub(super) copier: OnceCell<Copier>,
+    pub(super) pins: RefCell<Pins>,
 }
 
 impl SimHost {
     pub(super) fn new(machine: &Machine, locator: Rc<RefCell<Locator>>) -> Self {
-        Self {
-            stores: machine.stores(),
-            locator,
-            known_revision: Cell::default(),
-            now: Cell::default(),
-            acknowledged: RefCell::default(),
-            reads: ReadState::new(),
-            steps: RefCell::default(),
-        }
+        let (freshness, now, has_leader, has_remote_calls, steps, reads, copier, pins) = Default::default();
+        let (stores, feed) = (machine.stores(), machine.process.as_ref().map(|it| Rc::clone(&it.watches.feed.feed)));
+        Self { stores, locator, freshness, now, has_leader, has_remote_calls, steps, reads, feed, copier, pins }
     }
 
-    /// A read barrier for some keys.
-    pub(super) async fn key_barrier(&self, groups: Vec<GroupId>, keys: Vec<txn::Span>) -> Result<Revision, Error> {
-        match self.step(Step::Request(Request::ReadKeys { groups, keys })).await {
-            Completion::Response(Response::ReadReadyAt(revision) | Response::KeysReadyAt(revision, _)) => Ok(revision),
-            other => Err(other.into()),
-        }
+    /// Runs a poll with the state of the machine at the world time `now`. Returns `None` if the machine is down.
+    pub(super) fn on_machine<T>(
+        &self,
+        machine: &mut Machine,
+        config: &Config,
+        now: u64,
+        poll: impl FnOnce() -> T,
+    ) -> Option<T> {
+        self.now.set(machine.clock.read(now));
+        self.has_remote_calls.set(machine.is_partitioned() && machine.has_remote_calls(config));
+        let process = machine.process.as_mut()?;
+        self.has_leader.set(process.node.leaders().any(|(group, leader)| group == GroupId::META && leader.is_some()));
+        self.reads.observe(process);
+        std::mem::swap(&mut *self.freshness.borrow_mut(), &mut process.freshness);
+        let result = poll();
+        std::mem::swap(&mut *self.freshness.borrow_mut(), &mut process.freshness);
+        Some(result)
+    }
+
+    pub(super) fn is_readable(&self, group: GroupId) -> bool {
+        group == GroupId::META || self.freshness.borrow().readable().any(|readable| readable == group)
     }
 
     /// The revision for a partition that is founded again.
@@ -158,24 +181,8 @@ impl SimHost {
         }
     }
 
-    /// Repeats a request while it fails with [`Reject::Moved`], as the server does with reads, and with writes while
-    /// it has one partition.
-    pub(super) async fn retry_moved<T>(&self, attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
-        let mut wait = MoveWait::default();
-        loop {
-            let epoch = self.stores.routes().routing().epoch();
-            match attempt().await {
-                Err(error) if error.is_moved() => {}
-                result => return result,
-            }
-            let pause = wait.next_pause().ok_or(Failure::Sealed)?;
-            if self.stores.routes().routing().epoch() == epoch {
-                self.sleep(pause).await;
-            }
-        }
-    }
-
     async fn step(&self, step: Step) -> Completion {
+        self.reads.has_waited.update(|has_waited| has_waited || matches!(step, Step::Request(_)));
         let promise = Promise::default();
         self.steps.borrow_mut().push((step, promise.clone()));
         promise.wait().await
@@ -207,14 +214,71 @@ impl Caller for SimHost {
     }
 }
 
-impl Host for SimHost {
+impl Member for SimHost {
     type Error = Error;
-    type Caller = Self;
 
     fn routing(&self) -> Arc<Routing> {
         Arc::new(self.stores.routing().expect("the engine in memory holds only valid rules"))
     }
 
+    fn epoch(&self) -> u32 {
+        self.stores.routes().routing().epoch()
+    }
+
+    fn has_leader(&self) -> bool {
+        self.has_leader.get()
+    }
+
+    fn has_remote_calls(&self) -> bool {
+        self.has_remote_calls.get()
+    }
+
+    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Error> {
+        match self.is_readable(group) {
+            true => Ok(self.stores.view(group)),
+            false => Err(Failure::Fault(Fault::Refused(format!("there is no readable replica of {group}"))).into()),
+        }
+    }
+
+    fn freshness<T>(&self, with: impl FnOnce(&mut Freshness) -> T) -> T {
+        with(&mut self.freshness.borrow_mut())
+    }
+
+    fn complete_to(&self, partitions: &[GroupId]) -> Revision {
+        let revision = self.freshness.borrow().complete_to(partitions);
+        // Zero claims nothing, and is the result for absent replicas.
+        if revision > Revision(0) {
+            self.reads.trusted.borrow_mut().push((partitions.to_vec(), revision));
+        }
+        revision
+    }
+
+    async fn catch_up(&self) -> Result<(), Error> {
+        match self.step(Step::Request(Request::Read { group: GroupId::META })).await {
+            Completion::Response(Response::ReadReady) => Ok(()),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn barrier(&self, groups: Vec<GroupId>, keys: Option<Vec<txn::Span>>) -> Result<Revision, Error> {
+        let is_for_keys = keys.is_some();
+        let request = match keys {
+            Some(keys) => Request::ReadKeys { groups, keys },
+            None => Request::ReadPartitions { groups },
+        };
+        match self.step(Step::Request(request)).await {
+            Completion::Response(Response::ReadReadyAt(revision)) => Ok(revision),
+            Completion::Response(Response::KeysReadyAt(revision, _)) if is_for_keys => Ok(revision),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+        Ok(read())
+    }
+}
+
+impl Host for SimHost {
     /// Simulated runs have no users.
     fn auth(&self) -> Arc<Auth> {
         Arc::default()
@@ -222,17 +286,6 @@ impl Host for SimHost {
 
     fn is_importing(&self) -> bool {
         mvcc::import_state(&*self.stores.view(GroupId::META)).expect("the engine in memory is intact").is_some()
-    }
-
-    fn view(&self, group: GroupId) -> Result<Box<dyn View>, Fault> {
-        match group == GroupId::META || self.reads.is_readable(group) {
-            true => Ok(self.stores.view(group)),
-            false => Err(Fault::Refused(format!("there is no readable replica of {group}"))),
-        }
-    }
-
-    fn known_revision(&self) -> Revision {
-        self.known_revision.get()
     }
 
     fn needs_exact_revision(&self) -> bool {
@@ -248,16 +301,8 @@ impl Host for SimHost {
         Ok(())
     }
 
-    fn caller(&self) -> Option<&Self> {
-        Some(self)
-    }
-
     fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {
         Ok(())
-    }
-
-    fn acknowledge(&self, partition: GroupId, revision: Revision) {
-        self.acknowledged.borrow_mut().push((partition, revision));
     }
 
     async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
@@ -277,33 +322,11 @@ impl Host for SimHost {
         }
     }
 
-    async fn catch_up(&self) -> Result<(), Error> {
-        match self.step(Step::Request(Request::Read { group: GroupId::META })).await {
-            Completion::Response(Response::ReadReady) => Ok(()),
-            other => Err(other.into()),
-        }
-    }
-
-    async fn read_barrier(&self, groups: Vec<GroupId>) -> Result<Revision, Error> {
-        match self.step(Step::Request(Request::ReadPartitions { groups })).await {
-            Completion::Response(Response::ReadReadyAt(revision)) => Ok(revision),
-            other => Err(other.into()),
-        }
-    }
-
     async fn lease(&self, lease: LeaseId, kind: LeaseRequestKind) -> Result<bool, Error> {
         match self.step(Step::Request(Request::Lease { group: GroupId::META, lease, kind })).await {
             Completion::Response(Response::Done) => Ok(true),
             Completion::Response(Response::Lease(_)) => Ok(false),
             other => Err(other.into()),
         }
-    }
-
-    async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        Ok(read())
-    }
-
-    async fn sleep(&self, duration: Duration) {
-        self.step(Step::Sleep(duration)).await;
     }
 }

@@ -10,9 +10,11 @@ use std::task::{Context, Poll, Waker};
 
 use base::{GroupId, Index, ReplicaId, Revision};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
-use node::procedure::{self, Failure, Host as _, HostError};
+use node::member::{Failure, HostError, Member as _, wait_for_move};
+use node::procedure::{self, Host as _};
 use node::remote::Reply;
 use node::revision_oracle::{Authorization, split_authorized};
+use node::routing::MoveWait;
 use node::{Event, LeaseRequestKind, Request, Response, Ticket, Transact};
 use txn::CommitProtocol;
 
@@ -61,8 +63,6 @@ struct Pending {
 pub(super) struct Procedures {
     running: BTreeMap<u64, Running>,
     pending: BTreeMap<u64, Pending>,
-    /// The epoch in which each local read that waits for its barrier was routed.
-    pub(super) read_epochs: BTreeMap<u64, u32>,
 }
 
 impl Procedures {
@@ -75,21 +75,17 @@ impl Procedures {
 
 /// Proposes a write in group 0 while the machine has one partition, and otherwise routes it.
 async fn write(host: &SimHost, command: &Command) -> Result<Outcome, Error> {
-    let in_group_zero = async || {
-        if host.stores.routes().is_partitioned() {
-            return Ok(None);
-        }
+    let mut wait = MoveWait::default();
+    while !host.stores.routes().is_partitioned() {
+        let epoch = host.epoch();
         match host.propose(GroupId::META, command.encode()).await? {
             Outcome { result: OutcomeResult::Rejected(Reject::Moved), .. } => {
-                Err(Failure::Rejected(Reject::Moved).into())
+                wait_for_move(host, epoch, &mut wait).await?;
             }
-            outcome => procedure::cover_switch(host, command, outcome).await.map(Some),
+            outcome => return procedure::cover_switch(host, command, outcome).await,
         }
-    };
-    match host.retry_moved(in_group_zero).await? {
-        Some(outcome) => Ok(outcome),
-        None => procedure::write(host, command, None, &Authorization::at(ALWAYS_AUTHORIZED)).await,
     }
+    procedure::write(host, command, None, &Authorization::at(ALWAYS_AUTHORIZED)).await
 }
 
 impl World<'_> {
@@ -134,17 +130,12 @@ impl World<'_> {
         // The host shares the locator, which this brings up to date.
         self.locator(machine);
         let Some(running) = self.procedures.running.get_mut(&ticket) else { return };
-        let Some(process) = &self.machines[machine].process else { return };
-        running.host.known_revision.set(process.freshness.newest().max(process.freshness.frontier().complete_to()));
-        running.host.now.set(self.machines[machine].clock.read(self.schedule.now()));
         let host = Rc::clone(&running.host);
-        host.reads.swap(&mut self.machines[machine]);
-        let poll = running.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-        host.reads.swap(&mut self.machines[machine]);
-        let (steps, acknowledged) = (running.host.steps.take(), running.host.acknowledged.take());
-        for (partition, revision) in acknowledged {
-            self.record_reported(machine, &[partition], revision);
-        }
+        let poll = || running.future.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let Some(poll) = host.on_machine(&mut self.machines[machine], self.config, self.schedule.now(), poll) else {
+            return;
+        };
+        let steps = host.steps.take();
         self.after_read_poll(machine, &host.reads);
         self.after_copier_poll(machine);
         let Poll::Ready(result) = poll else {
@@ -155,7 +146,9 @@ impl World<'_> {
         };
         self.procedures.running.remove(&ticket);
         if let Err(
-            error @ (Error::NotApplied | Error::Unknown | Error::Procedure(Failure::Incomplete | Failure::Sealed)),
+            error @ (Error::NotApplied
+            | Error::Unknown
+            | Error::Procedure(Failure::Incomplete | Failure::Sealed | Failure::NoLeader)),
         ) = &result
         {
             self.check_failure(machine, ticket, error);

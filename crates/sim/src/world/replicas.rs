@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, ReplicaId, Revision};
 use kernel::Member;
+use node::member::Member as _;
 use node::moves::{self, ReplicaChange};
-use node::procedure::Host as _;
 use node::refound::Refounding;
 use node::{Event, Usage};
 use placement::{Role, Topology};

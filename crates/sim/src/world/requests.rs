@@ -2,8 +2,8 @@
 
 use std::fmt::Debug;
 
-use base::{Consistency, GroupId, NodeId};
-use mvcc::{Command, ReadError, View};
+use base::{GroupId, NodeId};
+use mvcc::Command;
 use node::{Event, LeaseRequestKind, Request, Response, Ticket};
 
 use super::clients::{Call, Caller, Next, Reading, is_conflict};
@@ -15,9 +15,6 @@ use crate::history::{ClientReply, ClientRequest};
 use crate::plan::WARM_UP_US;
 use crate::random::between;
 use crate::report::FailureKind;
-
-/// A transaction reads no more than this.
-pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 
 impl World<'_> {
     /// Lets a client take its next action.
@@ -66,18 +63,7 @@ impl World<'_> {
             self.monitor.attempted((node, group), self.schedule.now());
         }
         let call = Call { caller: Caller::Client(client), machine, life, group, read: None };
-        let request = match request {
-            ClientRequest::Read(request) if request.serializable => {
-                ClientRequest::ReadAt(Consistency::Eventual, request)
-            }
-            request => request,
-        };
         match request {
-            ClientRequest::ReadAt(level, request) => {
-                if let Some(reply) = self.read_at_level(ticket, call, level, request) {
-                    self.send_reply(client, ticket, reply);
-                }
-            }
             ClientRequest::Lock { name, lease } => {
                 self.clients.calls.insert(ticket, call);
                 self.begin_lock(machine, ticket, name, lease);
@@ -92,75 +78,20 @@ impl World<'_> {
 
     /// Submits a request to a node, for any kind of caller.
     pub(super) fn submit(&mut self, machine: usize, ticket: u64, call: Call, request: ClientRequest) {
-        let group = call.group;
-        let (read, request) = match request {
-            ClientRequest::Read(request) | ClientRequest::ReadAt(_, request) => {
-                (Some(Reading::Range(request)), Request::Read { group })
+        match request {
+            ClientRequest::Read(request) => self.start_read(ticket, call, Reading::Range(request), None),
+            ClientRequest::ReadAt(level, request) => {
+                self.start_read(ticket, call, Reading::Range(request), Some(level))
             }
-            ClientRequest::ReadTxn(txn) => (Some(Reading::Txn(txn)), Request::Read { group }),
+            ClientRequest::ReadTxn(txn) => self.start_read(ticket, call, Reading::Txn(txn), None),
             ClientRequest::KeepAlive(lease) => {
-                (None, Request::Lease { group, lease, kind: LeaseRequestKind::KeepAlive })
+                let request = Request::Lease { group: call.group, lease, kind: LeaseRequestKind::KeepAlive };
+                self.clients.calls.insert(ticket, call);
+                self.notify(machine, Event::Request(Ticket(ticket), request));
             }
-            ClientRequest::Write(command) => return self.write(machine, ticket, call, command),
+            ClientRequest::Write(command) => self.write(machine, ticket, call, command),
             ClientRequest::Lock { .. } | ClientRequest::Unlock { .. } => {
                 unreachable!("the lock service handles lock requests")
-            }
-        };
-        let request = match &read {
-            Some(read) if self.is_remote_read(&call, read) => {
-                return self.start_remote_read(ticket, call, read.clone(), Consistency::Strong);
-            }
-            Some(read) if self.machines[machine].is_partitioned() => {
-                self.revisions.on_read(ticket);
-                self.read_barrier(machine, read)
-            }
-            _ => request,
-        };
-        if read.is_some() {
-            self.procedures.read_epochs.insert(ticket, self.machines[machine].routes().routing().epoch());
-        }
-        self.clients.calls.insert(ticket, Call { read, ..call });
-        self.notify(machine, Event::Request(Ticket(ticket), request));
-    }
-
-    /// Serves a read from a view of the store.
-    pub(super) fn read(&mut self, view: &dyn View, read: &Reading) -> ClientReply {
-        match read {
-            Reading::Range(request) => self.read_range(view, request),
-            Reading::Txn(txn) => self.read_txn(view, txn),
-        }
-    }
-
-    fn read_range(&mut self, view: &dyn View, request: &mvcc::RangeRequest) -> ClientReply {
-        match mvcc::range(view, request) {
-            Ok(response) => {
-                self.check_count(view, request, response.result.count);
-                ClientReply::Range(response)
-            }
-            Err(ReadError::Reject(reject)) => ClientReply::Rejected(reject),
-            Err(ReadError::Fault(fault)) => {
-                self.fail(FailureKind::Stopped, format!("a read fails: {fault}"));
-                ClientReply::NotApplied
-            }
-        }
-    }
-
-    /// Clients read whole ranges, whose keys are counted one by one. A request for the count alone uses buckets and
-    /// events, and must agree.
-    fn check_count(&mut self, view: &dyn View, request: &mvcc::RangeRequest, expected: i64) {
-        let request = mvcc::RangeRequest { count_only: true, ..request.clone() };
-        let counted = mvcc::range(view, &request).map(|response| response.result.count);
-        if counted != Ok(expected) {
-            self.fail(FailureKind::Count, format!("a range of {expected} keys is counted as {counted:?}: {request:?}"));
-        }
-    }
-
-    fn read_txn(&mut self, view: &dyn View, txn: &mvcc::Txn) -> ClientReply {
-        match mvcc::read_txn(view, txn, READ_BYTES_MAX) {
-            Ok(outcome) => ClientReply::Outcome(outcome),
-            Err(fault) => {
-                self.fail(FailureKind::Stopped, format!("a read-only transaction fails: {fault}"));
-                ClientReply::NotApplied
             }
         }
     }
@@ -174,30 +105,10 @@ impl World<'_> {
             }
             _ => {}
         }
-        if self.maybe_reroute_read(ticket.0)
-            || matches!(response, Response::Refused(_)) && self.maybe_read_remotely(ticket.0)
-        {
-            return;
-        }
         let reply = match response {
             Response::ReadReady | Response::ReadReadyAt(_) | Response::KeysReadyAt(..) => {
-                let read = self.clients.calls.get(&ticket.0).and_then(|call| call.read.clone());
-                let reply = match (&read, response) {
-                    (Some(read), Response::ReadReadyAt(revision)) => {
-                        self.read_partitions(machine, ticket, read, *revision, &[])
-                    }
-                    (Some(read), Response::KeysReadyAt(revision, open)) => {
-                        self.read_partitions(machine, ticket, read, *revision, open)
-                    }
-                    (Some(read), _) => Some(self.read(&*self.machines[machine].view(GroupId::META), read)),
-                    (None, _) => {
-                        let detail = format!("request {} passes a read barrier, but is not a read", ticket.0);
-                        return self.fail(FailureKind::Answers, detail);
-                    }
-                };
-                read.iter().for_each(|read| self.confirmed(machine, ticket.0, read));
-                let Some(reply) = reply else { return };
-                reply
+                let detail = format!("request {} passes a read barrier, but is not a read", ticket.0);
+                return self.fail(FailureKind::Answers, detail);
             }
             Response::Committed { .. } | Response::Aborted { .. } | Response::Transactions(_) => {
                 return self.fail(

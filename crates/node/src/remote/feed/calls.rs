@@ -11,31 +11,27 @@ use std::time::Duration;
 
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
-use futures_util::future::{Either, select};
 use mvcc::{Change, EventBudget, EventPage, EventQuery, Reject};
 use watch_hub::{PageRead, Source};
 
 use super::member::{Feed, Fetch};
 use super::message::{History, Part, Request, Response, size_of_change};
 use super::poll::POLL_TIMEOUT;
-use crate::remote::{self, Call, CallError, CallFailure, Caller, HolderError, Service, Target};
+use crate::member::{Member, within};
+use crate::remote::{self, Call, CallError, CallFailure, HolderError, Service, Target};
 
 /// How much longer than [`POLL_TIMEOUT`] a fetch may take, before another holder is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The backoff before a page of history is requested again, after no holder has served it.
 const HISTORY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The serving member. Its caller must also deliver calls to the member itself.
-pub trait Host: Caller {
+/// The serving member. It must also deliver feed calls to itself.
+pub trait Host: Member {
     /// Runs `with` on the member's feed.
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T;
 
     /// Whether authentication is enabled.
     fn checks_permissions(&self) -> bool;
-
-    /// Waits until the local replica of group 0 has applied every write that was acknowledged before the call. Returns
-    /// false if that fails.
-    fn catch_up(&self) -> impl Future<Output = bool>;
 }
 
 /// A page of history, or the compaction floor if the page is below it.
@@ -58,14 +54,9 @@ impl Fetched {
 
 /// Sends a fetch from [`Feed::plan`], and waits a bounded time for its response.
 pub async fn fetch(host: &impl Host, fetch: Fetch) -> Fetched {
-    let response = {
-        let response = pin!(remote::call(host, fetch.holder, &fetch.call));
-        match select(response, pin!(host.pause(POLL_TIMEOUT + RESPONSE_TIMEOUT))).await {
-            Either::Left((response, _)) => response,
-            Either::Right(_) => Err(CallError::Failed(CallFailure::Lost)),
-        }
-    };
-    let result = match response {
+    let response =
+        within(host, POLL_TIMEOUT + RESPONSE_TIMEOUT, pin!(remote::call(host, fetch.holder, &fetch.call))).await;
+    let result = match response.unwrap_or(Err(CallError::Failed(CallFailure::Lost))) {
         Ok(body) => admit(host, body, &fetch.cursors()).await,
         Err(error) => Err(error),
     };
@@ -157,7 +148,7 @@ async fn admit(host: &impl Host, body: Bytes, after: &[Revision]) -> Result<Vec<
     // This member may be cut off from group 0, and not know that authentication was enabled.
     let checks_permissions = checks_permissions || host.checks_permissions();
     if has_new_rule || (checks_permissions && parts.iter().any(Part::has_news)) {
-        if !host.catch_up().await {
+        if host.catch_up().await.is_err() {
             return Err(CallError::Holder(HolderError::Unavailable("etcdserver: no leader".to_owned())));
         }
         host.feed(|feed| feed.rules = feed.rules.max(rules));

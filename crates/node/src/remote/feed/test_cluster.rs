@@ -3,10 +3,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId, Revision};
+use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Command, Compact, Engine as _, EventBudget, GroupEngine, Machine, MemEngine, Put, SourceReader, Space, Span,
@@ -16,7 +17,8 @@ use watch_hub::{Hub, KeyMap, Source};
 
 use super::message::Response;
 use super::{Feed, Fetch, Fetched, Holder, Host, Next, Poll, Replicas};
-use crate::remote::{Call, CallFailure, Caller, HolderError, Holders, Locator, Reply};
+use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
+use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 pub(super) const HOLDERS: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
@@ -99,6 +101,7 @@ pub(super) struct Member {
 }
 
 pub(super) struct Cluster {
+    base: Base,
     pub(super) oracle: Cell<Revision>,
     logs: RefCell<BTreeMap<GroupId, Vec<Bytes>>>,
     /// The map of the cluster, and the one that member 1 follows.
@@ -112,11 +115,12 @@ pub(super) struct Cluster {
     holders: RefCell<Vec<NodeId>>,
     pub(super) members: BTreeMap<NodeId, Member>,
     pub(super) feed: RefCell<Feed>,
-    locator: RefCell<Locator>,
-    pub(super) now: Cell<Instant>,
+    locator: Rc<RefCell<Locator>>,
     pub(super) has_users: Cell<bool>,
     pub(super) catch_ups: Cell<usize>,
 }
+
+deref_to_base!(Cluster);
 
 impl Cluster {
     pub(super) fn new() -> Self {
@@ -138,6 +142,7 @@ impl Cluster {
         let table = PARTITIONS.into_iter().map(|partition| (partition, HOLDERS.to_vec())).collect();
         locator.update(Holders::Table(table));
         Self {
+            base: Base::new(2, 0),
             oracle: Cell::new(Revision(1)),
             logs: RefCell::new(PARTITIONS.map(|partition| (partition, Vec::new())).into()),
             map: RefCell::default(),
@@ -147,11 +152,15 @@ impl Cluster {
             holders: RefCell::new(HOLDERS.to_vec()),
             members: HOLDERS.map(member).into(),
             feed: RefCell::new(Feed::new(PARTITIONS.to_vec())),
-            locator: RefCell::new(locator),
-            now: Cell::default(),
+            locator: Rc::new(RefCell::new(locator)),
             has_users: Cell::new(false),
             catch_ups: Cell::new(0),
         }
+    }
+
+    /// Member 1.
+    pub(super) fn host(&self) -> test_cluster::Member<'_, Self> {
+        test_cluster::Member { cluster: self, id: ME, locator: Rc::clone(&self.locator) }
     }
 
     /// Writes at most one key in each partition, at the next revision. A sealed partition rejects its key.
@@ -331,19 +340,7 @@ impl Replicas for Member {
 }
 
 /// Calls end at once, so one that would wait times out. A pause never ends.
-impl Caller for Cluster {
-    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        with(&mut self.locator.borrow_mut())
-    }
-
-    fn now(&self) -> Instant {
-        self.now.get()
-    }
-
-    fn retry_timeout(&self) -> Duration {
-        Duration::from_secs(1)
-    }
-
+impl Scenario for Cluster {
     async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
         let mut poll = self.start(to, call);
         let result = self.try_run(to, &mut poll).and_then(|_| poll.finish(&self.members[&to]));
@@ -353,19 +350,19 @@ impl Caller for Cluster {
     async fn pause(&self, _: Duration) {
         std::future::pending::<()>().await;
     }
+
+    fn catch_up(&self) -> Result<(), Error> {
+        self.catch_ups.set(self.catch_ups.get() + 1);
+        Ok(())
+    }
 }
 
-impl Host for Cluster {
+impl Host for test_cluster::Member<'_, Cluster> {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
-        with(&mut self.feed.borrow_mut())
+        with(&mut self.cluster.feed.borrow_mut())
     }
 
     fn checks_permissions(&self) -> bool {
-        self.has_users.get()
-    }
-
-    async fn catch_up(&self) -> bool {
-        self.catch_ups.set(self.catch_ups.get() + 1);
-        true
+        self.cluster.has_users.get()
     }
 }

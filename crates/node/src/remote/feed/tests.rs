@@ -24,7 +24,7 @@ fn only_fetch(cluster: &Cluster) -> Fetch {
 
 /// Sends the next fetch, and returns its steps.
 fn exchange(cluster: &Cluster) -> Vec<Step> {
-    let fetched = fetch(cluster, only_fetch(cluster)).now_or_never().unwrap();
+    let fetched = fetch(&cluster.host(), only_fetch(cluster)).now_or_never().unwrap();
     cluster.feed.borrow_mut().receive(fetched)
 }
 

@@ -8,21 +8,21 @@ use base::GroupId;
 use futures_util::future::join;
 
 use super::holder;
-use super::host::Host;
 use super::message::{Finding, Query, decode_findings};
+use crate::member::Member;
 use crate::remote::read::Error;
-use crate::remote::{self, Call, Caller as _, Service, Target};
+use crate::remote::{self, Call, Service, Target};
 
 pub(super) type Findings = BTreeMap<GroupId, Finding>;
 
 /// Uses the member's own replica where it has one, so that the hash of a damaged member differs from the others'.
-pub(super) async fn gather<H: Host>(
+pub(super) async fn gather<H: Member>(
     host: &H,
     partitions: &[GroupId],
     query: &Query,
 ) -> Result<Findings, Error<H::Error>> {
     let (held, absent): (Vec<GroupId>, Vec<GroupId>) =
-        host.caller().locator(|locator| partitions.iter().partition(|partition| locator.holds(**partition)));
+        host.locator(|locator| partitions.iter().partition(|partition| locator.holds(**partition)));
     let local =
         async { if held.is_empty() { Ok(Findings::new()) } else { attempt(host, Target::Local, &held, query).await } };
     let (local, remote) = join(local, scatter(host, &absent, query)).await;
@@ -34,8 +34,8 @@ pub(super) async fn gather<H: Host>(
     Ok(local?.into_iter().chain(remote?).collect())
 }
 
-async fn scatter<H: Host>(host: &H, partitions: &[GroupId], query: &Query) -> Result<Findings, Error<H::Error>> {
-    let findings = remote::scatter(host.caller(), Service::Inspect, partitions, |target, partitions| async move {
+async fn scatter<H: Member>(host: &H, partitions: &[GroupId], query: &Query) -> Result<Findings, Error<H::Error>> {
+    let findings = remote::scatter(host, Service::Inspect, partitions, |target, partitions| async move {
         match attempt(host, target, &partitions, query).await {
             Err(Error::Call(error)) => Ok(Err(error)),
             findings => findings.map(Ok),
@@ -45,7 +45,7 @@ async fn scatter<H: Host>(host: &H, partitions: &[GroupId], query: &Query) -> Re
 }
 
 /// Runs a query on the replicas of one member.
-pub(super) async fn attempt<H: Host>(
+pub(super) async fn attempt<H: Member>(
     host: &H,
     target: Target,
     partitions: &[GroupId],
@@ -53,11 +53,11 @@ pub(super) async fn attempt<H: Host>(
 ) -> Result<Findings, Error<H::Error>> {
     let found = match target {
         Target::Local => {
-            holder::respond(host, partitions, query).await.map_err(|error| error.of_local(host.caller(), partitions))?
+            holder::respond(host, partitions, query).await.map_err(|error| error.of_local(host, partitions))?
         }
         Target::Remote(holder) => {
             let call = Call { service: Service::Inspect, partitions: partitions.to_vec(), body: query.encode() };
-            decode_findings(remote::call(host.caller(), holder, &call).await?).map_err(Error::Malformed)?
+            decode_findings(remote::call(host, holder, &call).await?).map_err(Error::Malformed)?
         }
     };
     if found.len() != partitions.len() {

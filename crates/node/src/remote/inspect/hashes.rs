@@ -12,10 +12,11 @@ use mvcc::{Reject, State, StateHash};
 use placement::Table;
 
 use super::gather::{attempt, gather};
-use super::host::{Host, current};
+use super::holder::current;
 use super::message::{Finding, Query};
+use crate::member::Member;
+use crate::remote::Target;
 use crate::remote::read::Error;
-use crate::remote::{Caller as _, Target};
 
 /// The maximum number of attempts for hashes that compactions overtake. The first may only discover the floor.
 const ATTEMPTS_MAX: usize = 8;
@@ -35,7 +36,7 @@ pub struct ReplicaHashes<E> {
 }
 
 /// Hashes the whole store at `named`; 0 or less means the current revision.
-pub async fn hash<H: Host>(host: &H, named: Revision) -> Result<StateHash, Error<H::Error>> {
+pub async fn hash<H: Member>(host: &H, named: Revision) -> Result<StateHash, Error<H::Error>> {
     let partitions = host.partitions();
     let mut floor = State::FRESH.compacted;
     for _ in 0..ATTEMPTS_MAX {
@@ -63,14 +64,14 @@ pub async fn hash<H: Host>(host: &H, named: Revision) -> Result<StateHash, Error
 }
 
 /// Has every holder hash its replicas at the current revision.
-pub async fn hash_replicas<H: Host>(host: &H, table: &Table) -> Result<ReplicaHashes<H::Error>, Error<H::Error>> {
+pub async fn hash_replicas<H: Member>(host: &H, table: &Table) -> Result<ReplicaHashes<H::Error>, Error<H::Error>> {
     let revision = current(host, &[]).await?;
     let mut floor = State::FRESH.compacted;
     let mut holders = BTreeMap::<NodeId, Vec<GroupId>>::new();
     for partition in table.partitions().filter(|partition| table.holders(*partition).len() > 1) {
         table.holders(partition).iter().for_each(|holder| holders.entry(*holder).or_default().push(partition));
     }
-    let me = host.caller().locator(|locator| locator.me());
+    let me = host.locator(|locator| locator.me());
     let mut failures = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         let (query, mut attempts) = (Query::Hash { floor, revision }, Vec::new());

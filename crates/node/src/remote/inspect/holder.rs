@@ -4,18 +4,15 @@
 //! partition find the same.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use futures_util::future::select;
 use mvcc::read::hash::hash_versions;
 use mvcc::read::history::newest_revisions;
-use mvcc::{RangeRequest, ReadError, Reject, Sampled, View};
+use mvcc::{RangeRequest, ReadError, Reject, Sampled, State, View};
 
-use super::host::{Host, current};
 use super::message::{Finding, Query, encode_findings};
-use crate::remote::Caller as _;
+use crate::member::{Failure, Member, Store, if_leader_responds};
 use crate::remote::read::Error;
 
 /// The largest page of revisions of one partition.
@@ -23,11 +20,9 @@ pub(super) const PAGE_REVISIONS_MAX: usize = 4096;
 /// The maximum number of keys, and of bytes, that are read to sample all partitions.
 const SAMPLED_KEYS_MAX: usize = 4096;
 const SAMPLED_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// How long a sample waits for the replicas to catch up.
-const FRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Serves a call of another member, and returns the body of the reply.
-pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
+pub async fn serve<H: Member>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
     let query = Query::decode(body).map_err(Error::Malformed)?;
     Ok(encode_findings(&respond(host, partitions, &query).await?))
 }
@@ -67,7 +62,7 @@ impl Query {
     }
 }
 
-pub(super) async fn respond<H: Host>(
+pub(super) async fn respond<H: Member>(
     host: &H,
     partitions: &[GroupId],
     query: &Query,
@@ -77,16 +72,21 @@ pub(super) async fn respond<H: Host>(
             settle(host, partitions, *revision).await?;
         }
         // A sample is an estimate, so the local state suffices if no leader responds.
-        Query::Sample { .. } if host.has_leader() => {
-            drop(select(pin!(current(host, partitions)), pin!(host.caller().pause(FRESH_TIMEOUT))).await);
-        }
-        Query::Sample { .. } => {}
+        Query::Sample { .. } => drop(if_leader_responds(host, pin!(current(host, partitions))).await),
     }
-    host.run(partitions, query).await.map_err(Error::Host)
+    let stores: Vec<_> = host.views(partitions).map_err(Error::Host)?.into_iter().map(Store).collect();
+    let query = query.clone();
+    let run = move || stores.iter().map(|store| query.run(store.view())).collect::<Result<Vec<_>, _>>();
+    host.run(run).await.and_then(|found| Ok(found.map_err(Failure::from)?)).map_err(Error::Host)
+}
+
+/// [`Member::read_barrier`], with the revision of a fresh store before the first write.
+pub(super) async fn current<H: Member>(host: &H, partitions: &[GroupId]) -> Result<Revision, Error<H::Error>> {
+    Ok(host.read_barrier(partitions.to_vec()).await.map_err(Error::Host)?.max(State::FRESH.revision))
 }
 
 /// Returns once the local replicas are complete up to `revision`.
-async fn settle<H: Host>(host: &H, partitions: &[GroupId], revision: Revision) -> Result<(), Error<H::Error>> {
+async fn settle<H: Member>(host: &H, partitions: &[GroupId], revision: Revision) -> Result<(), Error<H::Error>> {
     if host.complete_to(partitions) >= revision {
         return Ok(());
     }

@@ -12,12 +12,11 @@
 //! | `samples` | samples the keys of all partitions |
 //! | `gather` | runs a query on one replica of each partition, the member's own if it has one |
 //! | `holder` | runs a query on local replicas |
-//! | `host`, `message` | the interface to the member; queries and findings, and their encoding |
+//! | `message` | queries and findings, and their encoding |
 
 mod gather;
 mod hashes;
 mod holder;
-mod host;
 mod message;
 mod revisions;
 mod samples;
@@ -27,7 +26,6 @@ mod tests;
 
 pub use hashes::{ReplicaHashes, hash, hash_replicas};
 pub use holder::{sample_partition, serve};
-pub use host::Host;
 pub use message::{Finding, Query};
 pub use revisions::revision_before_last;
 pub use samples::sample;

@@ -9,9 +9,9 @@ use base::{GroupId, Revision};
 use futures_util::future::join_all;
 
 use super::gather::{Findings, gather};
-use super::holder::PAGE_REVISIONS_MAX;
-use super::host::{Host, current};
+use super::holder::{PAGE_REVISIONS_MAX, current};
 use super::message::{Finding, Query};
+use crate::member::Member;
 use crate::remote::read::Error;
 
 /// The revisions of one partition that are not counted yet.
@@ -24,12 +24,12 @@ struct Page {
 /// Like [`mvcc::revision_before_last`]: the revision of the change before the last `count` ones, if the history is that
 /// long. A concurrent compaction or an unavailable partition can only lower the result, so it never leaves fewer
 /// revisions above it.
-pub async fn revision_before_last<H: Host>(host: &H, count: u64) -> Result<Option<Revision>, Error<H::Error>> {
+pub async fn revision_before_last<H: Member>(host: &H, count: u64) -> Result<Option<Revision>, Error<H::Error>> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     count_back(host, count, PAGE_REVISIONS_MAX.min(count.saturating_add(1))).await
 }
 
-pub(super) async fn count_back<H: Host>(
+pub(super) async fn count_back<H: Member>(
     host: &H,
     mut count: usize,
     limit: usize,
@@ -61,7 +61,7 @@ pub(super) async fn count_back<H: Host>(
 }
 
 /// Leaves out the partitions that fail, unless all do, so that automatic compaction continues without a lost one.
-async fn gather_available<H: Host>(host: &H, query: &Query) -> Result<Findings, Error<H::Error>> {
+async fn gather_available<H: Member>(host: &H, query: &Query) -> Result<Findings, Error<H::Error>> {
     let partitions = host.partitions();
     let error = match gather(host, &partitions, query).await {
         Err(error @ (Error::Call(_) | Error::Host(_))) => error,

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use mvcc::Sampled;
 
 use super::gather::gather;
-use super::host::Host;
 use super::message::{Finding, Query};
+use crate::member::Member;
 use crate::remote::read::Error;
 
 /// The total size of the candidates in one call. Those that do not fit are reported only if they are sampled.
 const CANDIDATE_BYTES_MAX: usize = 1024 * 1024;
 
 /// [`sample_partition`](super::sample_partition) of every partition.
-pub async fn sample<H: Host>(host: &H, mut candidates: Vec<Bytes>) -> Result<Vec<Sampled>, Error<H::Error>> {
+pub async fn sample<H: Member>(host: &H, mut candidates: Vec<Bytes>) -> Result<Vec<Sampled>, Error<H::Error>> {
     let mut bytes_left = CANDIDATE_BYTES_MAX;
     candidates.retain(|key| bytes_left.checked_sub(key.len()).inspect(|left| bytes_left = *left).is_some());
     let partitions = host.partitions();

@@ -1,22 +1,22 @@
 //! Inspections of a cluster in memory, compared with the same inspections of one joined view.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId, Prng, Revision};
+use base::{GroupId, NodeId, Revision};
 use futures_util::FutureExt as _;
-use mvcc::{Command, Compact, Engine as _, GroupEngine, Joined, Machine, MemEngine, Put, Reject, Space};
+use mvcc::{Command, Compact, Engine as _, GroupEngine, Joined, Machine, MemEngine, Put, Reject, Space, View};
 use placement::Table;
 
 use super::message::encode_findings;
 use super::revisions::count_back;
-use super::{Finding, Host, Query, hash, hash_replicas, revision_before_last, sample, serve};
+use super::{Finding, hash, hash_replicas, revision_before_last, sample, serve};
+use crate::member::Member as _;
+use crate::member::test_cluster::{Base, Error as HostError, Member, Scenario, deref_to_base};
 use crate::remote::read::Error;
 use crate::remote::scripted::ending_with;
-use crate::remote::{Call, CallError, CallFailure, Caller, HolderError, Holders, Locator, Reply};
+use crate::remote::{Call, CallError, CallFailure, HolderError, Holders, Locator, Reply};
 
 const PARTITIONS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
 const WRITES: usize = 60;
@@ -30,19 +30,15 @@ struct Replica {
 
 /// Partition `p` is on the members `p` to `p + 2`. Member 6 holds none.
 struct Cluster {
+    base: Base,
     table: Table,
     replicas: RefCell<BTreeMap<(GroupId, NodeId), Replica>>,
-    revision: Cell<Revision>,
     down: RefCell<BTreeSet<NodeId>>,
     /// Replaces every reply.
     forged: RefCell<Option<Vec<Finding>>>,
-    now: Cell<Instant>,
 }
 
-struct Member<'a> {
-    cluster: &'a Cluster,
-    id: NodeId,
-}
+deref_to_base!(Cluster);
 
 impl Cluster {
     /// Revisions have gaps, some are in several partitions, and partition 3 is rarely written.
@@ -56,14 +52,13 @@ impl Cluster {
                 replicas.insert((partition, *holder), Replica { engine, machine, pending: Vec::new() });
             }
         }
-        let (down, forged, now) = Default::default();
-        let cluster = Self { table, replicas: replicas.into(), revision: Cell::new(Revision(1)), down, forged, now };
-        let mut random = Prng::new(seed);
+        let (down, forged) = Default::default();
+        let cluster = Self { base: Base::new(4, seed), table, replicas: replicas.into(), down, forged };
         for _ in 0..WRITES {
-            cluster.revision.set(Revision(cluster.revision.get().0 + 1 + i64::from(random.below(3) == 0)));
-            let written = [&[1][..], &[1], &[1], &[2], &[2], &[1, 2], &[2, 3]][random.below(7) as usize];
+            cluster.revision.set(Revision(cluster.revision.get().0 + 1 + i64::from(cluster.below(3) == 0)));
+            let written = [&[1][..], &[1], &[1], &[2], &[2], &[1, 2], &[2, 3]][cluster.below(7) as usize];
             for partition in written {
-                cluster.append(&put(&format!("{partition}/{}", random.below(5)), "v"), |group, _| group == *partition);
+                cluster.append(&put(&format!("{partition}/{}", cluster.below(5)), "v"), |group, _| group == *partition);
             }
         }
         cluster
@@ -82,8 +77,10 @@ impl Cluster {
         self.append(command, to);
     }
 
-    fn member(&self, id: u64) -> Member<'_> {
-        Member { cluster: self, id: NodeId(id) }
+    fn member(&self, id: u64) -> Member<'_, Self> {
+        let mut locator = Locator::new(NodeId(id));
+        locator.update(Holders::Table(self.table.clone()));
+        Member::new(self, id, locator)
     }
 
     fn hashes(&self, revision: i64) -> Vec<(u32, i64)> {
@@ -99,68 +96,32 @@ impl Cluster {
     }
 }
 
-impl Caller for Member<'_> {
-    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        let mut locator = Locator::new(self.id);
-        locator.update(Holders::Table(self.cluster.table.clone()));
-        with(&mut locator)
-    }
-
-    fn now(&self) -> Instant {
-        self.cluster.now.get()
-    }
-
-    fn retry_timeout(&self) -> Duration {
-        Duration::from_secs(1)
-    }
-
+impl Scenario for Cluster {
     async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        if self.cluster.down.borrow().contains(&to) {
+        if self.down.borrow().contains(&to) {
             return Err(CallFailure::Lost);
         }
-        let served = run(serve(&self.cluster.member(to.0), &call.partitions, call.body.clone())).unwrap();
-        ending_with(Ok(self.cluster.forged.borrow().as_deref().map_or(served, encode_findings)))
-    }
-
-    async fn pause(&self, duration: Duration) {
-        self.cluster.now.set(self.now() + duration);
-    }
-}
-
-impl Host for Member<'_> {
-    type Error = Infallible;
-    type Caller = Self;
-
-    fn caller(&self) -> &Self {
-        self
+        let served = run(serve(&self.member(to.0), &call.partitions, call.body.clone())).unwrap();
+        ending_with(Ok(self.forged.borrow().as_deref().map_or(served, encode_findings)))
     }
 
     fn partitions(&self) -> Vec<GroupId> {
         PARTITIONS.to_vec()
     }
 
-    fn has_leader(&self) -> bool {
-        true
+    fn replica(member: &Member<'_, Self>, group: GroupId) -> Box<dyn View> {
+        member.cluster.replicas.borrow()[&(group, member.id)].engine.view()
     }
 
-    fn complete_to(&self, _: &[GroupId]) -> Revision {
-        Revision(0)
-    }
-
-    async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, Infallible> {
-        for partition in partitions {
-            let mut replicas = self.cluster.replicas.borrow_mut();
-            let Replica { engine, machine, pending } = replicas.get_mut(&(partition, self.id)).unwrap();
+    fn barrier(member: &Member<'_, Self>, groups: &[GroupId], _: Option<&[txn::Span]>) -> Result<Revision, HostError> {
+        for group in groups {
+            let mut replicas = member.cluster.replicas.borrow_mut();
+            let Replica { engine, machine, pending } = replicas.get_mut(&(*group, member.id)).unwrap();
             let mut apply = machine.begin(engine.view()).unwrap();
             pending.drain(..).for_each(|payload| drop(apply.command(&payload, false).unwrap()));
             engine.write(apply.finish("mark".into()).0).unwrap();
         }
-        Ok(self.cluster.revision.get())
-    }
-
-    async fn run(&self, partitions: &[GroupId], query: &Query) -> Result<Vec<Finding>, Infallible> {
-        let replicas = self.cluster.replicas.borrow();
-        Ok(partitions.iter().map(|group| query.run(&*replicas[&(*group, self.id)].engine.view()).unwrap()).collect())
+        Ok(member.cluster.revision.get())
     }
 }
 

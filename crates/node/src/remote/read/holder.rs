@@ -17,7 +17,7 @@ pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Re
     let request = Request::decode(body).map_err(Error::Malformed)?;
     let (At::Exactly(least) | At::AtLeast(least)) = request.at;
     // Waiting for a leader here would use up the time in which another holder could serve the read.
-    if !host.has_leader() && host.readable_to(partitions, &request.keys()) < least {
+    if !host.has_leader() && readable_to(host, partitions, &request.keys()) < least {
         return Err(Error::NoLeader);
     }
     Ok(respond(host, partitions, &request).await?.encode())
@@ -52,12 +52,16 @@ async fn settle<H: Host>(
     let mut revision = host.complete_to(partitions);
     if revision < least {
         let keys = request.keys();
-        revision = host.readable_to(partitions, &keys);
+        revision = readable_to(host, partitions, &keys);
         if revision < least {
-            revision = host.key_barrier(partitions.to_vec(), keys).await.map_err(Error::Host)?;
+            revision = host.barrier(partitions.to_vec(), Some(keys)).await.map_err(Error::Host)?;
         }
     }
     Ok(revision.max(State::FRESH.revision))
+}
+
+fn readable_to(host: &impl Host, partitions: &[GroupId], keys: &[txn::Span]) -> Revision {
+    host.freshness(|freshness| freshness.readable_to(partitions, Some(keys)))
 }
 
 async fn read<H: Host>(
@@ -73,7 +77,7 @@ async fn read<H: Host>(
     let floor = mvcc::state(&view).map_err(Error::Fault)?.compacted;
     let found = match query.is_cheap() {
         true => query.run(&view),
-        false => host.run(view, query.clone()).await.map_err(Error::Host)?,
+        false => host.run_query(view, query.clone()).await.map_err(Error::Host)?,
     };
     Ok(Body::Found(floor, found?))
 }

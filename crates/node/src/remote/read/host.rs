@@ -1,15 +1,14 @@
-//! The interface between a remote read and the member that runs it, as the serving member or as a holder.
+//! The errors of a remote read, and what it needs of the serving member and of a holder beyond [`Member`].
 
 use std::sync::Arc;
 
-use base::{DecodeError, Fault, GroupId, Revision};
+use base::{DecodeError, Fault, GroupId};
 use mvcc::partial::{Found, Query};
-use mvcc::{Joined, ListCounts, ReadError, Reject, View};
-use txn::Span;
+use mvcc::{Joined, ListCounts, ReadError, Reject};
 
-use crate::consistency::Confirmations;
+use crate::consistency::Refresh;
+use crate::member::Member;
 use crate::remote::{CallError, Caller, HolderError};
-use crate::routing::Routing;
 
 /// Why a read failed. `E` is the error of the [`Host`].
 #[derive(Debug, PartialEq, Eq)]
@@ -61,71 +60,31 @@ impl<E> From<CallError> for Error<E> {
 }
 
 /// The member that runs one read, or serves one call.
-pub trait Host {
-    /// Why a request to the local node failed.
-    type Error;
-    /// Calls other members.
-    type Caller: Caller;
-
-    /// The connections to other members.
-    fn caller(&self) -> &Self::Caller;
-
-    /// The partitions and their rules as the local replica of group 0 has them.
-    fn routing(&self) -> Arc<Routing>;
-
+pub trait Host: Member {
     /// The number of the newest partition rule that any local replica has applied.
     fn newest_rule(&self) -> u32;
-
-    /// Whether this member knows a leader of group 0.
-    fn has_leader(&self) -> bool;
 
     /// The size of the pages to request.
     fn page_bytes(&self) -> usize;
 
-    /// See [`Freshness::complete_to`](crate::consistency::Freshness::complete_to).
-    fn complete_to(&self, partitions: &[GroupId]) -> Revision;
-
-    /// See [`Freshness::readable_to`](crate::consistency::Freshness::readable_to).
-    fn readable_to(&self, partitions: &[GroupId], keys: &[Span]) -> Revision;
-
-    /// The revision up to which all partitions are known to be complete here together; 0 at first after a start.
-    fn frontier(&self) -> Revision;
-
-    /// See [`Freshness::acknowledged`](crate::consistency::Freshness::acknowledged).
-    fn acknowledged(&self, partitions: &[GroupId]) -> Revision;
-
-    /// Records that a client receives this revision of these partitions, so that no later read returns an older one.
-    fn acknowledge(&self, partitions: &[GroupId], revision: Revision);
-
-    /// The state that all reads of this member share.
-    fn confirmations<T>(&self, with: impl FnOnce(&mut Confirmations) -> T) -> T;
-
     /// The counts of the lists that this member has served; empty while an import may still change the past.
     fn list_counts(&self) -> Arc<ListCounts>;
 
-    /// Runs [`confirm`](super::confirm) without waiting for it.
-    fn confirm_in_background(&self, partitions: Vec<GroupId>);
-
-    /// A view of each of these local replicas. It must fail if this member lacks one.
-    fn views(&self, partitions: &[GroupId]) -> Result<Vec<Box<dyn View>>, Self::Error>;
-
-    /// Waits until the local replica of group 0 has every write that was acknowledged before the call.
-    fn catch_up(&self) -> impl Future<Output = Result<(), Self::Error>>;
-
-    /// Returns the revision oracle's current revision, once the local replicas of these partitions, if any, are
-    /// complete up to it, and group 0 has the users and roles of that moment.
-    fn read_barrier(&self, partitions: Vec<GroupId>) -> impl Future<Output = Result<Revision, Self::Error>>;
-
-    /// [`Self::read_barrier`] for some keys; see [`crate::Request::ReadKeys`].
-    fn key_barrier(
-        &self,
-        partitions: Vec<GroupId>,
-        keys: Vec<Span>,
-    ) -> impl Future<Output = Result<Revision, Self::Error>>;
+    /// Runs [`crate::read::refresh`] without waiting for it. If that fails, a later read finds the state too old and
+    /// reports why.
+    fn refresh_in_background(&self, refresh: Refresh);
 
     /// Runs a query that may be slow.
-    fn run(&self, view: Joined, query: Query) -> impl Future<Output = Result<Result<Found, ReadError>, Self::Error>>;
+    fn run_query(
+        &self,
+        view: Joined,
+        query: Query,
+    ) -> impl Future<Output = Result<Result<Found, ReadError>, Self::Error>> {
+        self.run(move || query.run(&view))
+    }
 
     /// Waits until this read may build a large response. It is called at most once per attempt.
-    fn admit_large_response(&self) -> impl Future<Output = Result<(), Self::Error>>;
+    fn admit_large_response(&self) -> impl Future<Output = Result<(), Self::Error>> {
+        std::future::ready(Ok(()))
+    }
 }

@@ -17,10 +17,10 @@
 //! | `snapshot` | the entry points; restarts a read after a compaction or a new partition rule |
 //! | `txn`, `stream` | read-only transactions and range streams |
 //! | `merge` | merges the pages of a range in key order, with one page per holder in memory |
-//! | `level` | the revision that a consistency level requires |
+//! | `level` | gets the revision that the plan for a consistency level requires |
 //! | `scatter`, `coverage` | sends a request to one holder of each partition, and to others after a failure |
 //! | `holder` | serves a request from local replicas |
-//! | `host`, `message` | the interface to the server and the simulator; requests and responses |
+//! | `host`, `message` | errors, and what a read needs of its member; requests and responses |
 
 mod coverage;
 mod holder;
@@ -38,9 +38,9 @@ mod test_cluster;
 #[cfg(test)]
 mod tests;
 
-pub use crate::consistency::Confirmations;
 pub use holder::serve;
 pub use host::{Error, Host};
-pub use level::{confirm, make_visible};
+pub(crate) use level::{confirm, make_visible};
+pub(crate) use snapshot::learns_rules;
 pub use snapshot::{Snapshot, Subject};
 pub use stream::Stream;

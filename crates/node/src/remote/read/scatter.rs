@@ -50,11 +50,11 @@ pub(super) async fn scatter<H: Host>(
     request: &Request,
 ) -> Result<Covered, Error<H::Error>> {
     assert!(!partitions.is_empty(), "a read of no partition: {request:?}");
-    let mut retry = Retry::new(host.caller(), Service::Read);
+    let mut retry = Retry::new(host, Service::Read);
     let mut coverage = Coverage::of(partitions);
     loop {
         let mut attempts = Vec::new();
-        for (target, partitions) in retry.assign(host.caller(), coverage.missing()).await? {
+        for (target, partitions) in retry.assign(host, coverage.missing()).await? {
             attempts.push(attempt(host, target, partitions, request));
         }
         for (target, result) in join_all(attempts).await {
@@ -63,7 +63,7 @@ pub(super) async fn scatter<H: Host>(
                     check(request, &response)?;
                     coverage = coverage.with(response).map_err(|_| Error::Mismatched("partitions"))?;
                 }
-                Err(Error::Call(error)) => retry.failed(target.member(host.caller()), error)?,
+                Err(Error::Call(error)) => retry.failed(target.member(host), error)?,
                 Err(error) => return Err(error),
             }
         }
@@ -81,12 +81,12 @@ async fn attempt<H: Host>(
     request: &Request,
 ) -> (Target, Result<Response, Error<H::Error>>) {
     let result = match target {
-        Target::Local => holder::respond(host, &partitions, request)
-            .await
-            .map_err(|error| error.of_local(host.caller(), &partitions)),
+        Target::Local => {
+            holder::respond(host, &partitions, request).await.map_err(|error| error.of_local(host, &partitions))
+        }
         Target::Remote(holder) => {
             let call = Call { service: Service::Read, partitions, body: request.encode() };
-            match remote::call(host.caller(), holder, &call).await {
+            match remote::call(host, holder, &call).await {
                 Ok(body) => Response::decode(body).map_err(Error::Malformed),
                 Err(error) => Err(error.into()),
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::{Consistency, GroupId, Revision};
 use mvcc::cross_partition::locked;
-use mvcc::{ListCounts, Need, RangeRequest, RangeResponse, RangeStream, Reject, Span, Txn, TxnResult};
+use mvcc::{ListCounts, Need, RangeRequest, RangeResponse, RangeStream, Span, Txn, TxnResult};
 use placement::Reach;
 
 use super::host::{Error, Host};
@@ -40,6 +40,16 @@ impl Subject<'_> {
         match self {
             Self::Range(range) => vec![locked(Span::new(&range.key, &range.range_end))],
             Self::Txn(txn) => txn.needs().into_iter().filter_map(span_of).collect(),
+        }
+    }
+
+    /// How recent its state must be, if the client has chosen `level`.
+    #[must_use]
+    pub fn recency(self, level: Option<Consistency>) -> Recency {
+        match self {
+            Self::Range(range) => Recency { level, serializable: range.serializable, revision: range.revision },
+            // etcd serves a transaction without operations from possibly stale state; Sinew reads the latest state.
+            Self::Txn(txn) => Recency { level, serializable: txn.is_serializable(), revision: txn.latest_requested() },
         }
     }
 
@@ -168,18 +178,11 @@ impl Snapshot {
 
     /// Whether the read was routed by rules that are recent enough. Fails if it is behind the client's session.
     async fn accepts<H: Host>(&self, host: &H, header: Header) -> Result<bool, Error<H::Error>> {
-        if matches!(self.recency.level, Some(Consistency::Session(least)) if header.revision < least) {
-            return Err(Error::Rejected(Reject::FutureRevision));
-        }
-        if header.rules > self.routing.known() {
-            // A holder has applied a rule that the local replica of group 0 lacks, or that is not decided yet.
-            let caught_up = host.catch_up().await;
-            if !self.recency.serializable || self.recency.level.is_some() {
-                caught_up.map_err(Error::Host)?;
-            }
-            if host.routing().known() != self.routing.known() {
-                return Ok(false);
-            }
+        self.recency.check_session(header.revision).map_err(Error::Rejected)?;
+        if header.rules > self.routing.known()
+            && learns_rules(host, &self.routing, self.recency).await.map_err(Error::Host)?
+        {
+            return Ok(false);
         }
         host.acknowledge(&self.partitions, header.revision);
         Ok(true)
@@ -196,6 +199,16 @@ impl Snapshot {
         self.at = At::Exactly(level::current(host, &self.partitions).await?);
         Ok(())
     }
+}
+
+/// Catches up with group 0, because a replica has applied a rule that `used` lacks, or that is not decided yet. Returns
+/// whether the read must be routed again.
+pub(crate) async fn learns_rules<H: Host>(host: &H, used: &Routing, recency: Recency) -> Result<bool, H::Error> {
+    let caught_up = host.catch_up().await;
+    if !recency.is_serializable() {
+        caught_up?;
+    }
+    Ok(host.routing().known() != used.known())
 }
 
 fn unless_overtaken<T, E>(attempt: Result<T, Error<E>>) -> Result<Option<T>, Error<E>> {

@@ -17,13 +17,14 @@ use mvcc::{
 use placement::Reach;
 
 use super::message::{At, Request};
-use super::test_cluster::{Cluster, MEMBERS, Member, NoLeader};
-use super::{Error, Host as _, Snapshot, Stream, Subject, make_visible, serve};
+use super::test_cluster::{Cluster, MEMBERS, Member, NO_LEADER};
+use super::{Error, Snapshot, Stream, Subject, make_visible, serve};
 use crate::consistency::Recency;
+use crate::member::{Member as _, test_cluster};
 use crate::remote::Caller as _;
 use crate::routing::Routing;
 
-type Failed = Error<NoLeader>;
+type Failed = Error<test_cluster::Error>;
 
 const STRONG: Consistency = Consistency::Strong;
 
@@ -362,7 +363,7 @@ fn a_stuck_transaction_delays_only_reads_of_its_keys() {
             }
             for request in [span("a/locked", ""), everything()] {
                 let result = read(&member, &request, level);
-                assert!(matches!(result, Err(Error::Call(_) | Error::Host(NoLeader))), "{level}: {result:?}");
+                assert!(matches!(result, Err(Error::Call(_) | Error::Host(NO_LEADER))), "{level}: {result:?}");
             }
         }
     }
@@ -396,7 +397,7 @@ fn after_a_start_an_idle_partition_does_not_make_reads_stale() {
     let member = &cluster.member(1);
     cluster.has_leader.set(false);
     for level in [Consistency::Eventual, Consistency::Session(Revision(0))] {
-        assert_eq!(read(member, &everything(), level), Err(Error::Host(NoLeader)), "{level}");
+        assert_eq!(read(member, &everything(), level), Err(Error::Host(NO_LEADER)), "{level}");
     }
     cluster.has_leader.set(true);
     assert_eq!(read(member, &everything(), Consistency::Session(Revision(0))).unwrap().result.count, 40);
@@ -417,7 +418,7 @@ fn weak_levels_need_no_leader_as_long_as_the_holders_are_recent_enough() {
             assert_eq!(check(level), Some(old), "{level}");
         }
         cluster.now.set(cluster.now.get() + Duration::from_secs(5));
-        assert_eq!((check(bounded), check(bounded), member.refreshes.get()), (Some(old), Some(old), 1));
+        assert_eq!((check(bounded), check(bounded), cluster.refreshes.get()), (Some(old), Some(old), 1));
         cluster.now.set(cluster.now.get() + Duration::from_secs(5));
         for level in [bounded, Consistency::Session(new), STRONG] {
             assert_eq!(check(level), None, "{level}");
@@ -433,7 +434,7 @@ fn weak_reads_include_what_was_acknowledged_and_catch_up_with_idle_partitions() 
     let member = &cluster.member(1);
     let check = |level, expected| assert_eq!(read(member, &everything(), level).unwrap().revision, expected);
     check(Consistency::Eventual, cluster.revision.get());
-    member.acknowledge(&[], put(cluster, "00/key", "acknowledged here"));
+    member.acknowledge(&member.partitions(), put(cluster, "00/key", "acknowledged here"));
     check(Consistency::Session(Revision(1)), cluster.revision.get());
     ready(make_visible(member, put(cluster, "00/key", "acknowledged by all"))).unwrap();
     check(Consistency::Eventual, cluster.revision.get());
@@ -467,5 +468,5 @@ fn a_write_that_all_members_confirm_is_a_lower_bound_for_replicas_that_arrive_la
     let member = cluster.member(2);
     cluster.is_leaving.set(true);
     ready(make_visible(&member, cluster.revision.get())).unwrap();
-    assert_eq!(member.acknowledged(&[]), cluster.revision.get());
+    assert_eq!(member.freshness(|freshness| freshness.acknowledged(&member.partitions())), cluster.revision.get());
 }

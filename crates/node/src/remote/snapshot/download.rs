@@ -20,7 +20,7 @@ use super::message::{Page, Request, Rows};
 use super::pins::RENEWAL_INTERVAL;
 use crate::backup;
 use crate::remote::read::Error;
-use crate::remote::{self, Call, Caller as _, Retry, Service, Target};
+use crate::remote::{self, Call, Retry, Service, Target};
 use crate::routing::MoveWait;
 
 /// The maximum number of attempts to pin a revision that is compacted concurrently.
@@ -138,7 +138,7 @@ impl Merge {
 
     /// Advances the cursor that holds the merge back, and returns the rows that all cursors have reached.
     async fn next<H: Host>(&mut self, host: &H) -> Result<Rows, Error<H::Error>> {
-        let now = host.caller().now();
+        let now = host.now();
         let due: Vec<_> = self.cursors.extract_if(.., |cursor| cursor.renew_at <= now).collect();
         for Cursor { holder, partitions, after, .. } in due {
             self.fetch(host, Some(holder), partitions, after, 0).await?;
@@ -181,7 +181,7 @@ impl Merge {
                 Err(Error::Rejected(Reject::Moved)) => {}
                 result => return result,
             }
-            host.caller().pause(wait.next_pause().ok_or(Error::Rejected(Reject::Moved))?).await;
+            host.pause(wait.next_pause().ok_or(Error::Rejected(Reject::Moved))?).await;
             let cluster = host.view(GroupId::META).map_err(Error::Host)?;
             let routing = backup::routing(&*cluster, &self.founded).map_err(Error::Fault)?;
             missing = routing.successors(&missing);
@@ -196,17 +196,17 @@ impl Merge {
         missing: &mut Vec<GroupId>,
         request: &Request,
     ) -> Result<(), Error<H::Error>> {
-        let mut retry = Retry::new(host.caller(), Service::Snapshot);
+        let mut retry = Retry::new(host, Service::Snapshot);
         while !missing.is_empty() {
             let targets = match pinned.take() {
                 Some(holder) => BTreeMap::from([(holder, missing.clone())]),
-                None => retry.assign(host.caller(), missing).await?,
+                None => retry.assign(host, missing).await?,
             };
             let mut attempts = Vec::new();
             for (holder, partitions) in &targets {
                 attempts.push(attempt(host, *holder, partitions, request));
             }
-            let (renew_at, results) = (host.caller().now() + RENEWAL_INTERVAL, join_all(attempts).await);
+            let (renew_at, results) = (host.now() + RENEWAL_INTERVAL, join_all(attempts).await);
             for ((holder, partitions), result) in targets.into_iter().zip(results) {
                 match result {
                     Ok(page) => {
@@ -214,7 +214,7 @@ impl Merge {
                         let cursor = Cursor { holder, partitions, after: request.after.clone(), renew_at };
                         self.receive(cursor, page, request.page_bytes)?;
                     }
-                    Err(Error::Call(error)) => retry.failed(holder.member(host.caller()), error)?,
+                    Err(Error::Call(error)) => retry.failed(holder.member(host), error)?,
                     Err(error) => return Err(error),
                 }
             }
@@ -247,11 +247,11 @@ async fn attempt<H: Host>(
 ) -> Result<Page, Error<H::Error>> {
     match holder {
         Target::Local => {
-            holder::respond(host, partitions, request).await.map_err(|error| error.of_local(host.caller(), partitions))
+            holder::respond(host, partitions, request).await.map_err(|error| error.of_local(host, partitions))
         }
         Target::Remote(node) => {
             let call = Call { service: Service::Snapshot, partitions: partitions.to_vec(), body: request.encode() };
-            Page::decode(remote::call(host.caller(), node, &call).await?).map_err(Error::Malformed)
+            Page::decode(remote::call(host, node, &call).await?).map_err(Error::Malformed)
         }
     }
 }

@@ -12,7 +12,6 @@ use mvcc::{Joined, Reject, SavedKeys, State};
 use super::host::Host;
 use super::message::{Page, Request};
 use super::pins::PinId;
-use crate::remote::Caller as _;
 use crate::remote::read::Error;
 
 /// Serves a call of another member, and returns the body of the reply.
@@ -37,7 +36,7 @@ pub(super) async fn respond<H: Host>(
     let (rows, after, page_bytes) = (Arc::clone(&view), request.after.clone(), request.page_bytes);
     let page = host.run(move || Page::read(&*rows, after, page_bytes)).await;
     let page = page.map_err(Error::Host)?.map_err(Error::Fault)?;
-    let now = host.caller().now();
+    let now = host.now();
     host.pins(|pins| if page.is_last { pins.release(&id) } else { pins.keep(id, view, now) });
     Ok(page)
 }
@@ -51,7 +50,6 @@ async fn open<H: Host>(host: &H, id: &PinId) -> Result<SavedKeys, Error<H::Error
     if complete_to.max(State::FRESH.revision) < id.revision {
         return Err(Error::Rejected(Reject::FutureRevision));
     }
-    let views: Result<Vec<_>, _> = id.partitions.iter().map(|partition| host.view(*partition)).collect();
-    let partitions = Joined::new(views.map_err(Error::Host)?, id.revision)?;
+    let partitions = Joined::new(host.views(&id.partitions).map_err(Error::Host)?, id.revision)?;
     host.run(move || SavedKeys::new(partitions)).await.map_err(Error::Host)?.map_err(Error::Fault)
 }

@@ -1,48 +1,44 @@
-//! Members for tests of remote snapshots, and a random workload with leases, open transactions and compactions.
-//!
-//! All members share the rows, but read only those of their own partitions. Every future is ready at once.
+//! A cluster for tests of remote snapshots, and a random workload with leases, open transactions and compactions.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Instant, LeaseId, NodeId, Prng, Revision};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::{choose_branches, split};
 use mvcc::{
-    Alarm, AlarmChange, AlarmKind, Command, Compact, DeleteRange, Engine as _, EventBudget, GroupEngine, Joined,
-    LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, Machine, MemEngine, Op, Put, SourcePage, SourceReader, Space,
-    SplitState, SplitStep, SplitSwitch, TopologyChange, Txn, View,
+    Alarm, AlarmChange, AlarmKind, Command, Compact, DeleteRange, Engine as _, EventBudget, Joined, LeaseGrant,
+    LeaseInstance, LeaseRevoke, LeaseStep, Op, Put, SourcePage, SourceReader, SplitState, SplitStep, SplitSwitch,
+    TopologyChange, Txn,
 };
 use placement::{Division, PartitionId, PartitionSplit, Partitioning, Table, Topology};
 use txn::{CommitProtocol, Entry, Prepare, TxnId};
 
 use super::{Host, Pins, Rows, serve};
 use crate::backup::Backup;
+use crate::member::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
 use crate::remote::read::Error;
-use crate::remote::{Call, CallFailure, Caller, HolderError, Holders, Locator, Reply};
+use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
 use crate::revision_oracle::WINDOW;
 
 pub(super) const MEMBERS: u64 = 5;
+
+pub(super) type Member<'a> = test_cluster::Member<'a, Cluster>;
 
 /// Changes the body of a reply.
 type Tampering = fn(Bytes) -> Bytes;
 
 pub(super) struct Cluster {
-    random: RefCell<Prng>,
+    base: Base,
     pub(super) founded: Partitioning,
     pub(super) table: Table,
-    engine: Arc<MemEngine>,
-    machines: RefCell<BTreeMap<GroupId, Machine>>,
-    revision: Cell<Revision>,
     /// What the next read barrier without partitions returns instead of the newest revision.
     pub(super) stale_revision: Cell<Option<Revision>>,
     /// A prepared transaction, and the revision at which it will commit.
     open: RefCell<Option<(GroupId, txn::Txn, Revision)>>,
     pub(super) pins: RefCell<BTreeMap<NodeId, Pins>>,
     pub(super) down: RefCell<BTreeSet<NodeId>>,
-    pub(super) now: Cell<Instant>,
     pub(super) failure_percent: Cell<u64>,
     pub(super) page_bytes: Cell<usize>,
     pub(super) tampering: Cell<Tampering>,
@@ -50,32 +46,28 @@ pub(super) struct Cluster {
     pub(super) reply_bytes: Cell<usize>,
 }
 
+deref_to_base!(Cluster);
+
 impl Cluster {
     /// Eight partitions with two replicas each. Member 1 holds none.
     pub(super) fn new(seed: u64) -> Self {
         let founded: Partitioning = "8 1 =keys".parse().unwrap();
         let table = Table::fixed((2..=MEMBERS).map(NodeId), founded.map.partitions().map(PartitionId::group), 2);
-        let (engine, machines, stale_revision, open, pins, down, now, failure_percent, reply_bytes) =
-            Default::default();
+        let (stale_revision, open, pins, down, failure_percent, reply_bytes) = Default::default();
         let cluster = Self {
-            random: RefCell::new(Prng::new(seed)),
+            base: Base::new(8, seed),
             founded,
             table,
-            engine,
-            machines,
-            revision: Cell::new(Revision(1)),
             stale_revision,
             open,
             pins,
             down,
-            now,
             failure_percent,
             page_bytes: Cell::new(64),
             tampering: Cell::new(|body| body),
             reply_bytes,
         };
         for group in cluster.table.partitions().chain([GroupId::META]) {
-            cluster.machines.borrow_mut().insert(group, Machine::open(&cluster.store(group)).unwrap());
             cluster.apply(group, &Command::ClusterVersion(ClusterVersion::LATEST).encode());
         }
         cluster.grant(LeaseId(7));
@@ -83,14 +75,10 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn below(&self, bound: u64) -> u64 {
-        self.random.borrow_mut().below(bound)
-    }
-
     pub(super) fn member(&self, id: u64) -> Member<'_> {
         let mut locator = Locator::new(NodeId(id));
         locator.update(Holders::Table(self.table.clone()));
-        Member { cluster: self, id: NodeId(id), locator: RefCell::new(locator) }
+        Member::new(self, id, locator)
     }
 
     /// Lets time pass, in which the members expire their pins.
@@ -170,7 +158,6 @@ impl Cluster {
         step(source.group(), SplitStep::Seal { attempt: 1 });
         let (floor, mut cursors) = (state(source.group()).source().unwrap().floor, BTreeMap::new());
         for target in targets.map(PartitionId::group) {
-            self.machines.borrow_mut().insert(target, Machine::open(&self.store(target)).unwrap());
             step(target, SplitStep::Receive { floor });
             let SplitState::Receiving(cursor) = state(target) else { panic!("{target} does not receive") };
             cursors.insert(target, cursor);
@@ -237,100 +224,49 @@ impl Cluster {
         self.founded.map.partition_of(key).group()
     }
 
-    fn store(&self, group: GroupId) -> GroupEngine<MemEngine> {
-        GroupEngine::new(Arc::clone(&self.engine), Space::of(group).unwrap())
-    }
-
     /// Applies a command at the next revision.
     pub(super) fn stamp(&self, group: GroupId, command: &Command) {
-        self.revision.set(Revision(self.revision.get().0 + 1));
-        self.apply(group, &mvcc::stamp(&command.encode(), self.revision.get()));
+        self.apply(group, &self.stamped(&command.encode()));
     }
 
     fn apply(&self, group: GroupId, payload: &Bytes) {
-        let (store, mut machines, mut mark) = (self.store(group), self.machines.borrow_mut(), Vec::new());
-        kernel::wire::encode_mark(&kernel::Mark::default(), &mut mark);
-        let mut apply = machines.get_mut(&group).unwrap().begin(store.view()).unwrap();
-        apply.command(payload, false).unwrap();
-        store.write(apply.finish(mark.into()).0).unwrap();
+        self.execute(group, payload);
     }
 }
 
-pub(super) struct Member<'a> {
-    cluster: &'a Cluster,
-    id: NodeId,
-    locator: RefCell<Locator>,
-}
-
-impl Caller for Member<'_> {
-    fn locator<T>(&self, with: impl FnOnce(&mut Locator) -> T) -> T {
-        with(&mut self.locator.borrow_mut())
-    }
-
-    fn now(&self) -> Instant {
-        self.cluster.now.get()
-    }
-
-    fn retry_timeout(&self) -> Duration {
-        Duration::from_secs(7)
-    }
+impl Scenario for Cluster {
+    const RETRY_TIMEOUT: Duration = Duration::from_secs(7);
 
     async fn send(&self, to: NodeId, call: &Call) -> Result<Reply, CallFailure> {
-        let cluster = self.cluster;
-        let fails = || cluster.below(200) < cluster.failure_percent.get();
-        if cluster.down.borrow().contains(&to) || fails() {
+        let fails = || self.below(200) < self.failure_percent.get();
+        if self.down.borrow().contains(&to) || fails() {
             return Err(CallFailure::NotSent);
         }
-        let result = match serve(&cluster.member(to.0), &call.partitions, call.body.clone()).await {
-            Ok(body) => Ok(cluster.tampering.get()(body)),
+        let result = match serve(&self.member(to.0), &call.partitions, call.body.clone()).await {
+            Ok(body) => Ok(self.tampering.get()(body)),
             Err(Error::Rejected(reject)) => Err(HolderError::Rejected(reject)),
             Err(error) => panic!("a holder fails with {error:?}"),
         };
-        cluster.reply_bytes.set(cluster.reply_bytes.get() + result.as_ref().map_or(0, Bytes::len));
+        self.reply_bytes.set(self.reply_bytes.get() + result.as_ref().map_or(0, Bytes::len));
         if fails() { Err(CallFailure::Lost) } else { Ok(Reply { leaders: Vec::new(), result }) }
     }
 
     async fn pause(&self, duration: Duration) {
-        self.cluster.wait(duration);
+        self.wait(duration);
+    }
+
+    fn barrier(member: &Member<'_>, partitions: &[GroupId], _: Option<&[txn::Span]>) -> Result<Revision, HostError> {
+        let stale = if partitions.is_empty() { member.cluster.stale_revision.take() } else { None };
+        Ok(stale.unwrap_or_else(|| member.cluster.complete_to()))
     }
 }
 
 impl Host for Member<'_> {
-    type Error = ();
-    type Caller = Self;
-
-    fn caller(&self) -> &Self {
-        self
-    }
-
-    fn has_leader(&self) -> bool {
-        true
-    }
-
     fn page_bytes(&self) -> usize {
         self.cluster.page_bytes.get()
     }
 
-    fn view(&self, group: GroupId) -> Result<Box<dyn View>, ()> {
-        let is_held = group == GroupId::META || self.cluster.table.holders(group).contains(&self.id);
-        assert!(is_held, "{} lacks {group:?}", self.id);
-        Ok(self.cluster.store(group).view())
-    }
-
     fn pins<T>(&self, with: impl FnOnce(&mut Pins) -> T) -> T {
         with(self.cluster.pins.borrow_mut().entry(self.id).or_default())
-    }
-
-    async fn catch_up(&self) -> Result<(), ()> {
-        Ok(())
-    }
-
-    async fn read_barrier(&self, partitions: Vec<GroupId>) -> Result<Revision, ()> {
-        let stale = if partitions.is_empty() { self.cluster.stale_revision.take() } else { None };
-        Ok(stale.unwrap_or_else(|| self.cluster.complete_to()))
-    }
-
-    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, ()> {
-        Ok(read())
     }
 }

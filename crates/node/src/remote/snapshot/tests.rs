@@ -11,6 +11,7 @@ use super::message::{Page, Request};
 use super::pins::{PIN_TIMEOUT, PINS_MAX, RENEWAL_INTERVAL};
 use super::test_cluster::{Cluster, MEMBERS, Member};
 use super::{Download, Pins, Rows, serve};
+use crate::member::test_cluster;
 use crate::remote::read::Error;
 use crate::remote::{CallError, CallFailure};
 use crate::revision_oracle::WINDOW;
@@ -20,7 +21,11 @@ fn ready<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Saves a snapshot. Calls `meanwhile` with the rows so far, each time before it requests more.
-fn save(cluster: &Cluster, member: &Member<'_>, mut meanwhile: impl FnMut(&Rows)) -> Result<Rows, Error<()>> {
+fn save(
+    cluster: &Cluster,
+    member: &Member<'_>,
+    mut meanwhile: impl FnMut(&Rows),
+) -> Result<Rows, Error<test_cluster::Error>> {
     let (mut download, mut saved) = (ready(Download::open(member, 1, &cluster.founded, WINDOW))?, Rows::new());
     loop {
         meanwhile(&saved);
