@@ -37,6 +37,7 @@ mod leases;
 mod ledger;
 mod locks;
 mod machine;
+mod meetings;
 mod members;
 mod network;
 mod plan;

@@ -4,9 +4,9 @@
 //! connection here may drop, duplicate and reorder the messages of replicas, which the kernel must tolerate. Forwarded
 //! commands and their responses are only dropped or delayed, because they rely on TCP for at-most-once delivery.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use base::{NodeId, Prng};
+use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
 
 use crate::fault::{Link, Weather};
@@ -45,11 +45,15 @@ pub(crate) enum Delivery {
     Arrives(u64, Option<u64>, bool),
 }
 
-/// All links.
+/// All links, and their faults.
 pub(crate) struct Network {
     size: u64,
     links: Vec<LinkState>,
     fair: Weather,
+    /// The links that each active fault clogs, by its position in the plan.
+    clogged: BTreeMap<usize, Vec<Link>>,
+    /// The group whose messages each active fault drops.
+    silent: BTreeMap<usize, GroupId>,
 }
 
 impl Network {
@@ -67,14 +71,14 @@ impl Network {
                 old: VecDeque::new(),
             })
             .collect();
-        Self { size, links, fair }
+        Self { size, links, fair, clogged: BTreeMap::new(), silent: BTreeMap::new() }
     }
 
     pub(crate) fn link(&self, (from, to): Link) -> &LinkState {
         &self.links[((from.0 - 1) * self.size + to.0 - 1) as usize]
     }
 
-    pub(crate) fn link_mut(&mut self, (from, to): Link) -> &mut LinkState {
+    fn link_mut(&mut self, (from, to): Link) -> &mut LinkState {
         &mut self.links[((from.0 - 1) * self.size + to.0 - 1) as usize]
     }
 
@@ -105,10 +109,64 @@ impl Network {
         self.link_mut(link).weathers.retain(|(other, _)| *other != number);
     }
 
-    /// Whether the link is connected and has no active fault.
-    pub(crate) fn is_fair(&self, link: Link) -> bool {
-        let state = self.link(link);
-        state.connected && !state.severed && state.cuts == 0 && state.clogs == 0 && state.weathers.is_empty()
+    pub(crate) fn begin_cut(&mut self, link: Link) {
+        self.link_mut(link).cuts += 1;
+    }
+
+    pub(crate) fn end_cut(&mut self, link: Link) {
+        self.link_mut(link).cuts -= 1;
+    }
+
+    /// Holds the messages of these links until the fault with this number ends.
+    pub(crate) fn begin_clog(&mut self, number: usize, links: Vec<Link>) {
+        links.iter().for_each(|link| self.link_mut(*link).clogs += 1);
+        self.clogged.insert(number, links);
+    }
+
+    /// Ends the clog of a fault, if it has one. Returns the links whose messages can now be released.
+    pub(crate) fn end_clog(&mut self, number: usize) -> Vec<Link> {
+        let mut links = self.clogged.remove(&number).unwrap_or_default();
+        links.retain(|link| {
+            let state = self.link_mut(*link);
+            state.clogs -= 1;
+            state.clogs == 0
+        });
+        links
+    }
+
+    /// Drops all messages between the replicas of a group until the fault with this number ends.
+    pub(crate) fn begin_silence(&mut self, number: usize, group: GroupId) {
+        self.silent.insert(number, group);
+    }
+
+    pub(crate) fn end_silence(&mut self, number: usize) {
+        self.silent.remove(&number);
+    }
+
+    pub(crate) fn is_silent(&self, group: GroupId) -> bool {
+        self.silent.values().any(|silent| *silent == group)
+    }
+
+    pub(crate) fn has_silence(&self) -> bool {
+        !self.silent.is_empty()
+    }
+
+    /// Ends all faults. The messages that clogs have held still have to be released.
+    pub(crate) fn heal(&mut self) {
+        self.clogged.clear();
+        self.silent.clear();
+        for state in &mut self.links {
+            (state.cuts, state.clogs) = (0, 0);
+            state.weathers.clear();
+        }
+    }
+
+    /// Whether all links between these nodes are connected and free of faults.
+    pub(crate) fn are_connected(&self, nodes: &[NodeId]) -> bool {
+        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
+        pairs.filter(|(from, to)| from != to).map(|link| self.link(link)).all(|state| {
+            state.connected && !state.severed && state.cuts == 0 && state.clogs == 0 && state.weathers.is_empty()
+        })
     }
 
     /// Decides on a message that is sent now. `repeatable`: whether it may arrive twice and be replayed.
@@ -156,6 +214,17 @@ impl Network {
     pub(crate) fn old(&self, link: Link, count: u64) -> Vec<Bytes> {
         let old = &self.link(link).old;
         old.iter().skip(old.len().saturating_sub(count as usize)).cloned().collect()
+    }
+
+    pub(crate) fn connect(&mut self, link: Link) {
+        self.link_mut(link).connected = true;
+    }
+
+    /// The receiver has crashed. Returns the number of the connection, if there is one.
+    pub(crate) fn sever(&mut self, link: Link) -> Option<u64> {
+        let state = self.link_mut(link);
+        state.severed |= state.connected;
+        state.connected.then_some(state.epoch)
     }
 
     /// Closes the connection and drops its messages. Returns whether it was established.

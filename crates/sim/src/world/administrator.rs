@@ -82,7 +82,7 @@ impl World<'_> {
             if !is_done {
                 return self.propose_task(task);
             }
-            self.had_effect(FaultKind::Administer);
+            self.faults.had_effect(FaultKind::Administer);
             self.administrator.finish_task();
         }
     }
@@ -216,11 +216,11 @@ impl World<'_> {
                     && process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::TOPOLOGY
             });
             let serves = self.operator.members.contains(&machine.id) && machine.is_working(now);
-            is_current && serves && self.are_connected(&[machine.id, leader])
+            is_current && serves && self.network.are_connected(&[machine.id, leader])
         };
         let usable: Vec<&Machine> = self.machines.iter().filter(is_usable).collect();
         let member = usable.get((self.next_ticket as usize).checked_rem(usable.len())?)?;
-        let responds = |other: &&Machine| other.is_working(now) && self.are_connected(&[member.id, other.id]);
+        let responds = |other: &&Machine| other.is_working(now) && self.network.are_connected(&[member.id, other.id]);
         let report = |other: &Machine| Some((other.id, other.process.as_ref()?.node.report()));
         let cluster = Cluster {
             topology: Topology::clone(&self.topology),

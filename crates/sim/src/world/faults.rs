@@ -45,12 +45,12 @@ impl World<'_> {
                 let (pause, is_decided, down_us) = (is_pause.then_some(number), *is_decided, *down_us);
                 self.machines[index].crash_in_commit = Some(CrashInCommit { pause, is_decided, down_us });
             }
-            Fault::CrashInMove { step, down_us } => drop(self.move_crashes.insert(*step, *down_us)),
+            Fault::CrashInMove { step, down_us } => self.faults.add_move_crash(*step, *down_us),
             Fault::Administer(task) => self.administrator.add(*task),
             Fault::Grow(goal) => self.grower.add(*goal),
-            Fault::DisruptSplit { step, .. } => self.split_faults.add(*step, number),
+            Fault::DisruptSplit { step, .. } => self.faults.add_split_fault(*step, number),
             Fault::Silence { group, for_us } => {
-                self.silent.insert(number, *group);
+                self.network.begin_silence(number, *group);
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::CrashOnDisk { node, operations, down_us } => {
@@ -65,7 +65,7 @@ impl World<'_> {
                 for index in 0..self.machines.len() {
                     let later = between(&mut self.random.crash, 0, 2_000_000);
                     if self.machines[index].process.is_some() {
-                        self.had_effect(FaultKind::CrashAll);
+                        self.faults.had_effect(FaultKind::CrashAll);
                         self.crash(index, *power, Some(down_us + later));
                     }
                 }
@@ -84,20 +84,20 @@ impl World<'_> {
             Fault::Pause { node, for_us } => {
                 let index = self.index_of(*node);
                 if self.machines[index].process.is_some() {
-                    self.had_effect(FaultKind::Pause);
+                    self.faults.had_effect(FaultKind::Pause);
                 }
                 self.pause(number, index, *for_us);
             }
             Fault::ClockRate { node, ppm, for_us } => {
                 let index = self.index_of(*node);
                 self.machines[index].clock.set_rate(at, *ppm);
-                self.had_effect(FaultKind::ClockRate);
+                self.faults.had_effect(FaultKind::ClockRate);
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::ClockJump { node, by_us } => {
                 let index = self.index_of(*node);
                 self.machines[index].clock.move_wall(*by_us);
-                self.had_effect(FaultKind::ClockJump);
+                self.faults.had_effect(FaultKind::ClockJump);
                 self.rearm(index);
             }
             Fault::Stall { node, for_us } => {
@@ -105,7 +105,7 @@ impl World<'_> {
                 let machine = &mut self.machines[index];
                 machine.stalled_until = machine.stalled_until.max(at + for_us);
                 if machine.process.is_some() {
-                    self.had_effect(FaultKind::Stall);
+                    self.faults.had_effect(FaultKind::Stall);
                     self.timeline.stalls(*node, at, at + for_us);
                 }
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
@@ -146,7 +146,7 @@ impl World<'_> {
             }
             Fault::OldCopy { node, .. } => self.put_back(number, *node),
             Fault::DisruptSplit { .. } => self.end_disruption(number),
-            Fault::Silence { .. } => drop(self.silent.remove(&number)),
+            Fault::Silence { .. } => self.network.end_silence(number),
             Fault::Pause { node, .. } | Fault::Stall { node, .. } | Fault::CrashInCommit { node, .. } => {
                 let index = self.index_of(*node);
                 self.resume(index);
@@ -171,20 +171,20 @@ impl World<'_> {
                 let index = self.index_of(node);
                 self.machines[index].injected.lies = true;
                 self.machines[index].disk.fault_write(nth, WriteFault::Lost);
-                self.had_effect(FaultKind::LostWrite);
+                self.faults.had_effect(FaultKind::LostWrite);
             }
             Fault::MisdirectedWrite { node, nth, block } => {
                 let index = self.index_of(node);
                 self.machines[index].injected.lies = true;
                 let offset = block * BLOCK as u64;
                 self.machines[index].disk.fault_write(nth, WriteFault::Misdirected { offset });
-                self.had_effect(FaultKind::MisdirectedWrite);
+                self.faults.had_effect(FaultKind::MisdirectedWrite);
             }
             Fault::Rot { node, seed } => {
                 let index = self.index_of(node);
                 if rot(&self.machines[index].disk, seed) {
                     self.machines[index].injected.damage = true;
-                    self.had_effect(FaultKind::Rot);
+                    self.faults.had_effect(FaultKind::Rot);
                 }
             }
             Fault::Full { node, spare_bytes, for_us } => {
@@ -213,7 +213,7 @@ impl World<'_> {
     fn crash_of(&mut self, node: NodeId, power: bool, down_us: u64) {
         let index = self.index_of(node);
         if self.machines[index].process.is_some() {
-            self.had_effect(FaultKind::Crash);
+            self.faults.had_effect(FaultKind::Crash);
             self.crash(index, power, Some(down_us));
         }
     }
@@ -273,7 +273,7 @@ impl World<'_> {
         if self.machines[index].status == MachineStatus::Lost {
             return;
         }
-        self.had_effect(FaultKind::Lose);
+        self.faults.had_effect(FaultKind::Lose);
         self.crash(index, true, None);
         let machine = &mut self.machines[index];
         machine.life += 1;
@@ -294,12 +294,11 @@ impl World<'_> {
         if !noted || self.machines[index].process.is_none() || self.machines[index].injected.wiped {
             return;
         }
-        self.had_effect(FaultKind::Wipe);
+        self.faults.had_effect(FaultKind::Wipe);
         self.crash(index, true, Some(down_us));
         let seed = self.random.crash.next_u64();
         self.machines[index].wipe(seed);
-        self.met.retain(|(host, _), _| *host != node);
-        self.lives_met.retain(|(host, _), _| *host != node);
+        self.meetings.forget(node);
     }
 
     /// Replaces a disk with an earlier copy. Peers that have seen a later life of the machine must refuse it. A peer
@@ -316,18 +315,17 @@ impl World<'_> {
                 MachineStatus::Spare | MachineStatus::Removed | MachineStatus::Lost | MachineStatus::Refused(_)
             ) || host.id == node
                 || (host.process.as_ref().is_some_and(|process| process.starts.is_some())
-                    && self.lives_met.get(&(host.id, node)).is_some_and(|life| *life > copy.life))
+                    && self.meetings.has_met_after((host.id, node), copy.life))
         };
         let is_known = self.machines.iter().all(has_met);
         if !is_known || self.machines[index].process.is_none() {
             self.machines[index].copy = Some(copy);
             return self.schedule.after(300_000, SimEvent::FaultEnds(number));
         }
-        self.had_effect(FaultKind::OldCopy);
+        self.faults.had_effect(FaultKind::OldCopy);
         self.crash(index, true, Some(100_000));
         self.machines[index].put_back(copy);
-        self.met.retain(|(host, _), _| *host != node);
-        self.lives_met.retain(|(host, _), _| *host != node);
+        self.meetings.forget(node);
     }
 
     /// Attempts to start the machine's process.
@@ -417,11 +415,8 @@ impl World<'_> {
         let Some(leader) = self.leader(group) else { return };
         let node = self.machines[leader].id;
         let links: Vec<_> = self.network.all().into_iter().filter(|link| link.1 == node).collect();
-        for link in &links {
-            self.network.link_mut(*link).clogs += 1;
-        }
-        self.deaf.insert(number, links);
-        self.had_effect(FaultKind::Deafen);
+        self.network.begin_clog(number, links);
+        self.faults.had_effect(FaultKind::Deafen);
         self.schedule.after(for_us, SimEvent::FaultEnds(number));
         self.request_transfer(group, None);
     }
@@ -430,7 +425,7 @@ impl World<'_> {
         let to = to.map(|node| self.holder_in_place_of(node, group));
         let leader = self.leader(group);
         let Some(machine) = leader.filter(|leader| Some(self.machines[*leader].id) != to) else { return };
-        self.had_effect(FaultKind::Transfer);
+        self.faults.had_effect(FaultKind::Transfer);
         let ticket = self.ticket();
         let life = self.machines[machine].life;
         self.clients.calls.insert(ticket, Call { caller: Caller::Operator, machine, life, group, read: None });
@@ -451,8 +446,7 @@ impl World<'_> {
         let now = self.now();
         self.trace.note(now, 26, || "*** all faults are healed".to_owned());
         self.healed = true;
-        self.silent.clear();
-        self.move_crashes.clear();
+        self.faults.cancel_move_crashes();
         self.clients.skip_overdue(now);
         self.timeline.heals(now);
         self.heal_links();

@@ -67,7 +67,7 @@ impl World<'_> {
             Some(_) => self.request_growth(goal, to),
             // A growth that was cancelled after some of its splits may have left a number that does not divide.
             None if count >= to || matches!(goal, Goal::Grow(_)) && !to.is_multiple_of(count) => {
-                self.had_effect(FaultKind::Grow);
+                self.faults.had_effect(FaultKind::Grow);
                 self.grower.goals.pop_front();
                 (self.grower.to, self.grower.cancels) = (None, false);
             }

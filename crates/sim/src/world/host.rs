@@ -124,7 +124,7 @@ impl World<'_> {
             if let Some((effects, down_us)) = &mut self.machines[machine].crash_in_turn {
                 if *effects == 0 {
                     let down_us = *down_us;
-                    self.had_effect(FaultKind::CrashInTurn);
+                    self.faults.had_effect(FaultKind::CrashInTurn);
                     let power = percent(&mut self.random.crash, 60);
                     return self.crash(machine, power, Some(down_us));
                 }
@@ -141,7 +141,7 @@ impl World<'_> {
                 effect => self.execute(machine, effect),
             }
             if let Some(CrashInCommit { pause, down_us, .. }) = dies {
-                self.had_effect(FaultKind::CrashInCommit);
+                self.faults.had_effect(FaultKind::CrashInCommit);
                 match pause {
                     Some(fault) => {
                         self.machines[machine].crash_in_commit = None;
@@ -322,7 +322,7 @@ impl World<'_> {
         if self.machines[machine].disk.is_off() {
             // The healing clears the planned downtime.
             let down_us = self.machines[machine].crash_on_disk.take().unwrap_or(100_000);
-            self.had_effect(FaultKind::CrashOnDisk);
+            self.faults.had_effect(FaultKind::CrashOnDisk);
             return self.crash(machine, true, Some(down_us));
         }
         if !self.is_expected(machine, fault) {
@@ -340,7 +340,7 @@ impl World<'_> {
                     Fault::Io { operation: "write", .. } => FaultKind::WriteError,
                     _ => FaultKind::SyncError,
                 };
-                self.had_effect(kind);
+                self.faults.had_effect(kind);
                 let power = percent(&mut self.random.crash, 50);
                 let down_us = between(&mut self.random.crash, 200_000, 3_000_000);
                 self.crash(machine, power, Some(down_us));
@@ -442,7 +442,7 @@ impl World<'_> {
                     process.log.since_upkeep = 0;
                 }
                 if matches!(process.wal.space(), Space::Low { .. }) {
-                    self.had_effect(FaultKind::Full);
+                    self.faults.had_effect(FaultKind::Full);
                 }
                 more
             }
@@ -594,7 +594,7 @@ impl World<'_> {
             self.check_imported_leases(&leases);
         }
         if let Some(down_us) = self.machines[machine].crash_in_apply.take() {
-            self.had_effect(FaultKind::CrashInApply);
+            self.faults.had_effect(FaultKind::CrashInApply);
             if percent(&mut self.random.crash, 50) {
                 self.machines[machine].flush()?;
             }

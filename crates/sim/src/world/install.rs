@@ -116,7 +116,7 @@ impl World<'_> {
 
     /// Returns whether the machine has crashed.
     fn maybe_crash_in_install(&mut self, machine: usize) -> bool {
-        let may_crash = !self.healed && self.effects.contains_key(&FaultKind::CrashInApply);
+        let may_crash = !self.healed && self.faults.includes(FaultKind::CrashInApply);
         if !may_crash || !percent(&mut self.random.crash, CRASH_PERCENT) {
             return false;
         }

@@ -22,9 +22,9 @@ impl World<'_> {
             return;
         }
         if let PeerMessage::Group(message) = message
-            && self.silent.values().any(|group| *group == message.group)
+            && self.network.is_silent(message.group)
         {
-            self.had_effect(FaultKind::Silence);
+            self.faults.had_effect(FaultKind::Silence);
             return;
         }
         let mut frame = Vec::with_capacity(64);
@@ -59,16 +59,16 @@ impl World<'_> {
         match self.network.send(&mut self.random.network, now, link, &frame, repeatable) {
             Delivery::Lost => {
                 let kind = if self.network.link(link).cuts > 0 { FaultKind::Cut } else { FaultKind::Weather };
-                self.had_effect(kind);
+                self.faults.had_effect(kind);
                 self.counters.count(Counter::Dropped);
             }
             Delivery::Held => {
-                self.had_effect(FaultKind::Clog);
+                self.faults.had_effect(FaultKind::Clog);
                 self.counters.count(Counter::Clogged);
             }
             Delivery::Arrives(at, again, overtakes) => {
                 if let Some(again) = again {
-                    self.had_effect(FaultKind::Weather);
+                    self.faults.had_effect(FaultKind::Weather);
                     self.counters.count(Counter::Duplicated);
                     self.schedule.at(again, SimEvent::Frame { link, epoch, frame: frame.clone() });
                 }
@@ -167,7 +167,7 @@ impl World<'_> {
         if !self.introduce(to, from) || !self.introduce(from, to) || !self.refer(from, to) {
             return;
         }
-        self.network.link_mut(link).connected = true;
+        self.network.connect(link);
         self.trace.note(now, 32, || format!("{} connects to {}", link.0, link.1));
         self.counters.count(Counter::Connected);
         self.notify(from, Event::PeerConnected(link.1));
@@ -255,7 +255,7 @@ impl World<'_> {
         match starts.meet(link.1, &reported) {
             Ok(None) => {
                 let (life, copied_in) = (self.machines[guest].life, self.machines[guest].copied_in);
-                let before = self.lives_met.insert(link, life);
+                let before = self.meetings.record_life(link, life);
                 let is_outdated = copied_in.is_some_and(|copied_in| before.is_some_and(|before| before > copied_in));
                 if is_outdated && !self.machines[host].injected.lies {
                     let detail = format!("{} accepts {}, which has an old copy of its data", link.0, link.1);
@@ -279,7 +279,7 @@ impl World<'_> {
     /// A node that has lost its data no longer knows its promises, so the nodes that met it before must refuse it. A
     /// drive that lies about syncs may have lost the record of that meeting.
     fn meets(&mut self, link: Link, incarnation: u64) -> bool {
-        let first = *self.met.entry(link).or_insert(incarnation);
+        let first = self.meetings.first_incarnation(link, incarnation);
         let index = self.index_of(link.0);
         if first != incarnation && !self.machines[index].injected.lies {
             let detail = format!("{} accepts {}, which has lost its data", link.0, link.1);
@@ -333,12 +333,7 @@ impl World<'_> {
                 continue;
             }
             // Messages sent to it are lost, whether or not the sender has noticed.
-            let state = self.network.link_mut(link);
-            if !state.connected {
-                continue;
-            }
-            state.severed = true;
-            let epoch = state.epoch;
+            let Some(epoch) = self.network.sever(link) else { continue };
             // A dead process resets its connections, a dead machine is silent.
             let delay = match power {
                 true => between(&mut self.random.network, 100_000, 5_000_000),
@@ -353,7 +348,7 @@ impl World<'_> {
         match fault {
             Fault::Cut { links, for_us } => {
                 for link in links {
-                    self.network.link_mut(*link).cuts += 1;
+                    self.network.begin_cut(*link);
                     self.timeline.cuts(*link, now, now + for_us);
                     // Noticed after a while, if it lasts.
                     let delay = between(&mut self.random.network, 200_000, 6_000_000);
@@ -363,22 +358,20 @@ impl World<'_> {
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::Clog { links, for_us } => {
-                for link in links {
-                    self.network.link_mut(*link).clogs += 1;
-                }
+                self.network.begin_clog(number, links.clone());
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::Weather { links, weather, for_us } => {
                 for link in links {
                     self.network.begin_weather(*link, number as u64, *weather);
                 }
-                self.had_effect(FaultKind::Weather);
+                self.faults.had_effect(FaultKind::Weather);
                 self.schedule.after(*for_us, SimEvent::FaultEnds(number));
             }
             Fault::Replay { link, count } => {
                 for frame in self.network.old(*link, *count) {
                     let delay = between(&mut self.random.network, 10, 500_000);
-                    self.had_effect(FaultKind::Replay);
+                    self.faults.had_effect(FaultKind::Replay);
                     self.counters.count(Counter::Replayed);
                     self.schedule.after(delay, SimEvent::Frame { link: *link, epoch: None, frame });
                 }
@@ -395,13 +388,11 @@ impl World<'_> {
         match &plan.faults[number].fault {
             Fault::Cut { links, .. } => {
                 for link in links {
-                    self.network.link_mut(*link).cuts -= 1;
+                    self.network.end_cut(*link);
                 }
             }
-            Fault::Clog { links, .. } => self.unclog(links),
-            Fault::Deafen { .. } | Fault::DisruptSplit { .. } => {
-                let links = self.deaf.remove(&number).unwrap_or_default();
-                self.unclog(&links);
+            Fault::Clog { .. } | Fault::Deafen { .. } | Fault::DisruptSplit { .. } => {
+                self.network.end_clog(number).into_iter().for_each(|link| self.release(link));
             }
             Fault::Weather { links, .. } => {
                 for link in links {
@@ -409,15 +400,6 @@ impl World<'_> {
                 }
             }
             _ => {}
-        }
-    }
-
-    fn unclog(&mut self, links: &[Link]) {
-        for link in links {
-            self.network.link_mut(*link).clogs -= 1;
-            if self.network.link(*link).clogs == 0 {
-                self.release(*link);
-            }
         }
     }
 
@@ -429,20 +411,8 @@ impl World<'_> {
     }
 
     pub(super) fn heal_links(&mut self) {
-        for link in self.network.all() {
-            let state = self.network.link_mut(link);
-            (state.cuts, state.clogs) = (0, 0);
-            for number in 0..self.plan.faults.len() as u64 {
-                self.network.end_weather(link, number);
-            }
-            self.release(link);
-        }
-    }
-
-    /// Whether all links between these nodes are connected and free of faults.
-    pub(super) fn are_connected(&self, nodes: &[NodeId]) -> bool {
-        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
-        pairs.filter(|(from, to)| from != to).all(|link| self.network.is_fair(link))
+        self.network.heal();
+        self.network.all().into_iter().for_each(|link| self.release(link));
     }
 
     /// Redials disconnected links between running nodes. A link that would otherwise stay down is a simulator bug.

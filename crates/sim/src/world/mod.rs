@@ -11,6 +11,7 @@ mod copiers;
 mod describe;
 mod end_state;
 mod expiry;
+mod fault_state;
 mod faults;
 mod feeds;
 mod growing;
@@ -49,11 +50,12 @@ use crate::clock::Clock;
 use crate::config::{Config, Profile};
 use crate::counters::{Counter, Counters};
 use crate::elastic::MoveStep;
-use crate::fault::{FaultKind, Link};
+use crate::fault::Link;
 use crate::groups::ByGroup;
 use crate::history::{ClientReply, ClientRequest};
 use crate::leases::Leases;
 use crate::machine::{Machine, MachineStatus};
+use crate::meetings::Meetings;
 use crate::network::Network;
 use crate::plan::Plan;
 use crate::random::{between, stream};
@@ -72,6 +74,7 @@ use administrator::Administrator;
 use calls::{CallEvent, Calls};
 use clients::Clients;
 use copiers::Copiers;
+use fault_state::FaultState;
 use growing::Grower;
 use importer::{ImportStep, Importers};
 use locks::LockStep;
@@ -79,7 +82,6 @@ use monitor::Monitor;
 use operator::Operator;
 use procedure_host::Completion;
 use procedures::Procedures;
-use split_faults::SplitFaults;
 use watch_partitions::HubRequest;
 use watches::WatchStep;
 use workers::{JobStep, Work};
@@ -128,6 +130,7 @@ pub(crate) struct RandomStreams {
     pub(crate) network: Prng,
     pub(crate) host: Prng,
     pub(crate) crash: Prng,
+    splits: Prng,
 }
 
 /// The complete state of a run.
@@ -154,11 +157,8 @@ pub(crate) struct World<'a> {
     /// The newest topology that any node has applied.
     topology: Arc<Topology>,
     replicas: ReplicaLedger,
-    /// The steps of moves at which a crash is pending, each with its downtime.
-    move_crashes: BTreeMap<MoveStep, u64>,
     grower: Grower,
     copiers: Copiers,
-    split_faults: SplitFaults,
     splits: SplitLedger,
     pub(crate) checkers: ByGroup<AgreementChecker>,
     pub(crate) settled: ByGroup<Settled>,
@@ -169,8 +169,8 @@ pub(crate) struct World<'a> {
     pub(crate) routes: Routes,
     pub(crate) random: RandomStreams,
     pub(crate) counters: Counters,
-    /// Faults planned and faults that had an effect, by kind.
-    pub(crate) effects: BTreeMap<FaultKind, (u64, u64)>,
+    faults: FaultState,
+    meetings: Meetings,
     pub(crate) trace: Trace,
     pub(crate) timeline: Timeline,
     pub(crate) monitor: Monitor,
@@ -179,14 +179,6 @@ pub(crate) struct World<'a> {
     next_ticket: u64,
     /// By machine: the events that wait for the end of a pause or a stall.
     pub(crate) waiting: Vec<Vec<SimEvent>>,
-    /// The held links of each active `Deafen` fault.
-    pub(crate) deaf: BTreeMap<usize, Vec<Link>>,
-    /// The group of each active `Silence` fault.
-    pub(crate) silent: BTreeMap<usize, GroupId>,
-    /// The incarnation that the first node of each link initially recorded for the second.
-    pub(crate) met: BTreeMap<Link, u64>,
-    /// The last life of the second node of each link that the first has seen.
-    pub(crate) lives_met: BTreeMap<Link, u64>,
     pub(crate) healed: bool,
     done: bool,
 }
@@ -197,6 +189,7 @@ impl<'a> World<'a> {
             network: stream(config.seed, 11),
             host: stream(config.seed, 12),
             crash: stream(config.seed, 13),
+            splits: stream(config.seed, 94),
         };
         let size = plan.machines(config.nodes_max());
         let machines = (1..=size)
@@ -223,10 +216,8 @@ impl<'a> World<'a> {
             administrator: Administrator::default(),
             topology: Arc::new(config.founding()),
             replicas: ReplicaLedger::default(),
-            move_crashes: BTreeMap::new(),
             grower: Grower::default(),
             copiers: Copiers::default(),
-            split_faults: SplitFaults::new(config),
             splits: SplitLedger::default(),
             checkers: config.groups().map(|_| AgreementChecker::default()).collect(),
             settled: config.groups().map(|_| Settled::default()).collect(),
@@ -236,7 +227,8 @@ impl<'a> World<'a> {
             routes: Routes::new(config),
             random,
             counters: Counters::default(),
-            effects: BTreeMap::new(),
+            faults: FaultState::new(plan),
+            meetings: Meetings::default(),
             trace: Trace::new(config.trace),
             timeline: Timeline::default(),
             monitor: Monitor::default(),
@@ -244,10 +236,6 @@ impl<'a> World<'a> {
             failure: None,
             next_ticket: 1,
             waiting: (0..size).map(|_| Vec::new()).collect(),
-            deaf: BTreeMap::new(),
-            silent: BTreeMap::new(),
-            met: BTreeMap::new(),
-            lives_met: BTreeMap::new(),
             healed: false,
             done: false,
         }
@@ -267,7 +255,6 @@ impl<'a> World<'a> {
     fn prepare(&mut self) {
         for (number, planned) in self.plan.faults.iter().enumerate() {
             self.schedule.at(START_US + planned.at, SimEvent::Fault(number));
-            self.effects.entry(planned.fault.kind()).or_default().0 += 1;
         }
         for machine in 0..self.config.nodes as usize {
             let delay = between(&mut self.random.host, 0, 50_000);
@@ -439,11 +426,6 @@ impl<'a> World<'a> {
         }
     }
 
-    /// A fault of this kind made a difference.
-    pub(crate) fn had_effect(&mut self, kind: FaultKind) {
-        self.effects.entry(kind).or_default().1 += 1;
-    }
-
     /// Ends the run.
     pub(crate) fn settle(&mut self) {
         self.done = true;
@@ -488,7 +470,7 @@ impl<'a> World<'a> {
             trace_hash: self.trace.hash(),
             simulated_us,
             counters: self.counters,
-            effects: self.effects,
+            effects: self.faults.into_effects(),
             history: self.clients.history,
             recorded,
             timeline: self.timeline,

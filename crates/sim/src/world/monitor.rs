@@ -127,7 +127,7 @@ impl World<'_> {
     /// While some quorum works and is connected, whatever the others do, writes must succeed.
     fn check_progress(&mut self) {
         let now = self.now();
-        if !self.silent.is_empty() {
+        if self.network.has_silence() {
             // A connected quorum may receive nothing, so the time counts from the end of the silence.
             self.monitor.quorums.clear();
             return;
@@ -174,7 +174,7 @@ impl World<'_> {
             let chosen: Vec<NodeId> =
                 healthy.iter().enumerate().filter(|(index, _)| set >> index & 1 == 1).map(|(_, node)| *node).collect();
             let mut served = scopes.iter().filter(|scope| self.is_least_quorum(**scope, &chosen)).peekable();
-            if served.peek().is_none() || !self.are_connected(&chosen) {
+            if served.peek().is_none() || !self.network.are_connected(&chosen) {
                 continue;
             }
             let name = chosen.iter().fold(0, |name, node| name | 1 << node.0);
@@ -191,7 +191,7 @@ impl World<'_> {
         let Scope::Group(group) = scope else { return true };
         let Some(leader) = self.leader(GroupId::META).filter(|_| group != GroupId::META) else { return true };
         let mut holders = nodes.iter().filter(|node| self.machines[self.index_of(**node)].holds(group));
-        holders.any(|holder| self.are_connected(&[*holder, self.machines[leader].id]))
+        holders.any(|holder| self.network.are_connected(&[*holder, self.machines[leader].id]))
     }
 
     /// The quorum of a group that has been healthy for the longest time, and since when.

@@ -18,8 +18,8 @@ use crate::random::{log_uniform, percent};
 impl World<'_> {
     /// Crashes a machine if a fault waits for this step. Returns whether it did.
     pub(super) fn maybe_crash_in_move(&mut self, machine: usize, step: MoveStep) -> bool {
-        let Some(down_us) = self.move_crashes.remove(&step) else { return false };
-        self.had_effect(FaultKind::CrashInMove);
+        let Some(down_us) = self.faults.take_move_crash(step) else { return false };
+        self.faults.had_effect(FaultKind::CrashInMove);
         self.counters.count(step.counter());
         let power = percent(&mut self.random.crash, 60);
         self.crash(machine, power, Some(down_us));
@@ -29,7 +29,7 @@ impl World<'_> {
     /// Looks for new orders among the entries that the planner appends.
     pub(super) fn observe_orders(&mut self, machine: usize, batch: &[(GroupId, Vec<Record>)]) {
         let (node, mut steps) = (self.machines[machine].id, Vec::new());
-        let meta = batch.iter().filter(|(group, _)| *group == GroupId::META && !self.move_crashes.is_empty());
+        let meta = batch.iter().filter(|(group, _)| *group == GroupId::META && self.faults.has_move_crashes());
         for entry in meta.flat_map(|(_, records)| commands(records)).filter(|entry| entry.origin.node == node) {
             let Ok(Command::Topology(change)) = Command::decode(entry.payload.clone()) else { continue };
             let next = Topology::decode(change.topology).expect("the code under test has encoded it");
@@ -59,7 +59,7 @@ impl World<'_> {
     }
 
     fn crash_soon(&mut self, machine: usize, step: MoveStep) {
-        if self.move_crashes.contains_key(&step) {
+        if self.faults.waits_for_move(step) {
             let commit_us = self.plan.shape.commit_us();
             let delay = log_uniform(&mut self.random.crash, commit_us / 30, 2 * commit_us);
             self.schedule.after(delay, SimEvent::CrashInMove { machine, life: self.machines[machine].life, step });

@@ -124,7 +124,7 @@ impl World<'_> {
                 Action::Start(node) => self.start_member(self.machines[first].directory.members.clone(), node),
                 Action::Done => {
                     self.operator.open.remove(index);
-                    self.had_effect(kind);
+                    self.faults.had_effect(kind);
                     match change {
                         Change::Add(node) => {
                             self.operator.members.insert(node);

@@ -2,38 +2,16 @@
 //!
 //! A fault strikes after a random delay, so that the entries of the next step may be unsent, replicated or committed.
 
-use std::collections::{BTreeMap, VecDeque};
-
-use base::Prng;
-
 use super::{SimEvent, World};
-use crate::config::Config;
 use crate::fault::{Fault, FaultKind};
 use crate::growth::{Disruption, SplitStep};
-use crate::random::{log_uniform, percent, pick, stream};
-
-/// The faults that wait for a step of a split.
-pub(super) struct SplitFaults {
-    random: Prng,
-    /// Their positions in the plan. Each occurrence of a step takes one.
-    waiting: BTreeMap<SplitStep, VecDeque<usize>>,
-}
-
-impl SplitFaults {
-    pub(super) fn new(config: &Config) -> Self {
-        Self { random: stream(config.seed, 94), waiting: BTreeMap::new() }
-    }
-
-    pub(super) fn add(&mut self, step: SplitStep, fault: usize) {
-        self.waiting.entry(step).or_default().push_back(fault);
-    }
-}
+use crate::random::{log_uniform, percent, pick};
 
 impl World<'_> {
     /// A split whose copier runs on `machine` has taken a step.
     pub(super) fn disrupt_soon(&mut self, step: SplitStep, machine: usize) {
-        let Some(fault) = self.split_faults.waiting.get_mut(&step).and_then(VecDeque::pop_front) else { return };
-        let (commit_us, random) = (self.plan.shape.commit_us(), &mut self.split_faults.random);
+        let Some(fault) = self.faults.take_split_fault(step) else { return };
+        let (commit_us, random) = (self.plan.shape.commit_us(), &mut self.random.splits);
         let delay = if percent(random, 25) { 0 } else { log_uniform(random, commit_us / 30, 2 * commit_us) };
         self.schedule.after(delay, SimEvent::DisruptSplit { fault, machine });
     }
@@ -46,24 +24,23 @@ impl World<'_> {
         }
         let (now, node) = (self.now(), self.machines[machine].id);
         self.trace.note(now, 49, || format!("*** {disruption:?} after {step:?} at {node}"));
-        self.had_effect(FaultKind::DisruptSplit);
+        self.faults.had_effect(FaultKind::DisruptSplit);
         match disruption {
             Disruption::Crash => {
                 self.counters.count(step.counter());
-                let power = percent(&mut self.split_faults.random, 60);
+                let power = percent(&mut self.random.splits, 60);
                 self.crash(machine, power, Some(for_us));
             }
             Disruption::Pause => self.pause(number, machine, for_us),
             Disruption::Isolate => {
                 let links: Vec<_> = self.network.all().into_iter().filter(|it| it.0 == node || it.1 == node).collect();
-                links.iter().for_each(|link| self.network.link_mut(*link).clogs += 1);
-                self.deaf.insert(number, links);
+                self.network.begin_clog(number, links);
                 self.schedule.after(for_us, SimEvent::FaultEnds(number));
             }
             Disruption::SilenceTarget => {
                 let split = self.topology.attempt().map(|attempt| &attempt.split).or(self.topology.splits.last());
                 if let Some(split) = split {
-                    self.silent.insert(number, pick(&mut self.split_faults.random, &split.targets).group());
+                    self.network.begin_silence(number, pick(&mut self.random.splits, &split.targets).group());
                     self.schedule.after(for_us, SimEvent::FaultEnds(number));
                 }
             }
@@ -73,7 +50,7 @@ impl World<'_> {
 
     /// Ends whatever the plan's fault with this number has done.
     pub(super) fn end_disruption(&mut self, number: usize) {
-        self.silent.remove(&number);
+        self.network.end_silence(number);
         self.end_on_links(number);
         (0..self.machines.len()).for_each(|machine| self.resume(machine));
     }
