@@ -62,17 +62,48 @@ pub(crate) struct Contender {
 /// The lock requests in progress on one node, by ticket.
 #[derive(Default)]
 pub(crate) struct LockService {
-    pub(crate) contenders: BTreeMap<u64, Contender>,
+    contenders: BTreeMap<u64, Contender>,
     /// The keys that are being unlocked, by ticket.
-    pub(crate) unlocking: BTreeMap<u64, Bytes>,
+    unlocking: BTreeMap<u64, Bytes>,
     /// Whether a check of the waiting contenders is scheduled.
-    pub(crate) wakes: bool,
+    is_wake_scheduled: bool,
 }
 
 impl LockService {
-    /// Whether any contender waits for a key to be deleted.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.waits().next().is_some()
+    /// Adds a contender that has yet to join the queue.
+    pub(crate) fn add(&mut self, ticket: u64, name: Bytes, lease: LeaseId) {
+        self.contenders.insert(ticket, Contender { name, lease, place: None, state: ContenderState::Joining });
+    }
+
+    pub(crate) fn contender(&mut self, ticket: u64) -> Option<&mut Contender> {
+        self.contenders.get_mut(&ticket)
+    }
+
+    pub(crate) fn remove(&mut self, ticket: u64) -> Option<Contender> {
+        self.contenders.remove(&ticket)
+    }
+
+    pub(crate) fn begin_unlock(&mut self, ticket: u64, key: Bytes) {
+        self.unlocking.insert(ticket, key);
+    }
+
+    /// Returns the key.
+    pub(crate) fn end_unlock(&mut self, ticket: u64) -> Option<Bytes> {
+        self.unlocking.remove(&ticket)
+    }
+
+    /// Whether the caller must schedule a check of the waiting contenders: there are some, and none is scheduled.
+    pub(crate) fn request_wake(&mut self) -> bool {
+        let is_needed = !self.is_wake_scheduled && self.waits().next().is_some();
+        self.is_wake_scheduled |= is_needed;
+        is_needed
+    }
+
+    /// Starts that check. Returns the contenders that are not reading, each with its key and create revision.
+    pub(crate) fn wake(&mut self) -> Vec<(u64, Bytes, Revision)> {
+        self.is_wake_scheduled = false;
+        let idle = self.waits().filter(|(_, wait)| wait.check == Check::Idle);
+        idle.map(|(ticket, wait)| (ticket, wait.key.clone(), wait.created)).collect()
     }
 
     /// The waiting contenders, by ticket.

@@ -599,6 +599,22 @@ impl Machine {
         }
         Ok(())
     }
+
+    /// Whether an injected fault explains this fault of its process.
+    pub(crate) fn is_expected(&self, fault: &Fault) -> bool {
+        let injected = self.injected;
+        match fault {
+            Fault::Io { .. } => injected.errors,
+            Fault::Corrupt { .. } => injected.damage || injected.lies,
+            Fault::Refused(_) => injected.wiped || injected.removed,
+        }
+    }
+
+    /// The last index applied to its store of a group, as its node knows it. Panics if the replica is absent.
+    pub(crate) fn applied(&self, group: GroupId) -> Index {
+        let mark = self.process.as_ref().and_then(|process| process.groups[group].state.mark());
+        mark.and_then(|mark| decode_mark(mark).ok()).map_or(Index(0), |mark| mark.position.index)
+    }
 }
 
 /// A group's store in an engine.

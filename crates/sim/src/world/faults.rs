@@ -381,7 +381,7 @@ impl World<'_> {
             self.schedule.after(down_us, SimEvent::Restart { machine, life });
             return;
         }
-        if !self.is_expected(machine, fault) {
+        if !self.machines[machine].is_expected(fault) {
             return self.fail(FailureKind::Stopped, format!("{node} cannot start: {fault}"));
         }
         match fault {

@@ -325,7 +325,7 @@ impl World<'_> {
             self.faults.had_effect(FaultKind::CrashOnDisk);
             return self.crash(machine, true, Some(down_us));
         }
-        if !self.is_expected(machine, fault) {
+        if !self.machines[machine].is_expected(fault) {
             let node = self.machines[machine].id;
             return self.fail(FailureKind::Stopped, format!("{node} stops without an injected fault: {fault}"));
         }

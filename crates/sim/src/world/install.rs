@@ -61,7 +61,7 @@ impl World<'_> {
     fn install(&mut self, machine: usize, install: Install) -> Result<(), Fault> {
         let Install { group, id, mark, rows: new } = install;
         let index = mark.position.index;
-        let (at, before) = (self.now(), Self::applied(&self.machines[machine], group));
+        let (at, before) = (self.now(), self.machines[machine].applied(group));
         let node = self.machines[machine].id;
         if index < before {
             let detail = format!("{node} installs a snapshot at {index} over its state at {before}");

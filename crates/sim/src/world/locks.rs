@@ -14,7 +14,7 @@ use super::clients::{Call, Caller};
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::history::{ClientReply, ClientRequest, Held, Operation};
-use crate::locks::{Contender, ContenderState, LOCK_SERVICE_CLIENTS, LockCall, LockService};
+use crate::locks::{ContenderState, LOCK_SERVICE_CLIENTS, LockCall, LockService};
 use crate::random::between;
 
 /// The minimum delay of a response.
@@ -42,7 +42,7 @@ impl World<'_> {
         match step {
             LockStep::Wake => self.wake_contenders(machine),
             LockStep::HangUp { ticket } => {
-                if let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.remove(&ticket)) {
+                if let Some(contender) = self.locks(machine).and_then(|locks| locks.remove(ticket)) {
                     self.clients.calls.remove(&ticket);
                     self.end_wait(machine, &contender.state);
                     self.leave_queue(machine, contender.place);
@@ -60,9 +60,8 @@ impl World<'_> {
     /// A request for a lock arrived.
     pub(super) fn begin_lock(&mut self, machine: usize, ticket: u64, name: Bytes, lease: LeaseId) {
         let join = recipe::join(&name, lease, Bytes::new());
-        let contender = Contender { name, lease, place: None, state: ContenderState::Joining };
         let Some(locks) = self.locks(machine) else { return };
-        locks.contenders.insert(ticket, contender);
+        locks.add(ticket, name, lease);
         self.start_lock_call(machine, LockCall::Join(ticket), ClientRequest::Write(Command::Txn(join)));
     }
 
@@ -70,7 +69,7 @@ impl World<'_> {
     pub(super) fn begin_unlock(&mut self, machine: usize, ticket: u64, key: Bytes) {
         let delete = DeleteRange { key: key.clone(), prev_kv: true, ..DeleteRange::default() };
         let Some(locks) = self.locks(machine) else { return };
-        locks.unlocking.insert(ticket, key);
+        locks.begin_unlock(ticket, key);
         self.start_lock_call(machine, LockCall::Unlock(ticket), ClientRequest::Write(Command::DeleteRange(delete)));
     }
 
@@ -118,7 +117,7 @@ impl World<'_> {
     }
 
     fn joined(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
-        let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
+        let Some(contender) = self.locks(machine).and_then(|locks| locks.contender(ticket)) else { return };
         let (revision, result) = match done(&reply) {
             Some((revision, OutcomeResult::Txn(result))) => (revision, result),
             Some((_, OutcomeResult::Rejected(Reject::LeaseNotFound))) => {
@@ -136,7 +135,7 @@ impl World<'_> {
     }
 
     fn poll_queue(&mut self, machine: usize, ticket: u64, waited: bool) {
-        let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
+        let Some(contender) = self.locks(machine).and_then(|locks| locks.contender(ticket)) else { return };
         let previous = std::mem::replace(&mut contender.state, ContenderState::Polling { waited });
         let look =
             contender.place.as_ref().map(QueueEntry::position_query).expect("the contender has joined the queue");
@@ -145,7 +144,7 @@ impl World<'_> {
     }
 
     fn polled(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
-        let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
+        let Some(contender) = self.locks(machine).and_then(|locks| locks.contender(ticket)) else { return };
         let ContenderState::Polling { waited } = contender.state else { return };
         let (Some(place), Some((revision, OutcomeResult::Txn(result)))) = (contender.place.clone(), done(&reply))
         else {
@@ -163,7 +162,7 @@ impl World<'_> {
 
     fn grant_lock(&mut self, machine: usize, ticket: u64, place: &QueueEntry, revision: Revision) {
         let Some(locks) = self.locks(machine) else { return };
-        locks.contenders.remove(&ticket);
+        locks.remove(ticket);
         self.counters.count(Counter::LocksGranted);
         let is_absent = !self.machines[machine].holds(self.group_of_key(&place.key));
         self.counters.add(Counter::AbsentLocks, u64::from(is_absent));
@@ -173,7 +172,7 @@ impl World<'_> {
 
     /// Ends a request without granting the lock.
     fn end_lock(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
-        let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.remove(&ticket)) else { return };
+        let Some(contender) = self.locks(machine).and_then(|locks| locks.remove(ticket)) else { return };
         self.respond(machine, Ticket(ticket), reply);
         self.leave_queue(machine, contender.place);
     }
@@ -187,7 +186,7 @@ impl World<'_> {
     }
 
     fn unlocked(&mut self, machine: usize, ticket: u64, reply: ClientReply) {
-        let Some(key) = self.locks(machine).and_then(|locks| locks.unlocking.remove(&ticket)) else { return };
+        let Some(key) = self.locks(machine).and_then(|locks| locks.end_unlock(ticket)) else { return };
         let reply = match done(&reply) {
             Some((revision, OutcomeResult::DeleteRange(deleted))) => {
                 let token = deleted.prev_kvs.first().map_or(Revision(0), |pair| pair.create_revision);
@@ -201,7 +200,7 @@ impl World<'_> {
     /// Handles a client's timeout. The node usually notices the disconnect.
     pub(super) fn cancel_lock(&mut self, ticket: u64) {
         let Some(Call { machine, life, .. }) = self.clients.calls.get(&ticket).cloned() else { return };
-        let is_lock = self.locks(machine).is_some_and(|locks| locks.contenders.contains_key(&ticket));
+        let is_lock = self.locks(machine).is_some_and(|locks| locks.contender(ticket).is_some());
         if is_lock && self.random.network.below(100) < 80 {
             let delay = between(&mut self.random.network, 50, 400);
             self.schedule.after(delay, SimEvent::Lock { machine, life, step: LockStep::HangUp { ticket } });

@@ -41,7 +41,7 @@ mod workers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{Fault, GroupId, Index, NodeId, Prng};
+use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
 use placement::Topology;
 
@@ -499,16 +499,6 @@ impl<'a> World<'a> {
         Some(Failure { at: None, kind: FailureKind::Vacuous, detail })
     }
 
-    /// Whether an injected fault explains this fault of a process.
-    pub(crate) fn is_expected(&self, machine: usize, fault: &Fault) -> bool {
-        let injected = self.machines[machine].injected;
-        match fault {
-            Fault::Io { .. } => injected.errors,
-            Fault::Corrupt { .. } => injected.damage || injected.lies,
-            Fault::Refused(_) => injected.wiped || injected.removed,
-        }
-    }
-
     /// The machines whose process is running, even if it is paused.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| machine.status == MachineStatus::Running)
@@ -523,13 +513,5 @@ impl<'a> World<'a> {
     /// The running machines that have a replica of a group.
     pub(crate) fn holders(&self, group: GroupId) -> impl Iterator<Item = &Machine> {
         self.running().filter(move |machine| machine.holds(group))
-    }
-
-    /// The last index applied on a machine's store of a group, as its node knows it. Panics if the replica is absent.
-    pub(crate) fn applied(machine: &Machine, group: GroupId) -> Index {
-        let process = machine.process.as_ref();
-        process
-            .and_then(|process| process.groups[group].state.mark())
-            .map_or(Index(0), |mark| crate::machine::decode_mark(mark).map_or(Index(0), |mark| mark.position.index))
     }
 }

@@ -287,9 +287,9 @@ impl World<'_> {
         }
         for (group, checker) in self.checkers.iter() {
             let decided = checker.decided();
-            let is_behind = |machine: &&Machine| Self::applied(machine, group) != decided && !self.is_orphaned(machine);
+            let is_behind = |machine: &&Machine| machine.applied(group) != decided && !self.is_orphaned(machine);
             if let Some(behind) = self.holders(group).find(is_behind) {
-                return Some(format!("{} is at {} of {decided} of {group}", behind.id, Self::applied(behind, group)));
+                return Some(format!("{} is at {} of {decided} of {group}", behind.id, behind.applied(group)));
             }
         }
         let leases =

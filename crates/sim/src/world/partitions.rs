@@ -104,7 +104,7 @@ impl World<'_> {
     ) {
         for group in groups {
             let node = self.machines[machine].id;
-            let index = Self::applied(&self.machines[machine], *group);
+            let index = self.machines[machine].applied(*group);
             let settled = &mut self.settled[*group];
             let number = settled.number_after(index);
             let result = read(settled, number).map_err(|detail| format!("{group} at {node} {detail}"));

@@ -478,7 +478,7 @@ impl World<'_> {
     fn read_for_job(&self, request: &RangeRequest) -> Vec<mvcc::KeyValue> {
         let request = RangeRequest { limit: 0, ..request.clone() };
         let read = |group| {
-            let machine = self.holders(group).max_by_key(|machine| Self::applied(machine, group))?;
+            let machine = self.holders(group).max_by_key(|machine| machine.applied(group))?;
             mvcc::range(&*machine.view(group), &request).ok().map(|found| found.result.kvs)
         };
         self.routes.groups_of(&ClientRequest::Read(request.clone())).into_iter().filter_map(read).flatten().collect()

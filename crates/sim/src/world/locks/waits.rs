@@ -14,7 +14,7 @@ use super::LockStep;
 use crate::config::Profile;
 use crate::counters::Counter;
 use crate::history::{ClientReply, ClientRequest};
-use crate::locks::{Check, ContenderState, LockCall, Wait};
+use crate::locks::{Check, ContenderState, LockCall, LockService, Wait};
 use crate::random::between;
 use crate::report::FailureKind;
 use crate::world::{SimEvent, World};
@@ -29,7 +29,7 @@ impl World<'_> {
     pub(super) fn begin_wait(&mut self, machine: usize, ticket: u64, key: Bytes, created: Revision) {
         self.counters.count(Counter::LockWaits);
         let subscription = self.has_feed(machine).then(|| self.subscribe(machine, Span::Key(key.clone())));
-        let Some(contender) = self.locks(machine).and_then(|locks| locks.contenders.get_mut(&ticket)) else { return };
+        let Some(contender) = self.locks(machine).and_then(|locks| locks.contender(ticket)) else { return };
         contender.state = ContenderState::Waiting(Wait { key, created, subscription, check: Check::Idle });
         if subscription.is_none() {
             return self.wake_locks(machine);
@@ -64,18 +64,15 @@ impl World<'_> {
 
     /// Schedules a check of the waiting contenders, after the engine has changed or a contender has started to wait.
     pub(in crate::world) fn wake_locks(&mut self, machine: usize) {
-        let Some(locks) = self.locks(machine).filter(|locks| locks.is_wanted() && !locks.wakes) else { return };
-        locks.wakes = true;
-        let delay = between(&mut self.random.host, 2, 300);
-        self.schedule_lock_step(machine, delay, LockStep::Wake);
+        if self.locks(machine).is_some_and(LockService::request_wake) {
+            let delay = between(&mut self.random.host, 2, 300);
+            self.schedule_lock_step(machine, delay, LockStep::Wake);
+        }
     }
 
     /// Checks the waiting contenders against the local replicas.
     pub(super) fn wake_contenders(&mut self, machine: usize) {
-        let Some(locks) = self.locks(machine) else { return };
-        locks.wakes = false;
-        let idle = locks.waits().filter(|(_, wait)| wait.check == Check::Idle);
-        let idle: Vec<_> = idle.map(|(ticket, wait)| (ticket, wait.key.clone(), wait.created)).collect();
+        let Some(idle) = self.locks(machine).map(LockService::wake) else { return };
         let is_gone = |(ticket, key, created): (u64, Bytes, Revision)| {
             let state = &self.machines[machine];
             let group = state.routes().groups_in(&Span::Key(key.clone()))[0];
