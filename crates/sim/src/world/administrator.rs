@@ -15,6 +15,7 @@ use placement::{Intent, Topology, WEIGHT};
 
 use super::World;
 use super::clients::{Call, Caller};
+use super::cluster::cluster;
 use crate::config::Profile;
 use crate::counters::Counter;
 use crate::elastic::{Task, zone_of};
@@ -97,9 +98,9 @@ impl World<'_> {
                 self.machines[index].join(Arc::clone(&self.topology));
                 self.start_member(self.topology.nodes.keys().copied().collect(), node);
             } else if record.map_or(self.topology.is_managed, |record| is_leaving(record.intent)) {
-                self.counters.add(Counter::MembersRemoved, u64::from(self.operator.members.remove(&node)));
+                self.counters.add(Counter::MembersRemoved, u64::from(self.operator.set_member(node, false)));
             } else if own.is_some_and(|own| own.has_started && own.intent != Intent::Learn) {
-                self.counters.add(Counter::MembersJoined, u64::from(self.operator.members.insert(node)));
+                self.counters.add(Counter::MembersJoined, u64::from(self.operator.set_member(node, true)));
             }
         }
     }
@@ -209,13 +210,13 @@ impl World<'_> {
     /// A member that would pass a read barrier, another one each time, and the cluster as it sees it.
     pub(super) fn gather(&self) -> Option<(usize, Cluster)> {
         let now = self.now();
-        let leader = self.machines[self.leader(GroupId::META)?].id;
+        let leader = self.machines[cluster!(self).leader(GroupId::META)?].id;
         let is_usable = |machine: &&Machine| {
             let is_current = machine.process.as_ref().is_some_and(|process| {
                 process.topology.version == self.topology.version
                     && process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::TOPOLOGY
             });
-            let serves = self.operator.members.contains(&machine.id) && machine.is_working(now);
+            let serves = self.operator.is_member(machine.id) && machine.is_working(now);
             is_current && serves && self.network.are_connected(&[machine.id, leader])
         };
         let usable: Vec<&Machine> = self.machines.iter().filter(is_usable).collect();
@@ -235,7 +236,7 @@ impl World<'_> {
     fn maybe_lose_zone(&mut self, zone: u64, down_us: Option<u64>) -> bool {
         let survives = |node: &NodeId| zone_of(*node) != zone;
         let is_majority = |nodes: Vec<NodeId>| 2 * nodes.iter().filter(|node| survives(node)).count() > nodes.len();
-        let current = || self.groups().flat_map(|group| self.checkers[group].memberships.current());
+        let current = || cluster!(self).groups().flat_map(|group| self.checkers[group].memberships.current());
         let is_safe = current().all(|members| is_quorum(members, |replica| survives(&members.nodes[&replica])))
             && self.topology.rows.values().all(|row| {
                 let ordered = row.order().unwrap_or(row.members()).iter().filter(|replica| replica.is_voter);

@@ -8,27 +8,33 @@ use base::{GroupId, NodeId};
 use node::moves;
 use placement::{Factor, Intent, Replica, Role, Row};
 
-use super::World;
+use super::cluster::ClusterView;
+use super::operator::Operator;
+use crate::replica_ledger::ReplicaLedger;
 
-impl World<'_> {
+/// Compares a cluster with the state that it must reach.
+pub(super) struct EndState<'a> {
+    pub(super) cluster: ClusterView<'a>,
+    pub(super) replicas: &'a ReplicaLedger,
+    pub(super) operator: &'a Operator,
+}
+
+impl EndState<'_> {
     /// Describes how the cluster differs from that state, if it does.
-    pub(super) fn unsettled_placement(&self) -> Option<String> {
-        if let Some(task) = self.administrator.next_task() {
-            return Some(format!("{task:?} is not done"));
-        }
+    pub(super) fn difference(&self) -> Option<String> {
         self.wrong_disk().or_else(|| self.wrong_placement())
     }
 
     /// Whether fewer nodes serve than the factor. A replica on a drained or destroyed node then has nowhere to go.
     fn lacks_nodes(&self) -> bool {
         let serving: usize = self.serving_zones().values().map(Vec::len).sum();
-        self.topology.factor.and_then(Factor::count).is_some_and(|factor| serving < factor)
+        self.cluster.topology.factor.and_then(Factor::count).is_some_and(|factor| serving < factor)
     }
 
     /// Each node must have exactly the replicas that the topology lists, and must serve those that vote.
     fn wrong_disk(&self) -> Option<String> {
-        let topology = &self.topology;
-        self.running().filter(|machine| !self.is_orphaned(machine)).find_map(|machine| {
+        let topology = self.cluster.topology;
+        self.cluster.running().filter(|machine| !self.operator.is_orphaned(machine)).find_map(|machine| {
             let (id, process) = (machine.id, machine.process.as_ref()?);
             if topology.is_managed && !topology.nodes.contains_key(&id) {
                 return Some(format!("{id} was removed but is still running"));
@@ -53,7 +59,7 @@ impl World<'_> {
     }
 
     fn wrong_placement(&self) -> Option<String> {
-        let topology = &self.topology;
+        let topology = self.cluster.topology;
         if let Some((node, record)) = topology.nodes.iter().find(|(node, record)| {
             let is_needed = self.lacks_nodes() && topology.replicas_on(**node).next().is_some();
             let should_be_gone = record.is_dead || record.intent == Intent::Leave;
@@ -69,7 +75,7 @@ impl World<'_> {
     }
 
     fn wrong_meta(&self) -> Option<String> {
-        let (topology, members) = (&self.topology, self.committed_members(GroupId::META));
+        let (topology, members) = (self.cluster.topology, self.committed_members(GroupId::META));
         let voters: Vec<NodeId> = members.iter().filter(|member| member.is_voter).map(|member| member.node).collect();
         let expected = match topology.factor.unwrap_or(Factor::All) {
             Factor::All => usize::MAX,
@@ -79,7 +85,7 @@ impl World<'_> {
         if !members.iter().map(|member| member.node).eq(topology.nodes.keys().copied()) {
             return Some(format!("group 0 does not have one member per node: {members:?}"));
         }
-        if self.routes.is_partitioned() && topology.rows.is_empty() {
+        if self.cluster.routes.is_partitioned() && topology.rows.is_empty() {
             return Some("the topology has no rows".to_owned());
         }
         self.wrong_voters(&voters, expected).map(|wrong| format!("group 0 {wrong}: {members:?}"))
@@ -87,12 +93,12 @@ impl World<'_> {
 
     fn wrong_row(&self, group: GroupId, row: &Row) -> Option<&'static str> {
         let voters: Vec<NodeId> = row.voters().collect();
-        let expected = self.topology.factor.and_then(Factor::count).unwrap_or(usize::MAX);
+        let expected = self.cluster.topology.factor.and_then(Factor::count).unwrap_or(usize::MAX);
         if row.order().is_some() || voters.len() != row.members().len() {
             Some("is still moving")
         } else if self.committed_members(group) != row.members() {
             Some("has other members than its row")
-        } else if self.leader(group).map(|leader| self.machines[leader].id) != Some(row.leader) {
+        } else if self.cluster.leader(group).map(|leader| self.cluster.machines[leader].id) != Some(row.leader) {
             Some("is not led by its preferred leader")
         } else {
             self.wrong_voters(&voters, expected)
@@ -123,8 +129,9 @@ impl World<'_> {
     /// Within a zone any replica can move to any node, so the numbers of live ones must differ by at most one.
     fn imbalance(&self) -> Option<String> {
         self.serving_zones().into_values().find_map(|nodes| {
-            let held =
-                |node: &NodeId| self.topology.live_rows().filter(|(_, row)| row.replica_on(*node).is_some()).count();
+            let held = |node: &NodeId| {
+                self.cluster.topology.live_rows().filter(|(_, row)| row.replica_on(*node).is_some()).count()
+            };
             let counts: BTreeSet<usize> = nodes.iter().map(held).collect();
             (counts.last()? - counts.first()? > 1).then(|| format!("{nodes:?} have {counts:?} replicas"))
         })
@@ -133,10 +140,14 @@ impl World<'_> {
     /// The nodes that should hold replicas, by the zone that they were started with.
     fn serving_zones(&self) -> BTreeMap<String, Vec<NodeId>> {
         let mut zones: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
-        for (node, _) in self.topology.nodes.iter().filter(|(node, record)| {
-            record.intent == Intent::Serve && !self.machines[self.index_of(**node)].is_destroyed()
-        }) {
-            zones.entry(self.config.zone(*node)).or_default().push(*node);
+        for (node, _) in self
+            .cluster
+            .topology
+            .nodes
+            .iter()
+            .filter(|(node, record)| record.intent == Intent::Serve && !self.cluster.machine(**node).is_destroyed())
+        {
+            zones.entry(self.cluster.config.zone(*node)).or_default().push(*node);
         }
         zones
     }

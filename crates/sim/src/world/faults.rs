@@ -6,6 +6,7 @@ use storage::disk::WriteFault;
 use storage::{Disk, MemDisk};
 
 use super::clients::{Call, Caller};
+use super::cluster::cluster;
 use super::operator::Change;
 use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
@@ -112,7 +113,7 @@ impl World<'_> {
             }
             Fault::Transfer { to } => self.request_transfer(self.some_group(), *to),
             Fault::Join { node } => self.operator.start_change(Change::Add(*node), FaultKind::Join),
-            Fault::Leave { node } => self.leave(*node),
+            Fault::Leave { node } => self.operator.leave(*node),
             Fault::Replace { node, by, down_us } => self.replace(*node, *by, *down_us),
             Fault::Deafen { for_us } => self.deafen(number, *for_us),
             Fault::Cut { .. } | Fault::Clog { .. } | Fault::Weather { .. } | Fault::Replay { .. } => {
@@ -401,18 +402,9 @@ impl World<'_> {
         self.machines[machine].status = MachineStatus::Refused(reason);
     }
 
-    /// The index of a working machine that leads the group.
-    pub(super) fn leader(&self, group: GroupId) -> Option<usize> {
-        let now = self.now();
-        self.machines.iter().position(|machine| {
-            let process = machine.process.as_ref().filter(|_| machine.is_working(now) && machine.holds(group));
-            process.is_some_and(|process| process.groups[group].led != base::Ballot::ZERO)
-        })
-    }
-
     fn deafen(&mut self, number: usize, for_us: u64) {
         let group = self.some_group();
-        let Some(leader) = self.leader(group) else { return };
+        let Some(leader) = cluster!(self).leader(group) else { return };
         let node = self.machines[leader].id;
         let links: Vec<_> = self.network.all().into_iter().filter(|link| link.1 == node).collect();
         self.network.begin_clog(number, links);
@@ -423,7 +415,7 @@ impl World<'_> {
 
     fn request_transfer(&mut self, group: GroupId, to: Option<NodeId>) {
         let to = to.map(|node| self.holder_in_place_of(node, group));
-        let leader = self.leader(group);
+        let leader = cluster!(self).leader(group);
         let Some(machine) = leader.filter(|leader| Some(self.machines[*leader].id) != to) else { return };
         self.faults.had_effect(FaultKind::Transfer);
         let ticket = self.ticket();

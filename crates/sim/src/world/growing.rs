@@ -13,6 +13,7 @@ use placement::{Division, Factor, Role, Rule, Split, Topology};
 
 use super::World;
 use super::administrator::PROPOSAL_TIMEOUT_US;
+use super::cluster::cluster;
 use super::procedures::Finished;
 use crate::counters::Counter;
 use crate::fault::FaultKind;
@@ -90,7 +91,8 @@ impl World<'_> {
     /// that purpose once per second.
     fn maybe_decide_rule(&mut self) {
         let now = self.now();
-        let Some(machine) = self.leader(GroupId::META).filter(|_| now >= self.grower.decided_at + PROPOSAL_TIMEOUT_US)
+        let Some(machine) =
+            cluster!(self).leader(GroupId::META).filter(|_| now >= self.grower.decided_at + PROPOSAL_TIMEOUT_US)
         else {
             return;
         };
@@ -165,7 +167,7 @@ impl World<'_> {
     }
 
     fn disrupt_at_source(&mut self, step: SplitStep, source: GroupId) {
-        self.leader(source).into_iter().for_each(|machine| self.disrupt_soon(step, machine));
+        cluster!(self).leader(source).into_iter().for_each(|machine| self.disrupt_soon(step, machine));
     }
 
     /// A replica whose split state was `before` has applied its log up to `index`, with these changes.
@@ -190,16 +192,6 @@ impl World<'_> {
         }
     }
 
-    /// Whether a group was the target of an attempt that has been aborted. Its replicas are deleted in any order.
-    pub(super) fn is_abandoned(&self, group: GroupId) -> bool {
-        self.topology.role(group) == Role::Target && !self.topology.rows.contains_key(&group)
-    }
-
-    /// All groups but the abandoned ones.
-    pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.checkers.iter().map(|(group, _)| group).filter(|group| !self.is_abandoned(*group))
-    }
-
     /// Describes what is left to do for a growth, or after one, if anything.
     pub(super) fn unfinished_growth(&self) -> Option<String> {
         if let Some(goal) = self.grower.goals.front() {
@@ -208,7 +200,8 @@ impl World<'_> {
                 self.topology.growth, self.grower.refusal
             ));
         }
-        let mut machines = self.running().filter(|machine| self.config.grows && !self.is_orphaned(machine));
+        let mut machines =
+            cluster!(self).running().filter(|machine| self.config.grows && !self.operator.is_orphaned(machine));
         machines.find_map(|machine| {
             let leftover = |(group, _)| Some(format!("{group} at {} {}", machine.id, self.leftover(machine, group)?));
             self.checkers.iter().find_map(leftover)
@@ -216,7 +209,7 @@ impl World<'_> {
     }
 
     fn leftover(&self, machine: &Machine, group: GroupId) -> Option<&'static str> {
-        if self.is_abandoned(group) {
+        if cluster!(self).is_abandoned(group) {
             return (machine.holds(group) || machine.has_rows(group)).then_some("is not deleted after its abort");
         }
         let (state, view) = (machine.process.as_ref()?.groups.get(group)?.state.state(), machine.view(group));

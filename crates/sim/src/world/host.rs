@@ -12,6 +12,7 @@ use storage::disk::is_full;
 use storage::wal::Space;
 use txn::{Entry, Message};
 
+use super::cluster::cluster;
 use super::describe::{describe_entry, describe_response};
 use super::{SimEvent, World};
 use crate::counters::Counter;
@@ -226,7 +227,7 @@ impl World<'_> {
 
     /// Checks that the entries up to `until`, which the node is about to apply, are decided.
     fn decide(&mut self, machine: usize, group: GroupId, until: Index) {
-        let is_abandoned = self.is_abandoned(group);
+        let is_abandoned = cluster!(self).is_abandoned(group);
         let Some(process) = &mut self.machines[machine].process else { return };
         let handed = &mut process.groups[group].handed;
         let from = std::mem::replace(handed, until).next();

@@ -13,6 +13,7 @@ use mvcc::{Command, Compact, Import, ImportCursor, Joined, LeaseChange, OutcomeR
 use node::Event;
 
 use super::clients::{Call, Caller};
+use super::cluster::cluster;
 use super::{START_US, SimEvent, World};
 use crate::config::Config;
 use crate::counters::Counter;
@@ -238,7 +239,7 @@ impl World<'_> {
     /// Checks the history, and that all leases have taken their keys and copies with them. All nodes have caught up.
     pub(super) fn check_import(&mut self) {
         let Some(Importers { source, finish: Some(finish), .. }) = &self.importers else { return };
-        let newest = |group| self.holders(group).max_by_key(|machine| machine.applied(group));
+        let newest = |group| cluster!(self).holders(group).max_by_key(|machine| machine.applied(group));
         let stores = self.routes.partitions().filter_map(|group| Some(newest(group)?.view(group))).collect::<Vec<_>>();
         let leftover = stores.iter().find_map(|store| {
             let (copies, attached) = (mvcc::leases(&**store), mvcc::attached_leases(&**store, LeaseId(i64::MIN), 1));

@@ -7,6 +7,8 @@ mod administrator;
 mod backups;
 mod calls;
 pub(crate) mod clients;
+mod cluster;
+mod convergence;
 mod copiers;
 mod describe;
 mod end_state;
@@ -22,6 +24,7 @@ mod io;
 mod links;
 mod locks;
 mod lost_partition;
+mod membership;
 mod monitor;
 mod move_crashes;
 mod operator;
@@ -54,7 +57,7 @@ use crate::fault::Link;
 use crate::groups::ByGroup;
 use crate::history::{ClientReply, ClientRequest};
 use crate::leases::Leases;
-use crate::machine::{Machine, MachineStatus};
+use crate::machine::Machine;
 use crate::meetings::Meetings;
 use crate::network::Network;
 use crate::plan::Plan;
@@ -73,6 +76,7 @@ use crate::watches::WatchClients;
 use administrator::Administrator;
 use calls::{CallEvent, Calls};
 use clients::Clients;
+use cluster::cluster;
 use copiers::Copiers;
 use fault_state::FaultState;
 use growing::Grower;
@@ -400,7 +404,7 @@ impl<'a> World<'a> {
 
     /// Any group, another one each time.
     pub(crate) fn some_group(&self) -> GroupId {
-        let groups: Vec<GroupId> = self.groups().collect();
+        let groups: Vec<GroupId> = cluster!(self).groups().collect();
         groups[self.next_ticket as usize % groups.len()]
     }
 
@@ -499,19 +503,14 @@ impl<'a> World<'a> {
         Some(Failure { at: None, kind: FailureKind::Vacuous, detail })
     }
 
-    /// The machines whose process is running, even if it is paused.
-    pub(crate) fn running(&self) -> impl Iterator<Item = &Machine> {
-        self.machines.iter().filter(|machine| machine.status == MachineStatus::Running)
-    }
-
     /// Whether a machine is running and, in a managed cluster, accepts clients.
     pub(crate) fn is_serving(&self, machine: usize) -> bool {
         let state = &self.machines[machine];
-        state.process.is_some() && (!self.config.is_managed() || self.operator.members.contains(&state.id))
+        state.process.is_some() && (!self.config.is_managed() || self.operator.is_member(state.id))
     }
 
     /// The running machines that have a replica of a group.
     pub(crate) fn holders(&self, group: GroupId) -> impl Iterator<Item = &Machine> {
-        self.running().filter(move |machine| machine.holds(group))
+        cluster!(self).holders(group)
     }
 }

@@ -9,15 +9,12 @@ use std::collections::BTreeSet;
 use base::{GroupId, NodeId};
 use kernel::Membership;
 use mvcc::{Command, MemberChange, MemberStep};
-use node::{Event, LeaderPolicy, Reconfiguration, Request, Ticket};
+use node::{LeaderPolicy, Reconfiguration, Request};
 
-use super::clients::{Call, Caller};
-use super::{SimEvent, World};
-use crate::counters::Counter;
+use super::cluster::ClusterView;
 use crate::fault::FaultKind;
 use crate::machine::{Machine, MachineStatus};
 use crate::members::{Directory, record};
-use crate::random::{between, percent};
 
 /// The number of concurrent changes, as with two operators who do not coordinate.
 const CHANGES_MAX: usize = 2;
@@ -43,13 +40,13 @@ pub(crate) struct Operator {
     open: Vec<PendingChange>,
     /// The voters after the pending removals and before the pending additions. In a managed cluster, the nodes that
     /// serve clients and are not being removed.
-    pub(super) members: BTreeSet<NodeId>,
+    members: BTreeSet<NodeId>,
     /// The nodes that may suffer permanent damage.
     victims: BTreeSet<NodeId>,
 }
 
 /// The next step of a change.
-enum Action {
+pub(super) enum Action {
     /// Send a request to this machine.
     Send(usize, Request),
     /// The member can be started.
@@ -96,183 +93,62 @@ impl Operator {
             open.ticket = None;
         }
     }
-}
-
-impl World<'_> {
-    /// Continues the pending changes. Requests go to the leader; a refused or lost request is repeated.
-    pub(super) fn operate(&mut self) {
-        for index in (0..CHANGES_MAX.min(self.operator.open.len())).rev() {
-            let PendingChange { change, kind, ticket } = self.operator.open[index];
-            let Some(first) = self.leader(GroupId::META).filter(|_| ticket.is_none()) else { continue };
-            match self.next_action(first, change) {
-                Action::Wait => {}
-                Action::Send(leader, request) => {
-                    let ticket = self.ticket();
-                    let life = self.machines[leader].life;
-                    let call =
-                        Call { caller: Caller::Members, machine: leader, life, group: GroupId::META, read: None };
-                    self.clients.calls.insert(ticket, call);
-                    self.operator.open[index].ticket = Some(ticket);
-                    if let Change::Remove(node) = change {
-                        let gone = self.index_of(node);
-                        self.machines[gone].injected.removed = true;
-                    }
-                    let now = self.now();
-                    self.trace.note(now, 42, || format!("{change:?}: sends #{ticket} to n{}: {request:?}", leader + 1));
-                    self.notify(leader, Event::Request(Ticket(ticket), request));
-                }
-                Action::Start(node) => self.start_member(self.machines[first].directory.members.clone(), node),
-                Action::Done => {
-                    self.operator.open.remove(index);
-                    self.faults.had_effect(kind);
-                    match change {
-                        Change::Add(node) => {
-                            self.operator.members.insert(node);
-                            self.counters.count(Counter::MembersJoined);
-                        }
-                        Change::Remove(_) => self.counters.count(Counter::MembersRemoved),
-                    }
-                }
-            }
-        }
-    }
-
-    /// The next step of a change. `first` leads group 0.
-    fn next_action(&self, first: usize, change: Change) -> Action {
-        let directory = &self.machines[first].directory;
-        let is_written = |id| directory.members.contains(id);
-        let next_in = |group| match self.next_in(group, change) {
-            Action::Send(..) if group != GroupId::META && self.config.leaders != LeaderPolicy::Manual => Action::Wait,
-            action => action,
-        };
-        match change {
-            Change::Add(id) if !is_written(&id) => record_change(first, directory, MemberStep::Add(record(id))),
-            Change::Add(_) => {
-                let mut actions: Vec<Action> = self.config.groups().map(next_in).collect();
-                // It starts when all groups know it.
-                actions.sort_by_key(|action| match action {
-                    Action::Send(..) => 0,
-                    Action::Wait => 1,
-                    Action::Start(_) => 2,
-                    Action::Done => 3,
-                });
-                actions.swap_remove(0)
-            }
-            Change::Remove(id) => {
-                let mut groups: Vec<GroupId> = self.config.groups().collect();
-                if self.config.leaders == LeaderPolicy::Manual {
-                    // A node that has left group 0 gets no revisions.
-                    groups.reverse();
-                }
-                let mut actions = groups.into_iter().map(next_in);
-                match actions.find(|action| !matches!(action, Action::Done)) {
-                    Some(action) => action,
-                    None if is_written(&id) => record_change(first, directory, MemberStep::Remove(id)),
-                    None => Action::Done,
-                }
-            }
-        }
-    }
-
-    /// The next step of a change in one group.
-    fn next_in(&self, group: GroupId, change: Change) -> Action {
-        let Some(index) = self.leader(group) else { return Action::Wait };
-        let leader = &self.machines[index];
-        let Some(replica) = leader.process.as_ref().and_then(|process| process.node.replica(group)) else {
-            return Action::Wait;
-        };
-        let membership = replica.membership();
-        let is_settled = !membership.is_joint() && membership.index <= replica.status().commit;
-        let is_in = |id: NodeId| membership.nodes.values().any(|node| *node == id);
-        let reconfigure = |change| Action::Send(index, Request::Reconfigure { group, change });
-        match change {
-            Change::Add(id) if !is_in(id) && !self.has_other_learner(id) => {
-                reconfigure(Reconfiguration::AddLearner(id))
-            }
-            Change::Add(id) if !is_in(id) => Action::Wait,
-            Change::Add(id) if self.machines[self.index_of(id)].status == MachineStatus::Spare => match is_settled {
-                true => Action::Start(id),
-                false => Action::Wait,
-            },
-            Change::Add(id) if is_learner(membership, id) => reconfigure(Reconfiguration::Promote(id)),
-            Change::Add(_) if !is_settled => Action::Wait,
-            Change::Add(_) => Action::Done,
-            // The server transfers leadership first, but a group must also work without that.
-            Change::Remove(id) if is_in(id) && leader.id == id && (self.now() / 100_000).is_multiple_of(2) => {
-                Action::Send(index, Request::TransferLeadership { group, to: None })
-            }
-            Change::Remove(id) if is_in(id) => reconfigure(Reconfiguration::Remove(id)),
-            Change::Remove(_) if !is_settled => Action::Wait,
-            Change::Remove(_) => Action::Done,
-        }
-    }
-
-    /// Whether another new member is a learner in some group. Members are added one at a time, because two could
-    /// otherwise deadlock, each in a group that the other needs.
-    fn has_other_learner(&self, id: NodeId) -> bool {
-        let is_learner = |group| {
-            let leader = self.leader(group).and_then(|leader| self.machines[leader].process.as_ref());
-            leader.and_then(|process| process.node.replica(group)).is_none_or(|replica| {
-                let membership = replica.membership();
-                membership.learners.iter().any(|learner| membership.nodes.get(learner) != Some(&id))
-            })
-        };
-        self.config.groups().any(is_learner)
-    }
-
-    /// Starts a machine with an empty disk as the added member, with this list of the others.
-    pub(super) fn start_member(&mut self, mut members: BTreeSet<NodeId>, node: NodeId) {
-        members.insert(node);
-        let index = self.index_of(node);
-        let delay = between(&mut self.random.crash, 10_000, 1_000_000);
-        let machine = &mut self.machines[index];
-        machine.directory = Directory::new(members);
-        machine.status = MachineStatus::Down;
-        let life = machine.life;
-        self.schedule.after(delay, SimEvent::Restart { machine: index, life });
-    }
-
-    /// A member loses its disk, or its whole machine, and is replaced by a new one.
-    pub(super) fn replace(&mut self, node: NodeId, by: NodeId, down_us: u64) {
-        if !self.operator.members.contains(&node) {
-            return;
-        }
-        if percent(&mut self.random.crash, 50) {
-            self.wipe(node, down_us);
-        } else {
-            self.lose(node);
-        }
-        self.operator.start_change(Change::Remove(node), FaultKind::Replace);
-        self.operator.start_change(Change::Add(by), FaultKind::Replace);
-    }
 
     /// Removes a member if the cluster can spare it.
     pub(super) fn leave(&mut self, node: NodeId) {
-        if self.operator.can_spare(node) {
-            self.operator.start_change(Change::Remove(node), FaultKind::Leave);
+        if self.can_spare(node) {
+            self.start_change(Change::Remove(node), FaultKind::Leave);
         }
+    }
+
+    /// The changes that may take their next step, with their positions. Finishing one moves none that comes later here.
+    pub(super) fn due(&self) -> Vec<(usize, Change)> {
+        let active = self.open.iter().take(CHANGES_MAX).enumerate().rev();
+        active.filter(|(_, open)| open.ticket.is_none()).map(|(position, open)| (position, open.change)).collect()
+    }
+
+    pub(super) fn on_sent(&mut self, position: usize, ticket: u64) {
+        self.open[position].ticket = Some(ticket);
+    }
+
+    /// Ends a change, and returns the planned fault that caused it.
+    pub(super) fn finish(&mut self, position: usize) -> FaultKind {
+        let PendingChange { change, kind, .. } = self.open.remove(position);
+        if let Change::Add(node) = change {
+            self.members.insert(node);
+        }
+        kind
+    }
+
+    pub(super) fn is_member(&self, node: NodeId) -> bool {
+        self.members.contains(&node)
+    }
+
+    /// Follows the topology of a managed cluster. Returns whether that has changed the members.
+    pub(super) fn set_member(&mut self, node: NodeId, is_member: bool) -> bool {
+        if is_member { self.members.insert(node) } else { self.members.remove(&node) }
     }
 
     /// Whether a machine knows none of the current members, because it lost its data or was cut off during its own
     /// removal. It waits for initial members that no longer exist. It is harmless, and no member can reach it.
     pub(super) fn is_orphaned(&self, machine: &Machine) -> bool {
-        let mut known = machine.directory.members.intersection(&self.operator.members);
+        let mut known = machine.directory.members.intersection(&self.members);
         let injected = machine.injected;
         (injected.wiped || injected.removed) && known.all(|member| *member == machine.id)
     }
 
     /// Describes how the members differ from the intended ones, if they do.
-    pub(super) fn wrong_members(&self) -> Option<String> {
-        if let Some(open) = self.operator.open.first() {
+    pub(super) fn wrong_members(&self, cluster: ClusterView<'_>) -> Option<String> {
+        if let Some(open) = self.open.first() {
             return Some(format!("{:?} is not done", open.change));
         }
-        let meant = &self.operator.members;
-        for machine in self.running().filter(|machine| !self.is_orphaned(machine)) {
+        let meant = &self.members;
+        for machine in cluster.running().filter(|machine| !self.is_orphaned(machine)) {
             let id = machine.id;
             if !meant.contains(&id) {
                 return Some(format!("{id} was removed but is still running"));
             }
-            for group in self.config.groups() {
+            for group in cluster.config.groups() {
                 let membership = machine.process.as_ref()?.node.replica(group)?.membership();
                 let voters: BTreeSet<NodeId> = membership.voters.iter().map(|voter| membership.nodes[voter]).collect();
                 let is_right = voters == *meant && !membership.is_joint() && membership.learners.is_empty();
@@ -283,6 +159,89 @@ impl World<'_> {
         }
         None
     }
+}
+
+/// The next step of a change. `first` leads group 0.
+pub(super) fn next_action(cluster: ClusterView<'_>, first: usize, change: Change) -> Action {
+    let directory = &cluster.machines[first].directory;
+    let is_written = |id| directory.members.contains(id);
+    let in_group = |group| match next_in(cluster, group, change) {
+        Action::Send(..) if group != GroupId::META && cluster.config.leaders != LeaderPolicy::Manual => Action::Wait,
+        action => action,
+    };
+    match change {
+        Change::Add(id) if !is_written(&id) => record_change(first, directory, MemberStep::Add(record(id))),
+        Change::Add(_) => {
+            let mut actions: Vec<Action> = cluster.config.groups().map(in_group).collect();
+            // It starts when all groups know it.
+            actions.sort_by_key(|action| match action {
+                Action::Send(..) => 0,
+                Action::Wait => 1,
+                Action::Start(_) => 2,
+                Action::Done => 3,
+            });
+            actions.swap_remove(0)
+        }
+        Change::Remove(id) => {
+            let mut groups: Vec<GroupId> = cluster.config.groups().collect();
+            if cluster.config.leaders == LeaderPolicy::Manual {
+                // A node that has left group 0 gets no revisions.
+                groups.reverse();
+            }
+            let mut actions = groups.into_iter().map(in_group);
+            match actions.find(|action| !matches!(action, Action::Done)) {
+                Some(action) => action,
+                None if is_written(&id) => record_change(first, directory, MemberStep::Remove(id)),
+                None => Action::Done,
+            }
+        }
+    }
+}
+
+/// The next step of a change in one group.
+fn next_in(cluster: ClusterView<'_>, group: GroupId, change: Change) -> Action {
+    let Some(index) = cluster.leader(group) else { return Action::Wait };
+    let leader = &cluster.machines[index];
+    let Some(replica) = leader.process.as_ref().and_then(|process| process.node.replica(group)) else {
+        return Action::Wait;
+    };
+    let membership = replica.membership();
+    let is_settled = !membership.is_joint() && membership.index <= replica.status().commit;
+    let is_in = |id: NodeId| membership.nodes.values().any(|node| *node == id);
+    let reconfigure = |change| Action::Send(index, Request::Reconfigure { group, change });
+    match change {
+        Change::Add(id) if !is_in(id) && !has_other_learner(cluster, id) => {
+            reconfigure(Reconfiguration::AddLearner(id))
+        }
+        Change::Add(id) if !is_in(id) => Action::Wait,
+        Change::Add(id) if cluster.machine(id).status == MachineStatus::Spare => match is_settled {
+            true => Action::Start(id),
+            false => Action::Wait,
+        },
+        Change::Add(id) if is_learner(membership, id) => reconfigure(Reconfiguration::Promote(id)),
+        Change::Add(_) if !is_settled => Action::Wait,
+        Change::Add(_) => Action::Done,
+        // The server transfers leadership first, but a group must also work without that.
+        Change::Remove(id) if is_in(id) && leader.id == id && (cluster.now / 100_000).is_multiple_of(2) => {
+            Action::Send(index, Request::TransferLeadership { group, to: None })
+        }
+        Change::Remove(id) if is_in(id) => reconfigure(Reconfiguration::Remove(id)),
+        Change::Remove(_) if !is_settled => Action::Wait,
+        Change::Remove(_) => Action::Done,
+    }
+}
+
+/// Whether another new member is a learner in some group. Members are added one at a time, because two could
+/// otherwise deadlock, each in a group that the other needs.
+fn has_other_learner(cluster: ClusterView<'_>, id: NodeId) -> bool {
+    let is_learner = |group| {
+        let leader = cluster.leader(group).and_then(|leader| cluster.machines[leader].process.as_ref());
+        leader.and_then(|process| process.node.replica(group)).is_none_or(|replica| {
+            let membership = replica.membership();
+            membership.learners.iter().any(|learner| membership.nodes.get(learner) != Some(&id))
+        })
+    };
+    cluster.config.groups().any(is_learner)
 }
 
 /// Whether a member is a learner.

@@ -15,6 +15,7 @@ use node::{Event, Usage};
 use placement::{Role, Topology};
 
 use super::clients::{Call, Caller};
+use super::cluster::cluster;
 use super::io::rows;
 use super::procedures::Finished;
 use super::{SimEvent, World};
@@ -51,7 +52,7 @@ impl World<'_> {
             self.observe_growth(&before);
         }
         let groups = self.checkers.iter().map(|(group, _)| group);
-        for group in groups.filter(|group| self.is_abandoned(*group)).collect::<Vec<_>>() {
+        for group in groups.filter(|group| cluster!(self).is_abandoned(*group)).collect::<Vec<_>>() {
             self.replicas.abandon(group);
         }
         Ok(())

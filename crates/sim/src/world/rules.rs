@@ -10,6 +10,7 @@ use placement::{Reach, Rule, Split};
 
 use super::World;
 use super::clients::{Call, Caller};
+use super::cluster::cluster;
 use super::procedures::Finished;
 use crate::history::ClientRequest;
 use crate::random::between;
@@ -48,7 +49,7 @@ impl World<'_> {
 
     /// Checks that every member stores each key in the partition that its rules name. All must have caught up.
     pub(super) fn check_placement(&mut self) {
-        let misplaced = self.running().filter(|machine| machine.process.is_some()).try_for_each(|machine| {
+        let misplaced = cluster!(self).running().filter(|machine| machine.process.is_some()).try_for_each(|machine| {
             let routing = machine.stores().routing().map_err(|fault| fault.to_string())?;
             let request =
                 RangeRequest { key: FORKS.into(), range_end: prefix_end(FORKS).into(), ..RangeRequest::default() };

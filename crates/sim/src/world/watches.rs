@@ -10,6 +10,7 @@ use mvcc::{ReadError, Span};
 use node::remote::feed::Page;
 use watch_hub::{Next, PageRead, Response, ResponseKind, Source, Step, StreamId, WatcherId, sealed_step_end};
 
+use super::cluster::cluster;
 use super::feeds::FeedStep;
 use super::{START_US, SimEvent, World};
 use crate::counters::Counter;
@@ -106,7 +107,7 @@ impl World<'_> {
 
     fn watch_act(&mut self, client: usize) {
         let (now, end) = (self.now(), self.end_of_load());
-        let is_orphaned = self.is_orphaned(&self.machines[self.index_of(self.watches.node(client))]);
+        let is_orphaned = self.operator.is_orphaned(&self.machines[self.index_of(self.watches.node(client))]);
         let act = match self.last_revision() {
             // That node will never deliver anything, and clients leave a node without a leader.
             Some(_) if self.healed && is_orphaned && self.watches.stream(client).is_some() => Action::Move,
@@ -129,7 +130,7 @@ impl World<'_> {
 
     /// The revision of the last command, once there will be no other.
     pub(super) fn last_revision(&self) -> Option<Revision> {
-        let all = self.running().filter_map(|machine| machine.process.as_ref());
+        let all = cluster!(self).running().filter_map(|machine| machine.process.as_ref());
         if self.clients.are_idle() {
             // Rejected commands raise the revision of a retired partition, and targets may belong to an abort.
             let is_live = |group: GroupId| group == GroupId::META || self.routes.partitions().any(|live| live == group);
@@ -141,7 +142,7 @@ impl World<'_> {
     }
 
     fn end_of_load(&self) -> u64 {
-        START_US + self.config.duration.as_micros() as u64 + super::monitor::TAIL_US
+        START_US + self.config.duration.as_micros() as u64 + super::convergence::TAIL_US
     }
 
     fn send_watch_request(&mut self, client: usize, request: WatchRequest) {
@@ -159,7 +160,7 @@ impl World<'_> {
         let (operator, founders) = (&self.operator, self.config.nodes);
         let requests = self.watches.dial(client, now, |node, turn| operator.in_place_of(node, founders, turn));
         let machine = self.index_of(self.watches.node(client));
-        if self.machines[machine].process.is_none() || self.is_orphaned(&self.machines[machine]) {
+        if self.machines[machine].process.is_none() || self.operator.is_orphaned(&self.machines[machine]) {
             if let Some(stream) = self.watches.stream(client) {
                 self.after(200, WatchStep::Cut { client, stream });
             }

@@ -14,6 +14,7 @@ use jobs::{
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
 use super::clients::{Call, Caller};
+use super::cluster::cluster;
 use super::{SimEvent, World};
 use crate::config::JobWork;
 use crate::counters::Counter;
@@ -478,7 +479,7 @@ impl World<'_> {
     fn read_for_job(&self, request: &RangeRequest) -> Vec<mvcc::KeyValue> {
         let request = RangeRequest { limit: 0, ..request.clone() };
         let read = |group| {
-            let machine = self.holders(group).max_by_key(|machine| machine.applied(group))?;
+            let machine = cluster!(self).holders(group).max_by_key(|machine| machine.applied(group))?;
             mvcc::range(&*machine.view(group), &request).ok().map(|found| found.result.kvs)
         };
         self.routes.groups_of(&ClientRequest::Read(request.clone())).into_iter().filter_map(read).flatten().collect()

@@ -17,6 +17,7 @@ use crate::history::{ClientReply, ClientRequest};
 use crate::locks::{Check, ContenderState, LockCall, LockService, Wait};
 use crate::random::between;
 use crate::report::FailureKind;
+use crate::world::cluster::cluster;
 use crate::world::{SimEvent, World};
 
 /// The backoff after a failed read of the key.
@@ -138,8 +139,9 @@ impl World<'_> {
         let wait = self.locks(machine).and_then(|locks| locks.wait_mut(ticket));
         let Some(key) = wait.filter(|wait| wait.created == created).map(|wait| wait.key.clone()) else { return };
         let group = self.group_of_key(&key);
-        let is_gone =
-            self.holders(group).any(|holder| recipe::is_gone(&*holder.view(group), &key, created) == Ok(true));
+        let is_gone = cluster!(self)
+            .holders(group)
+            .any(|holder| recipe::is_gone(&*holder.view(group), &key, created) == Ok(true));
         let overdue = if is_gone { overdue + 1 } else { 0 };
         if overdue == OVERDUE_MAX {
             let (node, key) = (self.machines[machine].id, key.escape_ascii());
