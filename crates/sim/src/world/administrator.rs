@@ -220,7 +220,7 @@ impl World<'_> {
             is_current && serves && self.network.are_connected(&[machine.id, leader])
         };
         let usable: Vec<&Machine> = self.machines.iter().filter(is_usable).collect();
-        let member = usable.get((self.next_ticket as usize).checked_rem(usable.len())?)?;
+        let member = usable.get((self.tickets.next as usize).checked_rem(usable.len())?)?;
         let responds = |other: &&Machine| other.is_working(now) && self.network.are_connected(&[member.id, other.id]);
         let report = |other: &Machine| Some((other.id, other.process.as_ref()?.node.report()));
         let cluster = Cluster {

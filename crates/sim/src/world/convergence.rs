@@ -4,6 +4,7 @@ use base::GroupId;
 
 use super::cluster::cluster;
 use super::end_state::EndState;
+use super::workers::Work;
 use super::{MONITOR_INTERVAL_US, START_US, World};
 use crate::machine::{Machine, MachineStatus};
 use crate::report::FailureKind;
@@ -116,7 +117,7 @@ impl World<'_> {
         if self.importers.as_ref().is_some_and(|importers| !importers.are_done()) {
             return Some("the import is not finished, or no writes have followed it".to_owned());
         }
-        if self.are_workers_busy() {
+        if self.jobs.as_ref().is_some_and(Work::is_busy) {
             return Some("a job is not done".to_owned());
         }
         if let Some((ticket, call)) = self.clients.calls.iter().next() {

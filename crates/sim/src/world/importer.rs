@@ -8,19 +8,17 @@
 
 use std::collections::BTreeMap;
 
-use base::{Fault, GroupId, LeaseId, Prng, Revision};
-use mvcc::{Command, Compact, Import, ImportCursor, Joined, LeaseChange, OutcomeResult, Put, Reject, State};
-use node::Event;
+use base::{GroupId, LeaseId, NodeId, Prng, Revision};
+use mvcc::{Command, Compact, Import, ImportCursor, Joined, Lease, LeaseChange, OutcomeResult, Put, Reject, State};
 
-use super::clients::{Call, Caller};
-use super::cluster::cluster;
-use super::{START_US, SimEvent, World};
-use crate::config::Config;
-use crate::counters::Counter;
+use super::cluster::ClusterView;
+use super::{START_US, SimEvent};
+use crate::config::{Config, Profile};
 use crate::history::{ClientReply, ClientRequest};
 use crate::import_source::Source;
+use crate::machine::Machine;
 use crate::random::{between, log_uniform, percent, stream};
-use crate::report::FailureKind;
+use crate::schedule::Schedule;
 
 /// The shortest and the longest time between two requests.
 const PAUSE_US: (u64, u64) = (1_000, 300_000);
@@ -87,6 +85,79 @@ impl Importers {
     /// Whether the import is finished, and the cluster has served writes since.
     pub(super) const fn are_done(&self) -> bool {
         self.writes_after_finish >= WRITES_AFTER_FINISH
+    }
+
+    /// Chooses one of the `serving` machines and a request for it, and schedules the importer's next step.
+    pub(super) fn send(
+        &mut self,
+        schedule: &mut Schedule<SimEvent>,
+        ticket: u64,
+        serving: &[&Machine],
+        healed: bool,
+    ) -> Option<(NodeId, ClientRequest)> {
+        let prng = &mut self.prng;
+        schedule.after(log_uniform(prng, PAUSE_US.0, PAUSE_US.1), SimEvent::Import(ImportStep::Send));
+        let machine = serving.get(prng.below(serving.len().max(1) as u64) as usize)?;
+        let crash_us = (!healed && percent(prng, CRASH_PERCENT)).then(|| log_uniform(prng, 500, 100_000));
+        let import = machine.process.as_ref().and_then(|process| process.groups[GroupId::META].state.import());
+        let (request, sent) = self.next(import.map(|import| import.cursor), schedule.now())?;
+        if let (Some(delay), Sent::Step) = (crash_us, &sent) {
+            schedule.after(delay, SimEvent::Import(ImportStep::Crash(ticket)));
+        }
+        self.sent.insert(ticket, sent);
+        Some((machine.id, request))
+    }
+
+    /// Checks the reply to a request; `None` if no importer waits for it.
+    pub(super) fn on_reply(&mut self, ticket: u64, reply: &ClientReply) -> Option<Result<(), String>> {
+        let sent = self.sent.remove(&ticket)?;
+        Some(self.check_reply(&sent, reply))
+    }
+
+    pub(super) const fn is_finished(&self) -> bool {
+        self.finish.is_some()
+    }
+
+    /// Records the finish. The leases of a source that was copied completely must all be there.
+    pub(super) fn on_finish(&mut self, revision: Revision, at: u64, stored: &[Lease]) -> Result<(), String> {
+        let finish = Finish { revision, at, ttls_s: stored.iter().map(|lease| (lease.id, lease.ttl_s)).collect() };
+        let leases = self.source.leases().leases;
+        let lost = leases.iter().find(|lease| finish.ttls_s.get(&lease.id) != Some(&lease.ttl_s));
+        self.finish = Some(finish);
+        lost.filter(|_| !self.is_forced).map_or(Ok(()), |lost| Err(format!("the import is finished without {lost:?}")))
+    }
+
+    /// Checks that no imported lease ends before its full TTL has passed since the finish.
+    pub(super) fn check_leases(&self, changes: &[LeaseChange], now: u64, profile: Profile) -> Result<(), String> {
+        let Some(finish) = &self.finish else { return Ok(()) };
+        let elapsed_us = (now - finish.at) * (100 + profile.clock_error_percent()) / 100;
+        let early = changes.iter().find_map(|change| match change {
+            LeaseChange::Gone(id) | LeaseChange::Closing(Lease { id, .. }) => {
+                finish.ttls_s.get_key_value(id).filter(|(_, ttl_s)| elapsed_us < ttl_s.unsigned_abs() * 1_000_000)
+            }
+            LeaseChange::Granted(_)
+            | LeaseChange::Checkpointed { .. }
+            | LeaseChange::Noted(_)
+            | LeaseChange::Ended(_) => None,
+        });
+        let Some((id, ttl_s)) = early else { return Ok(()) };
+        Err(format!("lease {id} with a TTL of {ttl_s} s ends {elapsed_us} microseconds after the finish"))
+    }
+
+    /// Checks the history, and that all leases have taken their keys and copies with them. All nodes have caught up.
+    pub(super) fn check_end(&self, cluster: ClusterView<'_>) -> Result<(), String> {
+        let Self { source, finish: Some(finish), .. } = self else { return Ok(()) };
+        let newest = |group| Some(cluster.newest_holder(group)?.view(group));
+        let stores = cluster.routes.partitions().filter_map(newest).collect::<Vec<_>>();
+        let leftover = stores.iter().find_map(|store| {
+            let (copies, attached) = (mvcc::leases(&**store), mvcc::attached_leases(&**store, LeaseId(i64::MIN), 1));
+            let is_clean = copies == Ok(Vec::new()) && attached == Ok(Vec::new());
+            (!is_clean)
+                .then(|| format!("all leases have ended, but there are copies {copies:?} and keys of {attached:?}"))
+        });
+        let copy =
+            Joined::new(stores, finish.revision).map_err(|error| format!("partitions cannot be joined: {error}"));
+        leftover.map_or_else(|| source.check_history(&copy?, finish.revision), Err)
     }
 
     /// The next request to a node that reports this cursor, or none if it has applied the finish.
@@ -156,100 +227,5 @@ impl Importers {
             _ => {}
         }
         Ok(())
-    }
-
-    /// Records the finish. The leases of a source that was copied completely must all be there.
-    fn on_finish(&mut self, finish: Finish) -> Result<(), String> {
-        let leases = self.source.leases().leases;
-        let lost = leases.iter().find(|lease| finish.ttls_s.get(&lease.id) != Some(&lease.ttl_s));
-        self.finish = Some(finish);
-        lost.filter(|_| !self.is_forced).map_or(Ok(()), |lost| Err(format!("the import is finished without {lost:?}")))
-    }
-}
-
-impl World<'_> {
-    pub(super) fn import_step(&mut self, step: ImportStep) {
-        let (ticket, now) = (self.ticket(), self.now());
-        let serving: Vec<_> = (0..self.machines.len()).filter(|machine| self.is_serving(*machine)).collect();
-        let Some(importers) = self.importers.as_mut().filter(|importers| !importers.are_done()) else { return };
-        if let ImportStep::Crash(ticket) = step {
-            let was_running = self.cancel_procedure(ticket);
-            return self.counters.add(Counter::ImportsInterrupted, u64::from(was_running));
-        }
-        let prng = &mut importers.prng;
-        self.schedule.after(log_uniform(prng, PAUSE_US.0, PAUSE_US.1), SimEvent::Import(ImportStep::Send));
-        let Some(&machine) = serving.get(prng.below(serving.len().max(1) as u64) as usize) else { return };
-        let crash_us = (!self.healed && percent(prng, CRASH_PERCENT)).then(|| log_uniform(prng, 500, 100_000));
-        let state = &self.machines[machine];
-        let import = state.process.as_ref().and_then(|process| process.groups[GroupId::META].state.import());
-        let Some((request, sent)) = importers.next(import.map(|import| import.cursor), now) else { return };
-        if let (Some(delay), Sent::Step) = (crash_us, &sent) {
-            self.schedule.after(delay, SimEvent::Import(ImportStep::Crash(ticket)));
-        }
-        importers.sent.insert(ticket, sent);
-        self.trace.note(now, 40, || format!("an importer sends #{ticket} to {}: {request:?}", state.id));
-        let group = self.routes.group_of(&request).unwrap_or(GroupId::META);
-        let call = Call { caller: Caller::Importer, machine, life: state.life, group, read: None };
-        self.submit(machine, ticket, call, request);
-    }
-
-    pub(super) fn reply_to_importer(&mut self, ticket: u64, reply: &ClientReply) {
-        let Some(importers) = &mut self.importers else { return };
-        let Some(sent) = importers.sent.remove(&ticket) else { return };
-        let result = importers.check_reply(&sent, reply);
-        self.counters.add(Counter::StandbyReads, u64::from(matches!(reply, ClientReply::Range(_))));
-        self.check(FailureKind::Import, result);
-    }
-
-    /// Passes on the cursor after group 0 has applied a batch that began during the import, or installed a snapshot.
-    pub(super) fn follow_import(&mut self, machine: usize) -> Result<(), Fault> {
-        let (view, at) = (self.machines[machine].view(GroupId::META), self.now());
-        self.machines[machine].publish_cursor(self.config);
-        self.notify(machine, Event::reservation_of(GroupId::META, &*view)?);
-        if let Some(importers) = self.importers.as_mut().filter(|importers| importers.finish.is_none())
-            && let Some(revision) = mvcc::imported_revision(&*view)?
-        {
-            let ttls_s = mvcc::leases(&*view)?.into_iter().map(|lease| (lease.id, lease.ttl_s)).collect();
-            let result = importers.on_finish(Finish { revision, at, ttls_s });
-            self.counters.add(Counter::ImportedRevisions, revision.0.unsigned_abs());
-            self.check(FailureKind::Import, result);
-        }
-        Ok(())
-    }
-
-    /// Checks that no imported lease ends before its full TTL has passed since the finish.
-    pub(super) fn check_imported_leases(&mut self, changes: &[LeaseChange]) {
-        let Some(finish) = self.importers.as_ref().and_then(|importers| importers.finish.as_ref()) else { return };
-        let elapsed_us = (self.now() - finish.at) * (100 + self.config.profile.clock_error_percent()) / 100;
-        let early = changes.iter().find_map(|change| match change {
-            LeaseChange::Gone(id) | LeaseChange::Closing(mvcc::Lease { id, .. }) => {
-                finish.ttls_s.get_key_value(id).filter(|(_, ttl_s)| elapsed_us < ttl_s.unsigned_abs() * 1_000_000)
-            }
-            LeaseChange::Granted(_)
-            | LeaseChange::Checkpointed { .. }
-            | LeaseChange::Noted(_)
-            | LeaseChange::Ended(_) => None,
-        });
-        if let Some((id, ttl_s)) = early {
-            let detail = format!("lease {id} with a TTL of {ttl_s} s ends {elapsed_us} microseconds after the finish");
-            self.fail(FailureKind::Import, detail);
-        }
-    }
-
-    /// Checks the history, and that all leases have taken their keys and copies with them. All nodes have caught up.
-    pub(super) fn check_import(&mut self) {
-        let Some(Importers { source, finish: Some(finish), .. }) = &self.importers else { return };
-        let newest = |group| cluster!(self).holders(group).max_by_key(|machine| machine.applied(group));
-        let stores = self.routes.partitions().filter_map(|group| Some(newest(group)?.view(group))).collect::<Vec<_>>();
-        let leftover = stores.iter().find_map(|store| {
-            let (copies, attached) = (mvcc::leases(&**store), mvcc::attached_leases(&**store, LeaseId(i64::MIN), 1));
-            let is_clean = copies == Ok(Vec::new()) && attached == Ok(Vec::new());
-            (!is_clean)
-                .then(|| format!("all leases have ended, but there are copies {copies:?} and keys of {attached:?}"))
-        });
-        let copy =
-            Joined::new(stores, finish.revision).map_err(|error| format!("partitions cannot be joined: {error}"));
-        let result = leftover.map_or_else(|| source.check_history(&copy?, finish.revision), Err);
-        self.check(FailureKind::Import, result);
     }
 }

@@ -19,8 +19,10 @@ mod feeds;
 mod growing;
 mod host;
 mod importer;
+mod imports;
 mod install;
 mod io;
+mod job_requests;
 mod links;
 mod locks;
 mod lost_partition;
@@ -124,6 +126,7 @@ pub(crate) enum SimEvent {
     Watch(WatchStep),
     Lock { machine: usize, life: u64, step: LockStep },
     Job(JobStep),
+    JobRequest { ticket: u64, node: NodeId, request: Box<ClientRequest> },
     Import(ImportStep),
     Heal,
     Monitor,
@@ -135,6 +138,18 @@ pub(crate) struct RandomStreams {
     pub(crate) host: Prng,
     pub(crate) crash: Prng,
     splits: Prng,
+}
+
+/// Numbers the requests of a run.
+struct Tickets {
+    next: u64,
+}
+
+impl Tickets {
+    const fn take(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
+    }
 }
 
 /// The complete state of a run.
@@ -180,7 +195,7 @@ pub(crate) struct World<'a> {
     pub(crate) monitor: Monitor,
     backups: backups::Backups,
     pub(crate) failure: Option<Failure>,
-    next_ticket: u64,
+    tickets: Tickets,
     /// By machine: the events that wait for the end of a pause or a stall.
     pub(crate) waiting: Vec<Vec<SimEvent>>,
     pub(crate) healed: bool,
@@ -238,7 +253,7 @@ impl<'a> World<'a> {
             monitor: Monitor::default(),
             backups: backups::Backups::default(),
             failure: None,
-            next_ticket: 1,
+            tickets: Tickets { next: 1 },
             waiting: (0..size).map(|_| Vec::new()).collect(),
             healed: false,
             done: false,
@@ -268,7 +283,9 @@ impl<'a> World<'a> {
             self.schedule.after(0, SimEvent::Client(client));
         }
         self.prepare_watches();
-        self.prepare_jobs();
+        if self.jobs.is_some() {
+            Work::prepare(&mut self.schedule);
+        }
         if self.config.imports {
             self.schedule.after(0, SimEvent::Import(ImportStep::Send));
         }
@@ -363,6 +380,7 @@ impl<'a> World<'a> {
             SimEvent::Watch(step) => self.watch(step),
             SimEvent::Lock { machine, life, step } => self.lock_step(machine, life, step),
             SimEvent::Job(step) => self.job_step(step),
+            SimEvent::JobRequest { ticket, node, request } => self.job_request(ticket, node, *request),
             SimEvent::Import(step) => self.import_step(step),
             SimEvent::Heal => self.heal(),
             SimEvent::Monitor => {
@@ -405,12 +423,11 @@ impl<'a> World<'a> {
     /// Any group, another one each time.
     pub(crate) fn some_group(&self) -> GroupId {
         let groups: Vec<GroupId> = cluster!(self).groups().collect();
-        groups[self.next_ticket as usize % groups.len()]
+        groups[self.tickets.next as usize % groups.len()]
     }
 
     pub(crate) fn ticket(&mut self) -> u64 {
-        self.next_ticket += 1;
-        self.next_ticket - 1
+        self.tickets.take()
     }
 
     /// Records a failed check, which ends the run.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{GroupId, LeaseId, NodeId, Prng, Revision};
+use base::{LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
 use jobs::worker_pool::StoreResponse;
 use jobs::{
@@ -13,14 +13,14 @@ use jobs::{
 };
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
-use super::clients::{Call, Caller};
-use super::cluster::cluster;
-use super::{SimEvent, World};
+use super::cluster::ClusterView;
+use super::operator::Operator;
+use super::{SimEvent, Tickets};
 use crate::config::JobWork;
-use crate::counters::Counter;
+use crate::counters::{Counter, Counters};
 use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::random::{between, stream};
-use crate::report::FailureKind;
+use crate::schedule::Schedule;
 
 const NAME: &str = "job";
 const PROCESSES: usize = 3;
@@ -42,11 +42,6 @@ pub(crate) enum JobStep {
     Begin {
         process: usize,
         life: u64,
-    },
-    Arrive {
-        ticket: u64,
-        node: NodeId,
-        request: Box<ClientRequest>,
     },
     Reply {
         ticket: u64,
@@ -109,6 +104,27 @@ struct Process {
     is_over: bool,
 }
 
+/// What the workers use of the world during one step.
+pub(super) struct Context<'a> {
+    pub(super) schedule: &'a mut Schedule<SimEvent>,
+    pub(super) tickets: &'a mut Tickets,
+    pub(super) history: &'a mut Vec<Operation>,
+    pub(super) counters: &'a mut Counters,
+    pub(super) operator: &'a Operator,
+    pub(super) founders: u64,
+    pub(super) healed: bool,
+    /// The first error of the job's code.
+    pub(super) result: Result<(), String>,
+}
+
+impl Context<'_> {
+    fn fail(&mut self, detail: String) {
+        if self.result.is_ok() {
+            self.result = Err(detail);
+        }
+    }
+}
+
 /// The job, its workers, and their requests.
 pub(crate) struct Work {
     plan: JobWork,
@@ -127,6 +143,342 @@ impl Work {
     fn pools(&mut self, process: usize, life: u64) -> Option<&mut PoolSet> {
         let process = &mut self.processes[process];
         process.pools.as_mut().filter(|_| process.life == life)
+    }
+
+    pub(super) fn prepare(schedule: &mut Schedule<SimEvent>) {
+        for process in 0..PROCESSES {
+            schedule.after(300_000, SimEvent::Job(JobStep::Begin { process, life: 0 }));
+        }
+        schedule.after(1_000_000, SimEvent::Job(JobStep::Fault));
+        // Two independent reapers.
+        schedule.after(REAP_INTERVAL_US, SimEvent::Job(JobStep::Reap));
+        schedule.after(REAP_INTERVAL_US + 1, SimEvent::Job(JobStep::Reap));
+    }
+
+    pub(super) fn step(&mut self, context: &mut Context<'_>, step: JobStep) {
+        let now = context.schedule.now();
+        let process = match &step {
+            JobStep::Begin { process, .. }
+            | JobStep::Poll { process, .. }
+            | JobStep::Worked { process, .. }
+            | JobStep::Renew { process, .. } => Some(*process),
+            JobStep::Reply { ticket, .. } => self.waiting.get(ticket).map(|waiting| waiting.process),
+            JobStep::Fault | JobStep::Reap => None,
+        };
+        if let Some(until) = process.map(|process| self.processes[process].paused_until).filter(|until| *until > now) {
+            return context.schedule.at(until, SimEvent::Job(step));
+        }
+        match step {
+            JobStep::Begin { process, life } if self.processes[process].life == life => {
+                let submission = submission(self.plan.tasks);
+                self.send(context, process, Purpose::Submit, ClientRequest::Write(Command::Txn(submission)));
+            }
+            JobStep::Begin { .. } => {}
+            JobStep::Reply { ticket, reply } => self.on_reply(context, ticket, *reply),
+            JobStep::Poll { process, life } => self.poll_pools(context, process, life),
+            JobStep::Worked { process, life, run, end } => {
+                let Some(pools) = self.pools(process, life) else { return };
+                pools.finished(run.0, run.1, *end);
+                pools.add_workers(1);
+                self.poll_pools(context, process, life);
+            }
+            JobStep::Renew { process, life, pool, lease, renewed_at } => {
+                self.renew_session(context, process, life, pool, lease, renewed_at);
+            }
+            JobStep::Fault => self.inject_fault(context),
+            JobStep::Reap => {
+                let process = self.prng.below(PROCESSES as u64) as usize;
+                self.send(
+                    context,
+                    process,
+                    Purpose::ReaperFind,
+                    ClientRequest::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])),
+                );
+                context.schedule.after(REAP_INTERVAL_US, SimEvent::Job(JobStep::Reap));
+            }
+        }
+    }
+
+    /// Sends a request to any node.
+    fn send(&mut self, context: &mut Context<'_>, process: usize, purpose: Purpose, request: ClientRequest) {
+        let (ticket, now) = (context.tickets.take(), context.schedule.now());
+        let node = NodeId(between(&mut self.prng, 1, context.founders));
+        let (life, delay) = (self.processes[process].life, between(&mut self.prng, 50, 400));
+        let node = context.operator.in_place_of(node, context.founders, ticket);
+        let operation = matches!(request, ClientRequest::Write(_)).then(|| {
+            context.history.push(Operation {
+                client: CLIENTS + process as u64,
+                node,
+                // Each request counts as a separate connection.
+                connection: ticket,
+                called_at: now,
+                returned_at: None,
+                request: request.clone(),
+                reply: ClientReply::Unknown,
+            });
+            context.history.len() - 1
+        });
+        self.waiting.insert(ticket, Waiting { purpose, process, life, operation });
+        context.schedule.after(delay, SimEvent::JobRequest { ticket, node, request: Box::new(request) });
+        let reply = Box::new(ClientReply::Unknown);
+        context.schedule.after(REQUEST_TIMEOUT_US, SimEvent::Job(JobStep::Reply { ticket, reply }));
+    }
+
+    fn on_reply(&mut self, context: &mut Context<'_>, ticket: u64, reply: ClientReply) {
+        let now = context.schedule.now();
+        let Some(Waiting { purpose, process, life, operation }) = self.waiting.remove(&ticket) else { return };
+        if let Some(operation) = operation {
+            let entry = &mut context.history[operation];
+            (entry.returned_at, entry.reply) = ((reply != ClientReply::Unknown).then_some(now), reply.clone());
+        }
+        if self.processes[process].life != life {
+            return;
+        }
+        let now_ms = now / 1000;
+        match purpose {
+            Purpose::Ignore => {}
+            Purpose::Submit if done(&reply).is_none() => {
+                context.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life }));
+            }
+            Purpose::Submit if !context.healed && self.prng.below(4) == 0 => self.kill(context, process),
+            Purpose::Loaded(known) => match done(&reply) {
+                Some((_, loaded)) => {
+                    let step = next_submission(&known, &loaded, now_ms);
+                    self.send(context, process, Purpose::Submit, ClientRequest::Write(Command::Txn(step)));
+                }
+                None => context.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
+            },
+            Purpose::Submit => {
+                self.send(
+                    context,
+                    process,
+                    Purpose::Find,
+                    ClientRequest::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])),
+                );
+            }
+            Purpose::Find => match found(&reply) {
+                Some(known) if known.job.state == JobState::Loading => {
+                    let reads = txn::always(known.lane_keys().iter().map(|place| txn::get(place.load())).collect());
+                    self.send(context, process, Purpose::Loaded(Box::new(known)), ClientRequest::ReadTxn(reads));
+                }
+                Some(known) => {
+                    let mut pools = PoolSet::new(&[known], self.prng.next_u64(), 1000);
+                    pools.add_workers(WORKERS);
+                    self.processes[process].pools = Some(pools);
+                    self.poll_pools(context, process, life);
+                }
+                None => context.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
+            },
+            Purpose::Scan(pool) => {
+                let Some(pools) = self.pools(process, life) else { return };
+                pools.at(pool).on_scan(store_response(reply), now_ms);
+                self.poll_pools(context, process, life);
+            }
+            Purpose::Write(pool, number) => {
+                let Some(pools) = self.pools(process, life) else { return };
+                pools.at(pool).on_response(number, store_response(reply), now_ms);
+                self.poll_pools(context, process, life);
+            }
+            Purpose::Grant(..) | Purpose::Open(..) => self.open_session(context, process, life, purpose, &reply),
+            Purpose::Renew(pool, lease, renewed_at) => {
+                let renewed_at = match reply {
+                    ClientReply::Lease(None) => 0,
+                    ClientReply::Lease(Some(_)) => now,
+                    _ => renewed_at,
+                };
+                let step = JobStep::Renew { process, life, pool, lease, renewed_at };
+                context.schedule.after(1_000_000, SimEvent::Job(step));
+            }
+            Purpose::ReaperFind => {
+                let Some(known) = found(&reply).filter(|known| reaper::may_need_work(known, now_ms)) else { return };
+                let look = reaper::scan(&known, &mut self.prng);
+                self.send(context, process, Purpose::ReaperScan(Box::new(known)), ClientRequest::ReadTxn(look));
+            }
+            Purpose::ReaperScan(known) => {
+                let Some((_, result)) = done(&reply) else { return };
+                let steps = reaper::steps(&known, &reaper::Jobs::new(), result, now_ms, &mut self.prng);
+                for step in steps.map_err(|damaged| context.fail(damaged.to_string())).unwrap_or_default() {
+                    self.send(context, process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
+                }
+            }
+        }
+    }
+
+    fn open_session(
+        &mut self,
+        context: &mut Context<'_>,
+        process: usize,
+        life: u64,
+        purpose: Purpose,
+        reply: &ClientReply,
+    ) {
+        let now = context.schedule.now();
+        let Some(pools) = self.pools(process, life) else { return };
+        let is_done =
+            matches!(reply, ClientReply::Outcome(outcome) if !matches!(outcome.result, OutcomeResult::Rejected(_)));
+        match purpose {
+            Purpose::Grant(pool, lease) if is_done => {
+                let key = pools.at(pool).lane().session(&format!("{:x}", lease.0));
+                let put = txn::always(vec![txn::put_leased(key, Bytes::new(), lease)]);
+                self.send(context, process, Purpose::Open(pool, lease), ClientRequest::Write(Command::Txn(put)));
+            }
+            Purpose::Open(pool, lease) if is_done => {
+                pools.at(pool).session_opened(&format!("{:x}", lease.0));
+                let step = JobStep::Renew { process, life, pool, lease, renewed_at: now };
+                context.schedule.after(1_000_000, SimEvent::Job(step));
+                self.poll_pools(context, process, life);
+            }
+            Purpose::Grant(pool, _) | Purpose::Open(pool, _) => {
+                pools.at(pool).session_lost(now / 1000);
+                self.poll_pools(context, process, life);
+            }
+            _ => unreachable!("nothing else opens a session"),
+        }
+    }
+
+    fn renew_session(
+        &mut self,
+        context: &mut Context<'_>,
+        process: usize,
+        life: u64,
+        pool: usize,
+        lease: LeaseId,
+        renewed_at: u64,
+    ) {
+        let now = context.schedule.now();
+        if self.processes[process].is_over {
+            return;
+        }
+        let Some(pools) = self.pools(process, life) else { return };
+        if !pools.at(pool).has_session(&format!("{:x}", lease.0)) {
+            return;
+        }
+        if renewed_at + SESSION_TTL_S as u64 * 1_000_000 < now {
+            pools.at(pool).session_lost(now / 1000);
+            return self.poll_pools(context, process, life);
+        }
+        self.send(context, process, Purpose::Renew(pool, lease, renewed_at), ClientRequest::KeepAlive(lease));
+    }
+
+    fn poll_pools(&mut self, context: &mut Context<'_>, process: usize, life: u64) {
+        let now = context.schedule.now();
+        if self.processes[process].is_over {
+            return;
+        }
+        let Some(pools) = self.pools(process, life) else { return };
+        let effects = pools.poll(now / 1000);
+        let wake = pools.wake_ms();
+        for (pool, effect) in effects {
+            self.execute(context, process, life, pool, effect);
+        }
+        if wake < u64::MAX {
+            context.schedule.at((wake * 1000).max(now + 1000), SimEvent::Job(JobStep::Poll { process, life }));
+        }
+    }
+
+    fn execute(&mut self, context: &mut Context<'_>, process: usize, life: u64, pool: usize, effect: Effect) {
+        match effect {
+            Effect::Scan(look) => self.send(context, process, Purpose::Scan(pool), ClientRequest::ReadTxn(look)),
+            Effect::Write(number, mut txn) => {
+                if self.plan.ignores_tokens {
+                    forget_tokens(&mut txn);
+                }
+                self.send(context, process, Purpose::Write(pool, number), ClientRequest::Write(Command::Txn(txn)));
+            }
+            Effect::OpenSession => {
+                self.next_lease += 1;
+                let id = LeaseId(self.next_lease);
+                let grant = Command::LeaseGrant(LeaseGrant { id, ttl_s: SESSION_TTL_S });
+                self.send(context, process, Purpose::Grant(pool, id), ClientRequest::Write(grant));
+            }
+            Effect::CloseSession(id) => {
+                let id = LeaseId(i64::from_str_radix(&id, 16).expect("written above"));
+                self.send(
+                    context,
+                    process,
+                    Purpose::Ignore,
+                    ClientRequest::Write(Command::LeaseRevoke(LeaseRevoke { id })),
+                );
+            }
+            Effect::Start(run) => {
+                let put = txn::put(effect_key(run.index), run.token.0.to_string().into());
+                let end = match self.prng.below(20) {
+                    0 => End::Failed("no luck".to_owned(), false),
+                    _ => End::Done(Bytes::new(), Changes { conditions: Vec::new(), ops: vec![put] }),
+                };
+                // Now and then a task takes longer than a session lives.
+                let takes = if self.prng.below(20) == 0 { 6_000_000 } else { between(&mut self.prng, 1_000, 900_000) };
+                let run = (run.index, run.token);
+                context
+                    .schedule
+                    .after(takes, SimEvent::Job(JobStep::Worked { process, life, run, end: Box::new(end) }));
+            }
+            Effect::Stop(index, token, _) => {
+                let (run, end) = ((index, token), Box::new(End::Released));
+                context.schedule.after(1, SimEvent::Job(JobStep::Worked { process, life, run, end }));
+            }
+            Effect::Reported(..) => context.counters.count(Counter::TaskReports),
+            Effect::Warn(text) | Effect::Abort(text) => context.fail(text),
+            Effect::Ended(_) => self.processes[process].is_over = true,
+        }
+    }
+
+    fn inject_fault(&mut self, context: &mut Context<'_>) {
+        if context.healed {
+            return;
+        }
+        let now = context.schedule.now();
+        let process = self.prng.below(PROCESSES as u64) as usize;
+        let delay = between(&mut self.prng, 500_000, 4_000_000);
+        if self.prng.below(2) == 0 {
+            self.kill(context, process);
+        } else {
+            self.processes[process].paused_until = now + self.prng.below(3 * SESSION_TTL_S as u64 * 1_000_000);
+        }
+        context.schedule.after(delay, SimEvent::Job(JobStep::Fault));
+    }
+
+    /// Replaces a process with a new one. Its requests in transit still arrive.
+    fn kill(&mut self, context: &mut Context<'_>, process: usize) {
+        let life = self.processes[process].life + 1;
+        self.processes[process] = Process { life, ..Process::default() };
+        context.schedule.after(50_000, SimEvent::Job(JobStep::Begin { process, life }));
+    }
+
+    /// How long a node's reply takes, or `None` if it is lost, as `lost_per_mille` of them are.
+    pub(super) fn reply_delay(&mut self, lost_per_mille: u64) -> Option<u64> {
+        (self.prng.below(1000) >= lost_per_mille).then(|| between(&mut self.prng, 50, 400))
+    }
+
+    /// Whether workers still have something to do.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.processes.iter().all(|process| process.is_over)
+    }
+
+    /// Checks in the nodes' state that each task took effect once. Returns how many were repeated after a loss.
+    pub(super) fn check(&self, cluster: ClusterView<'_>) -> Result<u64, String> {
+        let tasks = self.plan.tasks;
+        let read = |request: &RangeRequest| read(cluster, request);
+        let definition = read(&RangeRequest { key: keys::job(NAME), ..RangeRequest::default() });
+        match definition.first().map(JobRecord::read) {
+            Some(Ok(known)) => {
+                let mut check = verify::Check::new(known.clone());
+                check.ranges().iter().flat_map(|(range, _)| read(range)).for_each(|kv| check.see(&kv));
+                let verdict = check.finish();
+                let effects = read(&txn::first_of(Bytes::from_static(b"job-effects/"), 0));
+                let twice = effects.iter().find(|kv| kv.version != 1).map(|kv| kv.key.escape_ascii().to_string());
+                match (verdict.problems.first(), twice) {
+                    (Some(problem), _) => Err(problem.clone()),
+                    (None, Some(key)) => Err(format!("{key} was written more than once")),
+                    _ if verdict.counts.committed != u64::from(tasks) || effects.len() != tasks as usize => {
+                        Err(format!("{tasks} tasks, {} effects, and {:?}", effects.len(), verdict.counts))
+                    }
+                    _ => Ok(verdict.counts.repeated_after_loss),
+                }
+            }
+            Some(Err(damaged)) => Err(damaged.to_string()),
+            None => Err("the job does not exist".to_owned()),
+        }
     }
 }
 
@@ -159,365 +511,14 @@ fn effect_key(index: u32) -> Bytes {
     Bytes::from(format!("job-effects/{index:08x}"))
 }
 
-impl World<'_> {
-    pub(super) fn prepare_jobs(&mut self) {
-        if self.jobs.is_none() {
-            return;
-        }
-        for process in 0..PROCESSES {
-            self.schedule.after(300_000, SimEvent::Job(JobStep::Begin { process, life: 0 }));
-        }
-        self.schedule.after(1_000_000, SimEvent::Job(JobStep::Fault));
-        // Two independent reapers.
-        self.schedule.after(REAP_INTERVAL_US, SimEvent::Job(JobStep::Reap));
-        self.schedule.after(REAP_INTERVAL_US + 1, SimEvent::Job(JobStep::Reap));
-    }
-
-    pub(super) fn job_step(&mut self, step: JobStep) {
-        let now = self.now();
-        let Some(work) = &mut self.jobs else { return };
-        let process = match &step {
-            JobStep::Begin { process, .. }
-            | JobStep::Poll { process, .. }
-            | JobStep::Worked { process, .. }
-            | JobStep::Renew { process, .. } => Some(*process),
-            JobStep::Reply { ticket, .. } => work.waiting.get(ticket).map(|waiting| waiting.process),
-            JobStep::Arrive { .. } | JobStep::Fault | JobStep::Reap => None,
-        };
-        if let Some(until) = process.map(|process| work.processes[process].paused_until).filter(|until| *until > now) {
-            return self.schedule.at(until, SimEvent::Job(step));
-        }
-        match step {
-            JobStep::Begin { process, life } if work.processes[process].life == life => {
-                let submission = submission(work.plan.tasks);
-                self.send_for_job(process, Purpose::Submit, ClientRequest::Write(Command::Txn(submission)));
-            }
-            JobStep::Begin { .. } => {}
-            JobStep::Arrive { ticket, node, request } => self.job_request(ticket, node, *request),
-            JobStep::Reply { ticket, reply } => self.on_job_reply(ticket, *reply),
-            JobStep::Poll { process, life } => self.poll_pools(process, life),
-            JobStep::Worked { process, life, run, end } => {
-                let Some(pools) = work.pools(process, life) else { return };
-                pools.finished(run.0, run.1, *end);
-                pools.add_workers(1);
-                self.poll_pools(process, life);
-            }
-            JobStep::Renew { process, life, pool, lease, renewed_at } => {
-                self.renew_session(process, life, pool, lease, renewed_at);
-            }
-            JobStep::Fault => self.inject_worker_fault(),
-            JobStep::Reap => {
-                let process = work.prng.below(PROCESSES as u64) as usize;
-                self.send_for_job(
-                    process,
-                    Purpose::ReaperFind,
-                    ClientRequest::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])),
-                );
-                self.schedule.after(REAP_INTERVAL_US, SimEvent::Job(JobStep::Reap));
-            }
-        }
-    }
-
-    /// Sends a request to any node.
-    fn send_for_job(&mut self, process: usize, purpose: Purpose, request: ClientRequest) {
-        let (ticket, now) = (self.ticket(), self.now());
-        let Some(work) = &mut self.jobs else { return };
-        let node = NodeId(between(&mut work.prng, 1, self.config.nodes));
-        let (life, delay) = (work.processes[process].life, between(&mut work.prng, 50, 400));
-        let node = self.operator.in_place_of(node, self.config.nodes, ticket);
-        let operation = matches!(request, ClientRequest::Write(_)).then(|| {
-            self.clients.history.push(Operation {
-                client: CLIENTS + process as u64,
-                node,
-                // Each request counts as a separate connection.
-                connection: ticket,
-                called_at: now,
-                returned_at: None,
-                request: request.clone(),
-                reply: ClientReply::Unknown,
-            });
-            self.clients.history.len() - 1
-        });
-        work.waiting.insert(ticket, Waiting { purpose, process, life, operation });
-        self.schedule.after(delay, SimEvent::Job(JobStep::Arrive { ticket, node, request: Box::new(request) }));
-        let reply = Box::new(ClientReply::Unknown);
-        self.schedule.after(REQUEST_TIMEOUT_US, SimEvent::Job(JobStep::Reply { ticket, reply }));
-    }
-
-    fn job_request(&mut self, ticket: u64, node: NodeId, request: ClientRequest) {
-        let machine = self.index_of(node);
-        let state = &self.machines[machine];
-        if state.process.is_none() {
-            return self.reply_to_job(ticket, ClientReply::NotApplied);
-        }
-        let group = state.routes().group_of(&request).unwrap_or(GroupId::META);
-        let call = Call { caller: Caller::Job, machine, life: state.life, group, read: None };
-        self.submit(machine, ticket, call, request);
-    }
-
-    /// Sends a reply from a node to a worker.
-    pub(super) fn reply_to_job(&mut self, ticket: u64, reply: ClientReply) {
-        let Some(work) = &mut self.jobs else { return };
-        if work.prng.below(1000) < self.plan.shape.replies_lost && !self.healed {
-            return;
-        }
-        let delay = between(&mut work.prng, 50, 400);
-        self.schedule.after(delay, SimEvent::Job(JobStep::Reply { ticket, reply: Box::new(reply) }));
-    }
-
-    fn on_job_reply(&mut self, ticket: u64, reply: ClientReply) {
-        let now = self.now();
-        let Some(work) = &mut self.jobs else { return };
-        let Some(Waiting { purpose, process, life, operation }) = work.waiting.remove(&ticket) else { return };
-        if let Some(operation) = operation {
-            let entry = &mut self.clients.history[operation];
-            (entry.returned_at, entry.reply) = ((reply != ClientReply::Unknown).then_some(now), reply.clone());
-        }
-        if work.processes[process].life != life {
-            return;
-        }
-        let now_ms = now / 1000;
-        match purpose {
-            Purpose::Ignore => {}
-            Purpose::Submit if done(&reply).is_none() => {
-                self.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life }));
-            }
-            Purpose::Submit if !self.healed && work.prng.below(4) == 0 => self.kill_worker(process),
-            Purpose::Loaded(known) => match done(&reply) {
-                Some((_, loaded)) => {
-                    let step = next_submission(&known, &loaded, now_ms);
-                    self.send_for_job(process, Purpose::Submit, ClientRequest::Write(Command::Txn(step)));
-                }
-                None => self.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
-            },
-            Purpose::Submit => {
-                self.send_for_job(
-                    process,
-                    Purpose::Find,
-                    ClientRequest::ReadTxn(txn::always(vec![txn::get(keys::job(NAME))])),
-                );
-            }
-            Purpose::Find => match found(&reply) {
-                Some(known) if known.job.state == JobState::Loading => {
-                    let reads = txn::always(known.lane_keys().iter().map(|place| txn::get(place.load())).collect());
-                    self.send_for_job(process, Purpose::Loaded(Box::new(known)), ClientRequest::ReadTxn(reads));
-                }
-                Some(known) => {
-                    let mut pools = PoolSet::new(&[known], work.prng.next_u64(), 1000);
-                    pools.add_workers(WORKERS);
-                    work.processes[process].pools = Some(pools);
-                    self.poll_pools(process, life);
-                }
-                None => self.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
-            },
-            Purpose::Scan(pool) => {
-                let Some(pools) = work.pools(process, life) else { return };
-                pools.at(pool).on_scan(store_response(reply), now_ms);
-                self.poll_pools(process, life);
-            }
-            Purpose::Write(pool, number) => {
-                let Some(pools) = work.pools(process, life) else { return };
-                pools.at(pool).on_response(number, store_response(reply), now_ms);
-                self.poll_pools(process, life);
-            }
-            Purpose::Grant(..) | Purpose::Open(..) => self.open_session(process, life, purpose, &reply),
-            Purpose::Renew(pool, lease, renewed_at) => {
-                let renewed_at = match reply {
-                    ClientReply::Lease(None) => 0,
-                    ClientReply::Lease(Some(_)) => now,
-                    _ => renewed_at,
-                };
-                let step = JobStep::Renew { process, life, pool, lease, renewed_at };
-                self.schedule.after(1_000_000, SimEvent::Job(step));
-            }
-            Purpose::ReaperFind => {
-                let Some(known) = found(&reply).filter(|known| reaper::may_need_work(known, now_ms)) else { return };
-                let look = reaper::scan(&known, &mut work.prng);
-                self.send_for_job(process, Purpose::ReaperScan(Box::new(known)), ClientRequest::ReadTxn(look));
-            }
-            Purpose::ReaperScan(known) => {
-                let Some((_, result)) = done(&reply) else { return };
-                let steps = reaper::steps(&known, &reaper::Jobs::new(), result, now_ms, &mut work.prng);
-                let steps = steps.map_err(|damaged| damaged.to_string());
-                for step in self.check(FailureKind::Jobs, steps).into_iter().flatten() {
-                    self.send_for_job(process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
-                }
-            }
-        }
-    }
-
-    fn open_session(&mut self, process: usize, life: u64, purpose: Purpose, reply: &ClientReply) {
-        let now = self.now();
-        let Some(work) = &mut self.jobs else { return };
-        let Some(pools) = work.pools(process, life) else { return };
-        let is_done =
-            matches!(reply, ClientReply::Outcome(outcome) if !matches!(outcome.result, OutcomeResult::Rejected(_)));
-        match purpose {
-            Purpose::Grant(pool, lease) if is_done => {
-                let key = pools.at(pool).lane().session(&format!("{:x}", lease.0));
-                let put = txn::always(vec![txn::put_leased(key, Bytes::new(), lease)]);
-                self.send_for_job(process, Purpose::Open(pool, lease), ClientRequest::Write(Command::Txn(put)));
-            }
-            Purpose::Open(pool, lease) if is_done => {
-                pools.at(pool).session_opened(&format!("{:x}", lease.0));
-                let step = JobStep::Renew { process, life, pool, lease, renewed_at: now };
-                self.schedule.after(1_000_000, SimEvent::Job(step));
-                self.poll_pools(process, life);
-            }
-            Purpose::Grant(pool, _) | Purpose::Open(pool, _) => {
-                pools.at(pool).session_lost(now / 1000);
-                self.poll_pools(process, life);
-            }
-            _ => unreachable!("nothing else opens a session"),
-        }
-    }
-
-    fn renew_session(&mut self, process: usize, life: u64, pool: usize, lease: LeaseId, renewed_at: u64) {
-        let now = self.now();
-        let Some(work) = &mut self.jobs else { return };
-        if work.processes[process].is_over {
-            return;
-        }
-        let Some(pools) = work.pools(process, life) else { return };
-        if !pools.at(pool).has_session(&format!("{:x}", lease.0)) {
-            return;
-        }
-        if renewed_at + SESSION_TTL_S as u64 * 1_000_000 < now {
-            pools.at(pool).session_lost(now / 1000);
-            return self.poll_pools(process, life);
-        }
-        self.send_for_job(process, Purpose::Renew(pool, lease, renewed_at), ClientRequest::KeepAlive(lease));
-    }
-
-    fn poll_pools(&mut self, process: usize, life: u64) {
-        let now = self.now();
-        let Some(work) = &mut self.jobs else { return };
-        if work.processes[process].is_over {
-            return;
-        }
-        let Some(pools) = work.pools(process, life) else { return };
-        let effects = pools.poll(now / 1000);
-        let wake = pools.wake_ms();
-        for (pool, effect) in effects {
-            self.execute_for_job(process, life, pool, effect);
-        }
-        if wake < u64::MAX {
-            self.schedule.at((wake * 1000).max(now + 1000), SimEvent::Job(JobStep::Poll { process, life }));
-        }
-    }
-
-    fn execute_for_job(&mut self, process: usize, life: u64, pool: usize, effect: Effect) {
-        let Some(work) = &mut self.jobs else { return };
-        match effect {
-            Effect::Scan(look) => self.send_for_job(process, Purpose::Scan(pool), ClientRequest::ReadTxn(look)),
-            Effect::Write(number, mut txn) => {
-                if work.plan.ignores_tokens {
-                    forget_tokens(&mut txn);
-                }
-                self.send_for_job(process, Purpose::Write(pool, number), ClientRequest::Write(Command::Txn(txn)));
-            }
-            Effect::OpenSession => {
-                work.next_lease += 1;
-                let id = LeaseId(work.next_lease);
-                let grant = Command::LeaseGrant(LeaseGrant { id, ttl_s: SESSION_TTL_S });
-                self.send_for_job(process, Purpose::Grant(pool, id), ClientRequest::Write(grant));
-            }
-            Effect::CloseSession(id) => {
-                let id = LeaseId(i64::from_str_radix(&id, 16).expect("written above"));
-                self.send_for_job(
-                    process,
-                    Purpose::Ignore,
-                    ClientRequest::Write(Command::LeaseRevoke(LeaseRevoke { id })),
-                );
-            }
-            Effect::Start(run) => {
-                let put = txn::put(effect_key(run.index), run.token.0.to_string().into());
-                let end = match work.prng.below(20) {
-                    0 => End::Failed("no luck".to_owned(), false),
-                    _ => End::Done(Bytes::new(), Changes { conditions: Vec::new(), ops: vec![put] }),
-                };
-                // Now and then a task takes longer than a session lives.
-                let takes = if work.prng.below(20) == 0 { 6_000_000 } else { between(&mut work.prng, 1_000, 900_000) };
-                let run = (run.index, run.token);
-                self.schedule.after(takes, SimEvent::Job(JobStep::Worked { process, life, run, end: Box::new(end) }));
-            }
-            Effect::Stop(index, token, _) => {
-                let (run, end) = ((index, token), Box::new(End::Released));
-                self.schedule.after(1, SimEvent::Job(JobStep::Worked { process, life, run, end }));
-            }
-            Effect::Reported(..) => self.counters.count(Counter::TaskReports),
-            Effect::Warn(text) | Effect::Abort(text) => self.fail(FailureKind::Jobs, text),
-            Effect::Ended(_) => work.processes[process].is_over = true,
-        }
-    }
-
-    fn inject_worker_fault(&mut self) {
-        if self.healed {
-            return;
-        }
-        let now = self.now();
-        let Some(work) = &mut self.jobs else { return };
-        let process = work.prng.below(PROCESSES as u64) as usize;
-        let delay = between(&mut work.prng, 500_000, 4_000_000);
-        if work.prng.below(2) == 0 {
-            self.kill_worker(process);
-        } else {
-            work.processes[process].paused_until = now + work.prng.below(3 * SESSION_TTL_S as u64 * 1_000_000);
-        }
-        self.schedule.after(delay, SimEvent::Job(JobStep::Fault));
-    }
-
-    /// Replaces a process with a new one. Its requests in transit still arrive.
-    fn kill_worker(&mut self, process: usize) {
-        let Some(work) = &mut self.jobs else { return };
-        let life = work.processes[process].life + 1;
-        work.processes[process] = Process { life, ..Process::default() };
-        self.schedule.after(50_000, SimEvent::Job(JobStep::Begin { process, life }));
-    }
-
-    /// Reads each partition on the holder with the highest applied index.
-    fn read_for_job(&self, request: &RangeRequest) -> Vec<mvcc::KeyValue> {
-        let request = RangeRequest { limit: 0, ..request.clone() };
-        let read = |group| {
-            let machine = cluster!(self).holders(group).max_by_key(|machine| machine.applied(group))?;
-            mvcc::range(&*machine.view(group), &request).ok().map(|found| found.result.kvs)
-        };
-        self.routes.groups_of(&ClientRequest::Read(request.clone())).into_iter().filter_map(read).flatten().collect()
-    }
-
-    /// Whether workers still have something to do.
-    pub(super) fn are_workers_busy(&self) -> bool {
-        self.jobs.as_ref().is_some_and(|work| !work.processes.iter().all(|process| process.is_over))
-    }
-
-    /// Checks in the nodes' state that each task took effect once.
-    pub(super) fn check_job(&mut self) {
-        let Some(work) = &self.jobs else { return };
-        let tasks = work.plan.tasks;
-        let read = |request: &RangeRequest| self.read_for_job(request);
-        let definition = read(&RangeRequest { key: keys::job(NAME), ..RangeRequest::default() });
-        let result = match definition.first().map(JobRecord::read) {
-            Some(Ok(known)) => {
-                let mut check = verify::Check::new(known.clone());
-                check.ranges().iter().flat_map(|(range, _)| read(range)).for_each(|kv| check.see(&kv));
-                let verdict = check.finish();
-                let effects = read(&txn::first_of(Bytes::from_static(b"job-effects/"), 0));
-                let twice = effects.iter().find(|kv| kv.version != 1).map(|kv| kv.key.escape_ascii().to_string());
-                match (verdict.problems.first(), twice) {
-                    (Some(problem), _) => Err(problem.clone()),
-                    (None, Some(key)) => Err(format!("{key} was written more than once")),
-                    _ if verdict.counts.committed != u64::from(tasks) || effects.len() != tasks as usize => {
-                        Err(format!("{tasks} tasks, {} effects, and {:?}", effects.len(), verdict.counts))
-                    }
-                    _ => Ok(verdict.counts.repeated_after_loss),
-                }
-            }
-            Some(Err(damaged)) => Err(damaged.to_string()),
-            None => Err("the job does not exist".to_owned()),
-        };
-        let lost = self.check(FailureKind::Jobs, result).unwrap_or(0);
-        self.counters.add(Counter::TasksLost, lost);
-    }
+/// Reads each partition on the holder with the highest applied index.
+fn read(cluster: ClusterView<'_>, request: &RangeRequest) -> Vec<mvcc::KeyValue> {
+    let request = RangeRequest { limit: 0, ..request.clone() };
+    let read = |group| {
+        let machine = cluster.newest_holder(group)?;
+        mvcc::range(&*machine.view(group), &request).ok().map(|found| found.result.kvs)
+    };
+    cluster.routes.groups_of(&ClientRequest::Read(request.clone())).into_iter().filter_map(read).flatten().collect()
 }
 
 /// The planted defect: results are written regardless of which worker holds the task.
