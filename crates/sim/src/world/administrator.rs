@@ -4,18 +4,18 @@
 //! Invariant: a task is done once the committed topology shows it. A lost or outdated proposal is made again, which is
 //! safe because topologies are replaced by compare-and-swap.
 
-use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use base::{ClusterVersion, GroupId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, NodeId};
 use mvcc::{Command, MemberStep, TopologyChange};
 use node::{Event, Request, Ticket, moves};
-use placement::admin::{Cluster, Refusal};
-use placement::{Intent, Topology, WEIGHT};
+use placement::admin::Cluster;
+use placement::{Intent, Topology};
 
 use super::World;
 use super::clients::{Call, Caller};
 use super::cluster::cluster;
+use super::tasks::{is_done, is_leaving};
 use crate::config::Profile;
 use crate::counters::Counter;
 use crate::elastic::{Task, zone_of};
@@ -23,56 +23,12 @@ use crate::fault::FaultKind;
 use crate::machine::{Machine, MachineStatus};
 use crate::members::{is_quorum, record};
 
-/// A task that is refused for this long is skipped.
-const REFUSAL_TIMEOUT_US: u64 = 4_000_000;
-/// A proposal without a response is made again after this time.
-pub(super) const PROPOSAL_TIMEOUT_US: u64 = 1_000_000;
-
-/// The tasks that are not done yet.
-#[derive(Default)]
-pub(super) struct Administrator {
-    tasks: VecDeque<Task>,
-    /// When the first task was first refused.
-    refused_at: Option<u64>,
-    /// The ticket and the time of the proposal in progress.
-    proposal: Option<(u64, u64)>,
-    /// The revision for the next attempt at a recovery.
-    revision: Option<Revision>,
-    /// The destroyed nodes whose removal was requested after the healing.
-    written_off: BTreeSet<NodeId>,
-}
-
-impl Administrator {
-    pub(super) fn add(&mut self, task: Task) {
-        self.tasks.push_back(task);
-    }
-
-    pub(super) fn next_task(&self) -> Option<Task> {
-        self.tasks.front().copied()
-    }
-
-    pub(super) fn on_reply(&mut self, ticket: u64) {
-        self.proposal.take_if(|(proposed, _)| *proposed == ticket);
-    }
-
-    pub(super) fn on_revision(&mut self, ticket: u64, revision: Revision) {
-        if self.proposal.take_if(|(requested, _)| *requested == ticket).is_some() {
-            self.revision = Some(revision);
-        }
-    }
-
-    fn finish_task(&mut self) {
-        self.tasks.pop_front();
-        (self.refused_at, self.proposal, self.revision) = (None, None, None);
-    }
-}
-
 impl World<'_> {
     /// Continues the first task.
     pub(super) fn administer(&mut self) {
         self.follow_records();
-        if self.healed && self.administrator.tasks.is_empty() && self.config.profile != Profile::OverTheLimit {
-            self.clean_up();
+        if self.healed && self.administrator.next_task().is_none() && self.config.profile != Profile::OverTheLimit {
+            self.administrator.clean_up(cluster!(self));
         }
         while let Some(task) = self.administrator.next_task() {
             let is_done = match task {
@@ -105,29 +61,17 @@ impl World<'_> {
         }
     }
 
-    /// Resumes the planner and removes the nodes that will never return.
-    fn clean_up(&mut self) {
-        if self.topology.is_paused {
-            self.administrator.add(Task::SetPaused(false));
-        }
-        for machine in self.machines.iter().filter(|machine| machine.is_destroyed()) {
-            if self.topology.nodes.contains_key(&machine.id) && self.administrator.written_off.insert(machine.id) {
-                self.administrator.add(Task::Remove(machine.id));
-            }
-        }
-    }
-
     fn propose_task(&mut self, task: Task) {
         let now = self.now();
-        if self.administrator.proposal.is_some_and(|(_, at)| now < at + PROPOSAL_TIMEOUT_US) {
+        if self.administrator.is_waiting(now) {
             return;
         }
         let Some((machine, cluster)) = self.gather() else { return };
-        if matches!(task, Task::Recover(_)) && self.administrator.revision.is_none() {
-            self.administrator.proposal = Some((self.request_recovery_revision(machine), now));
-            return;
+        if self.administrator.needs_revision(task) {
+            let ticket = self.request_recovery_revision(machine);
+            return self.administrator.on_sent(ticket, now);
         }
-        let next = match self.decide_task(task, &cluster) {
+        let next = match self.administrator.decide(self.config, task, &cluster) {
             Some(Ok(next)) if self.abandons_intact_node(&next) => return self.maybe_skip_task(),
             Some(Ok(next)) => next,
             Some(Err(refusal)) => {
@@ -145,7 +89,8 @@ impl World<'_> {
             let index = self.index_of(node);
             self.machines[index].injected.removed = true;
         }
-        self.administrator.proposal = Some((self.propose_topology(machine, &next, step, &format!("{task:?}")), now));
+        let ticket = self.propose_topology(machine, &next, step, &format!("{task:?}"));
+        self.administrator.on_sent(ticket, now);
     }
 
     /// Proposes the result of a command on a machine. Returns the ticket.
@@ -179,32 +124,10 @@ impl World<'_> {
 
     /// Skips a task that has been impossible for a while. A lost partition must be recovered in any case.
     fn maybe_skip_task(&mut self) {
-        let now = self.now();
-        if now >= *self.administrator.refused_at.get_or_insert(now) + REFUSAL_TIMEOUT_US && !self.config.loses_partition
-        {
+        if self.administrator.on_refused(self.schedule.now()) && !self.config.loses_partition {
             self.counters.count(Counter::TasksSkipped);
             self.administrator.finish_task();
         }
-    }
-
-    /// The topology that a task proposes; `None` for one that changes no topology.
-    fn decide_task(&mut self, task: Task, cluster: &Cluster) -> Option<Result<Topology, Refusal>> {
-        Some(match task {
-            Task::Join(node) => cluster.admit(node, node.0, &self.config.zone(node), WEIGHT),
-            Task::AddLearner(node) => cluster.announce(node, true),
-            Task::Promote(node) => cluster.promote(node),
-            Task::Drain(node) => cluster.drain(node),
-            Task::CancelDrain(node) => cluster.cancel_drain(node),
-            Task::Remove(node) => cluster.remove(node, self.config.loses_partition),
-            Task::RemoveAtOnce(node) => cluster.remove_at_once(node),
-            Task::SetFactor(factor) => cluster.set(Some(factor), None),
-            Task::SetGracePeriod(period) => cluster.set(None, Some(period)),
-            Task::SetPaused(is_paused) => Ok(cluster.pause(is_paused)),
-            Task::Recover(partition) => {
-                cluster.recover_partition(partition, self.administrator.revision.take()?).map(|(next, _)| next)
-            }
-            Task::LoseZone { .. } | Task::LoseMajority(_) => return None,
-        })
     }
 
     /// A member that would pass a read barrier, another one each time, and the cluster as it sees it.
@@ -253,30 +176,5 @@ impl World<'_> {
             }
         }
         true
-    }
-}
-
-const fn is_leaving(intent: Intent) -> bool {
-    matches!(intent, Intent::Leave | Intent::Remove)
-}
-
-/// Whether a topology shows the effect of a task.
-fn is_done(task: Task, topology: &Topology) -> bool {
-    let intent = |node| topology.nodes.get(&node).map(|record| record.intent);
-    match task {
-        Task::Join(node) | Task::AddLearner(node) => intent(node).is_some(),
-        Task::Promote(node) => intent(node) != Some(Intent::Learn),
-        Task::Drain(node) => topology.is_managed && intent(node) != Some(Intent::Serve),
-        Task::CancelDrain(node) => intent(node) != Some(Intent::Drain),
-        Task::Remove(node) | Task::RemoveAtOnce(node) => topology.is_managed && intent(node).is_none_or(is_leaving),
-        Task::SetFactor(factor) => topology.factor == Some(factor),
-        Task::SetGracePeriod(period) => topology.grace_period.as_millis() == period.as_millis(),
-        Task::SetPaused(is_paused) => topology.is_paused == is_paused,
-        Task::Recover(partition) => {
-            // The row of a target is removed when its split is aborted.
-            let row = topology.rows.get(&partition);
-            row.is_none_or(|row| row.voters().all(|voter| intent(voter) == Some(Intent::Serve)))
-        }
-        Task::LoseZone { .. } | Task::LoseMajority(_) => false,
     }
 }

@@ -1,19 +1,15 @@
-//! The operator who requests more partitions, and the world's view of the splits that follow.
-//!
-//! Invariant: a goal is done once the committed topology has its partitions. Until then the operator repeats the
-//! command whenever no growth is running, which also resumes one that has stopped or was cancelled.
+//! Sends the commands of the operator who requests more partitions (see `goals`), and follows the splits.
 
-use std::collections::VecDeque;
 use std::ops::Bound;
 
 use base::{GroupId, Index, LeaseId};
 use mvcc::{Change, SplitState};
 use node::procedure::decide_proposed_rule;
-use placement::{Division, Factor, Role, Rule, Split, Topology};
+use placement::{Division, Role, Topology};
 
 use super::World;
-use super::administrator::PROPOSAL_TIMEOUT_US;
 use super::cluster::cluster;
+use super::goals::GoalStep;
 use super::procedures::Finished;
 use crate::counters::Counter;
 use crate::fault::FaultKind;
@@ -25,80 +21,30 @@ use crate::routes::Routes;
 /// The first bytes of the rows of keys, old versions, events, attachments and counts (`docs/formats/mvcc.md`).
 const KEY_ROWS: &[u8] = b"chrks";
 
-/// The goals that are not reached yet.
-#[derive(Default)]
-pub(super) struct Grower {
-    goals: VecDeque<Goal>,
-    /// The number of partitions that the first goal leads to, once its turn has come.
-    to: Option<u16>,
-    /// Whether the next command is `--cancel`.
-    cancels: bool,
-    /// No growth is requested before this time.
-    rests_until: u64,
-    /// The ticket and the time of the proposal in progress.
-    proposal: Option<(u64, u64)>,
-    /// When a command last tried to decide a rule.
-    decided_at: u64,
-    /// Why the last command was refused.
-    refusal: Option<String>,
-}
-
-impl Grower {
-    pub(super) fn add(&mut self, goal: Goal) {
-        self.goals.push_back(goal);
-    }
-
-    pub(super) fn on_reply(&mut self, ticket: u64) {
-        self.proposal.take_if(|(proposed, _)| *proposed == ticket);
-    }
-}
-
 impl World<'_> {
     /// Continues the first goal.
     pub(super) fn grow(&mut self) {
-        let Some(goal) = self.grower.goals.front().copied() else { return };
-        let count = self.routes.partitions().count() as u16;
-        let to = *self.grower.to.get_or_insert(match goal {
-            Goal::Grow(times) => count * times,
-            Goal::Split { into, .. } => count + into,
-        });
+        let Some(goal) = self.grower.goal() else { return };
         self.maybe_decide_rule();
-        match &self.topology.growth {
-            Some(growth) if !growth.is_stopped() && !self.grower.cancels => {}
-            Some(_) => self.request_growth(goal, to),
-            // A growth that was cancelled after some of its splits may have left a number that does not divide.
-            None if count >= to || matches!(goal, Goal::Grow(_)) && !to.is_multiple_of(count) => {
-                self.faults.had_effect(FaultKind::Grow);
-                self.grower.goals.pop_front();
-                (self.grower.to, self.grower.cancels) = (None, false);
-            }
-            None => {
-                self.grower.cancels = false;
-                if self.healed || self.now() >= self.grower.rests_until {
-                    self.request_growth(goal, to);
-                }
-            }
+        match self.grower.step(goal, cluster!(self), self.healed) {
+            GoalStep::Wait => {}
+            GoalStep::Request(to) => self.request_growth(goal, to),
+            GoalStep::Done => self.faults.had_effect(FaultKind::Grow),
         }
     }
 
     /// Cancels the growth, and repeats its command after a while.
     pub(super) fn cancel_growth(&mut self, rest_us: u64) {
-        (self.grower.cancels, self.grower.rests_until) = (true, self.now() + rest_us);
+        self.grower.cancel(self.now() + rest_us);
         self.grow();
     }
 
     /// As in the server, the command decides a rule that its proposer has left undecided. The operator repeats it for
     /// that purpose once per second.
     fn maybe_decide_rule(&mut self) {
-        let now = self.now();
-        let Some(machine) =
-            cluster!(self).leader(GroupId::META).filter(|_| now >= self.grower.decided_at + PROPOSAL_TIMEOUT_US)
-        else {
-            return;
-        };
+        let Some(machine) = cluster!(self).leader(GroupId::META) else { return };
         let process = self.machines[machine].process.as_ref().expect("a leader is running");
-        if process.groups[GroupId::META].state.rules().proposed().is_some() {
-            self.grower.decided_at = now;
+        if process.groups[GroupId::META].state.rules().proposed().is_some() && self.grower.begin_deciding(self.now()) {
             let ticket = self.ticket();
             self.start_procedure(ticket, self.own_call(machine), async |host| {
                 // After a failure, the operator repeats the command.
@@ -110,26 +56,13 @@ impl World<'_> {
 
     fn request_growth(&mut self, goal: Goal, to: u16) {
         let now = self.now();
-        if self.grower.proposal.is_some_and(|(_, at)| now < at + PROPOSAL_TIMEOUT_US) {
-            return;
-        }
         let Some((machine, cluster)) = self.gather() else { return };
-        let routing = self.machines[machine].stores().routing().expect("the engine in memory holds only valid rules");
-        // Without remote calls, a partitioned node cannot give up a replica before the switch.
-        let may_place = !self.config.is_elastic && (self.config.remote_calls || !self.config.is_partitioned());
-        let factor = (may_place && self.config.seed % 8 == 3).then_some(Factor::Three);
-        let next = match goal {
-            _ if self.grower.cancels => cluster.cancel_growth(),
-            Goal::Grow(_) => cluster.grow(routing.map(), to, &[self.config.rule()], factor),
-            Goal::Split { prefix, into } => {
-                let rule = Rule::new(prefix.as_bytes(), Split::Keys).expect("the prefix is a directory");
-                cluster.split(routing.map(), &rule, into, factor)
-            }
-        };
-        let command = if self.grower.cancels { "a cancellation".to_owned() } else { format!("{goal:?}") };
-        self.grower.refusal = next.as_ref().err().map(ToString::to_string);
+        let (command, next) = self.grower.decide(self.config, &self.machines[machine], &cluster, (goal, to));
         match next {
-            Ok(next) => self.grower.proposal = Some((self.propose_topology(machine, &next, None, &command), now)),
+            Ok(next) => {
+                let ticket = self.propose_topology(machine, &next, None, &command);
+                self.grower.on_sent(ticket, now);
+            }
             Err(refusal) => self.trace.note(now, 45, || format!("{command} is refused: {refusal}")),
         }
     }
@@ -194,11 +127,8 @@ impl World<'_> {
 
     /// Describes what is left to do for a growth, or after one, if anything.
     pub(super) fn unfinished_growth(&self) -> Option<String> {
-        if let Some(goal) = self.grower.goals.front() {
-            return Some(format!(
-                "{goal:?} is not done: {:?}, refusal {:?}",
-                self.topology.growth, self.grower.refusal
-            ));
+        if let Some(unfinished) = self.grower.unfinished(&self.topology) {
+            return Some(unfinished);
         }
         let mut machines =
             cluster!(self).running().filter(|machine| self.config.grows && !self.operator.is_orphaned(machine));

@@ -2,6 +2,11 @@
 //!
 //! Invariant: a run is a function of its configuration. The world draws only from seeded streams, iterates only over
 //! ordered collections, and never reads a real clock.
+//!
+//! A part owns its state, has private fields, and does not know the world: `monitor`, `operator`, `tasks`, `goals`,
+//! `workers`, `importer` and `fault_state`, as well as the network, the lock services and the ledgers outside this
+//! module. A part reads the cluster through `cluster`. The methods of [`World`] are the steps that involve several
+//! parts, or reach a node.
 
 mod administrator;
 mod backups;
@@ -16,6 +21,7 @@ mod expiry;
 mod fault_state;
 mod faults;
 mod feeds;
+mod goals;
 mod growing;
 mod host;
 mod importer;
@@ -39,6 +45,7 @@ mod replicas;
 mod requests;
 mod rules;
 mod split_faults;
+mod tasks;
 mod watch_partitions;
 pub(crate) mod watches;
 mod workers;
@@ -75,19 +82,19 @@ use crate::timeline::Timeline;
 use crate::trace::Trace;
 use crate::transactions::Transactions;
 use crate::watches::WatchClients;
-use administrator::Administrator;
 use calls::{CallEvent, Calls};
 use clients::Clients;
 use cluster::cluster;
 use copiers::Copiers;
 use fault_state::FaultState;
-use growing::Grower;
+use goals::Grower;
 use importer::{ImportStep, Importers};
 use locks::LockStep;
 use monitor::Monitor;
 use operator::Operator;
 use procedure_host::Completion;
 use procedures::Procedures;
+use tasks::Administrator;
 use watch_partitions::HubRequest;
 use watches::WatchStep;
 use workers::{JobStep, Work};
