@@ -401,9 +401,8 @@ impl Freshness {
         if partitions.len() > 1 && !knows_revision && confirmed_within(Duration::MAX).is_none() {
             return HolderPlan::Confirm;
         }
-        // Holders lag by different amounts, but the revisions that this member returns must not decrease. It may also
-        // have served earlier reads from its own replicas.
-        let returned = acknowledged.max(self.complete_to(partitions)).max(self.holders.visible());
+        // Holders lag by different amounts, but the revisions that this member returns must not decrease.
+        let returned = acknowledged.max(self.holders.visible());
         let refresh =
             refresh_interval(level).is_some_and(|interval| self.holders.maybe_refresh(now, partitions, interval));
         HolderPlan::AtLeast { revision: least.max(named).max(returned), refresh }

@@ -54,7 +54,7 @@ enum Note {
     ReadAt {
         groups: Vec<GroupId>,
         revision: Revision,
-        is_linearizable: bool,
+        has_waited: bool,
     },
     Miscounted(String),
 }
@@ -157,7 +157,7 @@ fn read_locally(host: &SimHost, view: &ReadView, reading: &Reading, recency: Rec
     let count = |counter| host.reads.note(Note::Count(counter));
     let has_waited = host.reads.has_waited.get();
     match recency.level {
-        None if recency.serializable => count(Counter::LocalReads),
+        None if recency.serializable && !has_waited => count(Counter::LocalReads),
         Some(level) if !has_waited => count(match level {
             Consistency::Bounded(_) => Counter::BoundedReads,
             Consistency::Session(_) => Counter::SessionReads,
@@ -172,8 +172,7 @@ fn read_locally(host: &SimHost, view: &ReadView, reading: &Reading, recency: Rec
             if has_waited {
                 count(if groups.len() > 1 { Counter::CrossPartitionReads } else { Counter::SinglePartitionReads });
             }
-            let is_linearizable = recency.level.is_none() && !recency.serializable;
-            host.reads.note(Note::ReadAt { groups, revision: *revision, is_linearizable });
+            host.reads.note(Note::ReadAt { groups, revision: *revision, has_waited });
             &**view
         }
     };
@@ -216,7 +215,12 @@ impl World<'_> {
         }
         self.start_procedure(ticket, Call { read: Some(reading.clone()), ..call }, async move |host| {
             host.reads.page_size.set(ticket as usize % PAGE_BYTES.len());
+            let is_latest = matches!(&reading, Reading::Range(request) if request.revision.0 <= 0);
             match retry_moved(&*host, || attempt(&host, &reading, level)).await {
+                // The revision of a session is one that the client has received.
+                Err(Error::Procedure(Failure::Rejected(Reject::FutureRevision))) if is_latest => {
+                    Err(Error::Unexpected(format!("a read at the level {level:?} is rejected as in the future")))
+                }
                 Err(Error::Procedure(Failure::Rejected(reject))) => Ok(Finished::Read(ClientReply::Rejected(reject))),
                 reply => reply.map(Finished::Read),
             }
@@ -248,10 +252,10 @@ impl World<'_> {
                     });
                 }
                 Note::Count(counter) => self.counters.count(counter),
-                Note::ReadAt { groups, revision, is_linearizable } => {
+                Note::ReadAt { groups, revision, has_waited } => {
                     self.check_readable(machine, &groups, revision);
                     let process = self.machines[machine].process.as_ref();
-                    if is_linearizable && process.is_some_and(|it| it.freshness.complete_to(&groups) >= revision) {
+                    if has_waited && process.is_some_and(|it| it.freshness.complete_to(&groups) >= revision) {
                         self.maybe_back_up_at(machine, &groups, revision);
                     }
                 }

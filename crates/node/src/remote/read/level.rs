@@ -65,7 +65,8 @@ pub(super) async fn choose<H: Host>(host: &H, partitions: &[GroupId], recency: R
             if refresh {
                 host.refresh_in_background(Refresh::Holders(partitions.to_vec()));
             }
-            Ok(At::AtLeast(revision))
+            // This member may have served earlier reads from its own replicas.
+            Ok(At::AtLeast(revision.max(host.complete_to(partitions))))
         }
     }
 }
