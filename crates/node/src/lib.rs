@@ -30,6 +30,7 @@
 //! cluster, and [`split`] copies a partition into those that replace it. They reach their host through [`member`].
 
 pub mod backup;
+mod call;
 mod cluster_version;
 mod config;
 pub mod consistency;

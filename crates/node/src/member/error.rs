@@ -3,7 +3,7 @@
 use base::Fault;
 use mvcc::{ReadError, Reject};
 
-use crate::remote::CallError;
+use crate::call::CallError;
 
 /// An error that a procedure or a read raises itself.
 #[derive(Debug, PartialEq, Eq)]

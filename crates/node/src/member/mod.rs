@@ -19,8 +19,8 @@ use mvcc::View;
 use placement::Reach;
 use txn::Span;
 
+use crate::call::Caller;
 use crate::consistency::Freshness;
-use crate::remote::Caller;
 use crate::routing::Routing;
 pub use error::{Failure, HostError};
 pub(crate) use wait::within;

@@ -18,8 +18,8 @@ use placement::{PartitionCount, PartitionMap, Reach};
 use txn::Span;
 
 use super::{Failure, HostError};
+use crate::call::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
 use crate::consistency::Freshness;
-use crate::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
 use crate::routing::Routing;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 
 use super::{Failure, HostError as _, Member};
-use crate::remote::Caller;
+use crate::call::Caller;
 use crate::routing::MoveWait;
 
 /// How long a request that may use stale state waits for the current one.

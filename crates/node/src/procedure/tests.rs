@@ -12,9 +12,9 @@ use mvcc::{Auth, Command, Compact, CompactResult, LeaseRevoke, Outcome, OutcomeR
 use placement::Table;
 
 use super::{Decision, Host, serve_write, write};
+use crate::call::scripted::{ScriptedCaller, ending_with};
 use crate::member::Failure;
 use crate::member::test_cluster::{Base, Error, Member, Scenario, deref_to_base};
-use crate::remote::scripted::{ScriptedCaller, ending_with};
 use crate::remote::{Call, CallError, CallFailure, Caller as _, HolderError, Holders, Reply};
 use crate::revision_oracle::{Authorization, authorized_at};
 use crate::{LeaseRequestKind, TxnPart};

@@ -12,10 +12,10 @@ use placement::Table;
 use super::message::encode_findings;
 use super::revisions::count_back;
 use super::{Finding, hash, hash_replicas, revision_before_last, sample, serve};
+use crate::call::scripted::ending_with;
 use crate::member::Member as _;
 use crate::member::test_cluster::{Base, Error as HostError, Member, Scenario, deref_to_base};
 use crate::remote::read::Error;
-use crate::remote::scripted::ending_with;
 use crate::remote::{Call, CallError, CallFailure, HolderError, Holders, Locator, Reply};
 
 const PARTITIONS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];

@@ -72,7 +72,7 @@ impl Locator {
         Self { me, holders: Holders::All(vec![me]), readable: None, hints, observed, silent, unresponsive }
     }
 
-    pub(super) const fn me(&self) -> NodeId {
+    pub(crate) const fn me(&self) -> NodeId {
         self.me
     }
 

@@ -29,7 +29,7 @@ pub enum Target {
 }
 
 impl Target {
-    pub(super) fn member(self, caller: &impl Caller) -> NodeId {
+    pub(crate) fn member(self, caller: &impl Caller) -> NodeId {
         match self {
             Self::Local => caller.locator(|locator| locator.me()),
             Self::Remote(holder) => holder,
