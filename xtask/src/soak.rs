@@ -67,7 +67,8 @@ fn run_ignored_tests(root: &Path) -> Result<(), String> {
 fn install_from_git(root: &Path) -> Result<(), String> {
     let (target, address) = (root.join(target(root)), format!("file://{}", root.display()));
     let prefix = target.join("installed-from-git");
-    let paths = ["--target-dir", &target.to_string_lossy(), "--root", &prefix.to_string_lossy()];
+    // It builds in a temporary directory. In ours, cargo would install what it has built from the work tree.
+    let paths = ["--root", &prefix.to_string_lossy()];
     cargo(root, &[&["install", "--debug", "--locked", "--git", &address, "sinew"], &paths[..]].concat(), &[])?;
     let binary = prefix.join("bin/sinew");
     cargo(root, &["test", "--test", "black_box", "readme"], &[("SINEW_TEST_BINARY", &binary.to_string_lossy())])
