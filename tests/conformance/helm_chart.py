@@ -116,7 +116,8 @@ def scale(release: Release) -> None:
     with step("3 to 5 with kubectl, retained volumes and pod 0 down", release):
         release.stop(0, 1, 2)
         release.start(3)
-        wait_for("a start without news of the removal", lambda: release.pods[3].probe("liveness"))
+        # Its survey reaches nobody. It then keeps running or exits, depending on whether its own log has the removal.
+        release.wait_for_log(3, "serving name=sinew-3")
         release.start(1, 2, 4)
         release.wait_until_ready()
         release.scale(5)
