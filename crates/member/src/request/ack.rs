@@ -19,6 +19,7 @@ use super::{Peers, Views};
 use crate::errors::{self, Error};
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
+use crate::shared::node_status::is_in;
 use crate::state::MemberState;
 
 /// The method that confirms a revision, at the peer port.
@@ -114,7 +115,7 @@ impl Acks {
             if !topology.is_managed || topology.nodes.get(&id).is_some_and(|node| !is_changing(node)) {
                 return Err(reason);
             }
-            if !self.state.node_status.look(|status| status.membership.nodes.values().any(|member| *member == id)) {
+            if !self.state.node_status.look(|status| is_in(status, id)) {
                 return Ok(());
             }
             tokio::time::sleep(RETRY_BACKOFF).await;

@@ -200,6 +200,11 @@ impl NodeStatus {
     }
 }
 
+/// Whether a node is a voter or a learner.
+pub(crate) fn is_in(status: &Status, id: NodeId) -> bool {
+    status.membership.nodes.values().any(|node| *node == id)
+}
+
 /// Whether a member votes.
 pub fn votes(status: &Status, id: NodeId) -> bool {
     let membership = &status.membership;

@@ -19,7 +19,7 @@ use super::{Controller, ListedMember};
 use crate::errors::{self, Denial, Error};
 use crate::request::{Context, NodeClient, OtherMember, Peers, Writer};
 use crate::shared::member_list::Member;
-use crate::shared::node_status::{is_becoming_voter, learns, votes};
+use crate::shared::node_status::{is_becoming_voter, is_in, learns, votes};
 use crate::state::MemberState;
 
 /// How long a change may take to be decided.
@@ -214,8 +214,4 @@ fn refused(response: &Response) -> Error {
         Response::Refused(Refusal::BadMembership) => errors::not_enough_started(),
         other => errors::refused(other),
     }
-}
-
-pub(super) fn is_in(status: &GroupStatus, id: NodeId) -> bool {
-    status.membership.nodes.values().any(|node| *node == id)
 }

@@ -18,8 +18,9 @@ use super::{Context, OtherMember, TopologyEditor};
 use crate::clock::random;
 use crate::errors::{self, Error};
 use crate::shared::member_list::Member;
+use crate::shared::node_status::is_in;
 use crate::state::MemberState;
-use direct::{Direct, is_in};
+use direct::Direct;
 use peer_urls::{checked, refuse_taken, refuse_unsupported};
 use planned::Planned;
 
