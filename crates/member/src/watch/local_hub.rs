@@ -82,7 +82,7 @@ impl LocalHub {
             budget: EventBudget { events_max: limits::WATCH_EVENTS_MAX, bytes_max: limits::WATCH_RESPONSE_BYTES },
             seed,
         };
-        let hub = if is_single_partition(&*partitions) { Hub::new(config) } else { Hub::over_partitions(config) };
+        let hub = if partitions.groups() == [GroupId::META] { Hub::new(config) } else { Hub::over_partitions(config) };
         let inner = Inner {
             hub,
             partial: None,
@@ -193,7 +193,7 @@ impl LocalHub {
         if self.partitions.feed().is_some() {
             return Ok(true);
         }
-        if create.start.0 != 0 || is_single_partition(&*self.partitions) {
+        if create.start.0 != 0 {
             return Ok(false);
         }
         let source = self.source_of(create);
@@ -391,10 +391,6 @@ impl LockedHub<'_> {
     pub(super) fn want_sources(&self) {
         self.owner.queue.want_only(self.inner.hub.sources());
     }
-}
-
-fn is_single_partition(partitions: &dyn Partitions) -> bool {
-    partitions.groups() == [GroupId(0)]
 }
 
 /// Sends the hub's query to the cluster. Backs off after a failure, so that retries do not spin. If a partition has
