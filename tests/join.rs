@@ -377,6 +377,7 @@ fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
         // A request without a response would have kept its connection open.
         let log = cluster.output(follower);
         assert!(log.contains("was removed from the cluster") && !log.contains("still open at shutdown"), "{log}");
+        assert!(log.contains(&format!("--join {} --join-token", peer_url(&cluster, leader))), "{log}");
     });
 }
 

@@ -78,17 +78,20 @@ pub(crate) fn lost_data(shared: &Shared, id: NodeId, name: &str) -> String {
 
 /// All that a node must do to become a new member, once its old member `id` is gone.
 fn steps_to_join(shared: &Shared, id: NodeId) -> String {
-    let urls = |id| shared.member_list.member(id).map_or_else(|| String::from("URL"), |it| it.peer_urls.join(","));
+    let urls = |member: Option<Member>| member.map_or_else(|| String::from("URL"), |it| it.peer_urls.join(","));
+    // A member that reports its own removal must name another one.
+    let others = shared.member_list.members().into_iter().filter(|member| member.id != id);
+    let contact = others.min_by_key(|member| member.id != shared.me.id);
     match shared.topology.get().is_managed {
         true => format!(
             "run `sinew node token`, and start the node with an empty data directory and `--join {} --join-token \
              TOKEN` instead of --initial-cluster and --initial-cluster-state",
-            urls(shared.me.id)
+            urls(contact)
         ),
         false => format!(
             "run `sinew member add NAME --peer-urls={}`, and start the node with an empty data directory and the \
              settings that this prints, which include --initial-cluster-state existing",
-            urls(id)
+            urls(shared.member_list.member(id))
         ),
     }
 }
