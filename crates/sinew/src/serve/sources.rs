@@ -34,8 +34,15 @@ impl Sources {
         Self { written: used.into_iter().collect(), notes: Vec::new() }
     }
 
-    /// Replaces each flag in `text` with the variable or file key that it came from.
+    /// Replaces each flag in `text` with the variable or file key that it came from. Text in backticks is for the user
+    /// to type, and stays unchanged.
     pub(crate) fn substitute(&self, text: &str) -> String {
+        let parts = text.split('`').enumerate();
+        let parts = parts.map(|(at, part)| if at % 2 == 0 { self.substitute_flags(part) } else { part.to_owned() });
+        parts.collect::<Vec<_>>().join("`")
+    }
+
+    fn substitute_flags(&self, text: &str) -> String {
         let mut result = String::new();
         let mut rest = text;
         while let Some(at) = rest.find("--") {
@@ -195,6 +202,8 @@ mod tests {
         let error = "--data-dir: no; '--data-dir <DIR>'; --data-dir-more, --name -- and --";
         let expected = "ETCD_DATA_DIR: no; 'ETCD_DATA_DIR <DIR>'; --data-dir-more, --name -- and --";
         assert_eq!(sources.substitute(error), expected);
+        let advice = sources.substitute("run `sinew recover --data-dir d`, or change --data-dir");
+        assert_eq!(advice, "run `sinew recover --data-dir d`, or change ETCD_DATA_DIR");
     }
 
     #[test]
