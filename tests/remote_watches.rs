@@ -100,7 +100,7 @@ fn a_member_without_replicas_serves_watches_while_a_holder_is_killed() {
 }
 
 #[test]
-fn the_calls_between_members_do_not_grow_with_the_number_of_watching_clients() {
+fn the_calls_between_members_grow_neither_with_the_watching_clients_nor_with_idle_partitions() {
     const CLIENTS: u64 = 100;
     const WRITES: u64 = 20;
     if is_reference() {
@@ -130,5 +130,17 @@ fn the_calls_between_members_do_not_grow_with_the_number_of_watching_clients() {
         let calls = feed_calls(&cluster, at).await - before;
         let idle = 5 * (started.elapsed().as_secs() + 1);
         assert!((WRITES - 1..=2 * WRITES + idle).contains(&calls), "{calls} calls for {WRITES} writes");
+
+        // A watch of all keys also waits for the other partition, which takes two more calls unless it counts as idle.
+        drop(streams);
+        let mut all = Stream::open(&client).await;
+        all.created(prefix("")).await;
+        let (started, before) = (Instant::now(), feed_calls(&cluster, at).await);
+        for _ in 0..5 * WRITES {
+            events_through(&mut all, write(&client, &keys).await).await;
+        }
+        let calls = feed_calls(&cluster, at).await - before;
+        let idle = 10 * (started.elapsed().as_secs() + 1);
+        assert!(calls <= 7 * WRITES + idle, "{calls} calls for {} writes", 5 * WRITES);
     });
 }

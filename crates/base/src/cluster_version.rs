@@ -55,6 +55,8 @@ impl ClusterVersion {
     pub const UNLOCKED_LEASE_ENDS: Self = Self(4);
     /// A write is not outdated by changes of other users and of roles that its user lacks.
     pub const UNRELATED_AUTH_CHANGES: Self = Self(4);
+    /// The holder of a feed call reports the partitions that it has drained.
+    pub const DRAINED_PARTITIONS: Self = Self(4);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(4);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

@@ -173,6 +173,8 @@ defects! {
     FeedKeepsRecent = "F6",
     /// The cursor of an idle partition counts as compacted when it is below the floor.
     FeedIdleCompacted = "F7",
+    /// A holder reports a partition as drained although its response ends before the last change.
+    FeedDrainedEarly = "F8",
     /// A leader carries out an order whatever membership it was based on.
     OrderWithoutBase = "E1",
     /// An order is withdrawn by deleting it from its row.
@@ -283,6 +285,10 @@ defects! {
     GrantAtFirstRevision = "T21",
     /// A read of a range waits only for the open transactions that may write its first key.
     ReadChecksFirstKey = "T22",
+    /// A partition counts as idle by the grants of the current epoch alone.
+    IdleSinceEarlierEpoch = "T23",
+    /// A partition counts as idle although a partition that the member does not know yet has a newer grant.
+    IdleDespiteSuccessor = "T24",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
     /// A request obtains its revision before its locks.

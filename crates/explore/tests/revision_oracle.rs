@@ -143,3 +143,13 @@ fn revisions_issued_by_a_standby_are_found() {
 fn a_stale_import_cursor_is_found() {
     must_find(Defect::StaleImportCursor, &["R3:"]);
 }
+
+#[test]
+fn t23_idle_partition_with_a_grant_of_an_earlier_epoch_is_found() {
+    must_find(Defect::IdleSinceEarlierEpoch, &["R5:"]);
+}
+
+#[test]
+fn t24_idle_source_of_a_split_is_found() {
+    must_find(Defect::IdleDespiteSuccessor, &["R5:"]);
+}

@@ -423,6 +423,7 @@ pub(crate) fn refused(response: &Response) -> Error {
         Response::ReadReady
         | Response::ReadReadyAt(_)
         | Response::KeysReadyAt(..)
+        | Response::Granted(..)
         | Response::Committed { .. }
         | Response::Aborted { .. }
         | Response::Transactions(_)

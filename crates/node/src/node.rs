@@ -240,6 +240,9 @@ impl Node {
             (Request::ReadKeys { groups, keys }, Some(partitioned)) => {
                 partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups, Some(keys));
             }
+            (Request::ReadGrants, Some(partitioned)) => {
+                partitioned.oracle.on_read_grants(turn, Reader { ticket, deadline });
+            }
             (Request::SkipRevisions, Some(partitioned)) => {
                 partitioned.oracle.on_skip(turn, Reader { ticket, deadline })
             }
@@ -251,6 +254,7 @@ impl Node {
             (
                 Request::ReadPartitions { .. }
                 | Request::ReadKeys { .. }
+                | Request::ReadGrants
                 | Request::SkipRevisions
                 | Request::Transact(_),
                 None,

@@ -6,6 +6,7 @@
 //! | R2 | revisions ascend in the log of each partition |
 //! | R3 | a write or read has a higher revision than every complete write, and no lower one than every complete read |
 //! | R4 | after a read at a revision nothing appears at or below it, in any partition, that the read did not see |
+//! | R5 | the keys of a partition have no write at the revisions at which the grants show it as idle |
 //!
 //! An importer allocates the revisions of its batches. A batch is a complete write once the cursor has passed it.
 

@@ -144,7 +144,12 @@ pub fn with_grants() -> Vec<Config> {
         search("grants-import", Budget { imports: 1, ..one_each }, &[Written, ReadImported]),
         Config { partitions: 2, ..search("grants-writes", Budget { writes: 2, ..one_each }, &[ReadByGrants]) },
         Config { nodes_with_grants: 1, ..search("grants-upgrade", one_each, &[ReadByGrants]) },
-        Config { partitions: 2, has_split: true, ..search("grants-split", one_each, &[Written, Read, ReadSealed]) },
+        // One read learns the epoch of the switch, and the next one the grant of the target.
+        Config {
+            partitions: 2,
+            has_split: true,
+            ..search("grants-split", Budget { reads: 2, ..one_each }, &[Written, Read, ReadSealed])
+        },
     ]
 }
 
@@ -153,8 +158,8 @@ pub fn with_grants() -> Vec<Config> {
 pub fn for_defect(defect: Defect) -> Option<Config> {
     let named = |name| with_grants().into_iter().find(|config| config.name == name);
     let budget = match defect {
-        Defect::EarlierEpochTrusted => return named("grants-clock"),
-        Defect::SwitchKeepsEpoch => return named("grants-split"),
+        Defect::EarlierEpochTrusted | Defect::IdleSinceEarlierEpoch => return named("grants-clock"),
+        Defect::SwitchKeepsEpoch | Defect::IdleDespiteSuccessor => return named("grants-split"),
         Defect::UnnamedGrantIgnored => return named("grants-upgrade"),
         Defect::GrantAtFirstRevision => return named("grants-writes"),
         Defect::ClockWithoutProof => Budget { clock_elections: 1, writes: 1, reads: 1, ..NOTHING },

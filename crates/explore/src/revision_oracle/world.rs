@@ -552,7 +552,7 @@ impl State {
                         self.send(at, To::Node(to), Message::Settled { number, group, end })?;
                     }
                 }
-                Action::Readable(read, _, revision) => self.serve(at, read, revision)?,
+                Action::Readable(read, _, revision) => self.serve(at, read, revision).and_then(|()| self.check_idle(at))?,
             }
         }
         self.confirm(at);
@@ -609,6 +609,25 @@ impl State {
         };
         let ballot = self.groups[usize::try_from(message.group().0).expect("few groups")].ballot();
         self.net.push(Packet { from: id_of(at), to, message, ballot });
+        Ok(())
+    }
+
+    /// Checks R5 for the writes that are decided. R4 shows that no others follow.
+    fn check_idle(&self, at: usize) -> Result<(), String> {
+        let grants = self.nodes[at].clock.known_grants();
+        let known: Vec<_> = (1..if self.has_split { TARGET } else { self.groups.len() }).map(group_id).collect();
+        let idle_since = grants.idle_since(&known);
+        for (group, log) in self.groups.iter().enumerate().skip(1) {
+            let partition = group_id(if self.has_split { SOURCE } else { group });
+            for (_, command) in importer::effective(&log.decided) {
+                if let Command::Write(_, written) | Command::Batch(written) = command
+                    && idle_since(partition) < written
+                    && written <= grants.through()
+                {
+                    return Err(format!("R5: {partition} counts as idle, but has a write at {written}"));
+                }
+            }
+        }
         Ok(())
     }
 

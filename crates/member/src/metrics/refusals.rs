@@ -67,6 +67,7 @@ impl Reason {
             Response::ReadReady
             | Response::ReadReadyAt(_)
             | Response::KeysReadyAt(..)
+            | Response::Granted(..)
             | Response::Committed { .. }
             | Response::Aborted { .. }
             | Response::Transactions(_) => None,

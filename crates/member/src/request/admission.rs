@@ -58,9 +58,11 @@ fn weigh(request: &Request) -> (usize, usize) {
             let bytes: usize = transact.parts.values().map(|part| part.operations.len()).sum();
             (transact.parts.len() + bytes / ADMISSION_UNIT_BYTES, ORDINARY)
         }
-        Request::Read { .. } | Request::ReadPartitions { .. } | Request::ReadKeys { .. } | Request::Transactions(_) => {
-            (1, ORDINARY)
-        }
+        Request::Read { .. }
+        | Request::ReadPartitions { .. }
+        | Request::ReadKeys { .. }
+        | Request::ReadGrants
+        | Request::Transactions(_) => (1, ORDINARY),
         Request::EndTransaction(_)
         | Request::SkipRevisions
         | Request::Lease { .. }

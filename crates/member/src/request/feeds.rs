@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId, Revision};
+use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{EventBudget, EventQuery, View};
 use node::remote::HolderError;
@@ -45,6 +45,7 @@ impl Feeds {
         loop {
             let now = clock::now();
             let (planned, deadline, followed) = self.state.feed.with(|feed| {
+                feed.pass_idle().into_iter().for_each(|step| self.state.publisher.publish_step(&Arc::new(step)));
                 let planned = self.state.locator.with(|locator| feed.plan(locator, now));
                 (planned, feed.deadline(), self.state.stores.routing.epoch())
             });
@@ -191,6 +192,10 @@ impl Replicas for LocalMember {
 
     fn checks_permissions(&self) -> bool {
         self.state.access.state.is_enabled()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.state.member_list.cluster_version()
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use base::{GroupId, Revision};
+use node::revision_oracle::KnownGrants;
 use node::{Event, Request, Response, Ticket};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -93,6 +94,14 @@ impl Mailbox {
     pub(crate) async fn read_partitions(self: &Arc<Self>, groups: Vec<GroupId>) -> Result<Revision, Error> {
         match self.submit(Request::ReadPartitions { groups }).completion().await.ok_or_else(errors::stopped)? {
             Completion::Node(Response::ReadReadyAt(revision)) => Ok(revision),
+            other => Err(other.into_error()),
+        }
+    }
+
+    /// Like [`Self::read_partitions`], for [`Request::ReadGrants`].
+    pub(crate) async fn read_grants(self: &Arc<Self>) -> Result<(Revision, KnownGrants), Error> {
+        match self.submit(Request::ReadGrants).completion().await.ok_or_else(errors::stopped)? {
+            Completion::Node(Response::Granted(revision, grants)) => Ok((revision, *grants)),
             other => Err(other.into_error()),
         }
     }

@@ -93,8 +93,14 @@ impl Partitions for ClusterPartitions {
                 return Ok(stores.revision()?);
             }
             let enabled = || Some(&*feed).filter(|feed| feed.is_enabled());
-            let local = if enabled().is_some() { Vec::new() } else { groups.clone() };
-            let revision = mailbox.read_partitions(local.clone()).await?;
+            let (local, revision) = match enabled() {
+                Some(feed) => {
+                    let (revision, grants) = mailbox.read_grants().await?;
+                    feed.with(|feed| feed.learn_grants(grants));
+                    (Vec::new(), revision)
+                }
+                None => (groups.clone(), mailbox.read_partitions(groups.clone()).await?),
+            };
             stores.freshness.completed(&local, revision);
             // If the feed was enabled during the barrier, as it is when a partition is sealed, the local replicas have
             // not published all their steps.

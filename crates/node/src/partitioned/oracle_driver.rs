@@ -167,7 +167,13 @@ impl OracleDriver {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
         }
         self.read_pace.wait(turn.now);
-        self.oracle.read(Barrier { reader, keys }, groups);
+        self.oracle.read(Barrier { reader, keys, wants_grants: false }, groups);
+    }
+
+    /// Starts a request for the current revision and the grants.
+    pub(crate) fn on_read_grants(&mut self, turn: &Turn, reader: Reader) {
+        self.read_pace.wait(turn.now);
+        self.oracle.read(Barrier { reader, keys: None, wants_grants: true }, Vec::new());
     }
 
     /// Whether a command for a partition goes into the log without a revision. On a standby, which issues none, that
@@ -186,7 +192,7 @@ impl OracleDriver {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotReady));
         }
         self.read_pace.wait(turn.now);
-        self.oracle.skip(Barrier { reader, keys: None });
+        self.oracle.skip(Barrier { reader, keys: None, wants_grants: false });
     }
 
     pub(crate) fn on_message(&mut self, turn: &Turn, from: NodeId, promised: Ballot, auth: Index, message: Message) {
@@ -413,7 +419,15 @@ impl OracleDriver {
         }
         self.gate.release(
             |group, revision| transactions.open_writes(group, revision),
-            |reader, response| self.settled.push_back((self.auth.get(), reader, response)),
+            |barrier, response| {
+                let response = match response {
+                    Response::ReadReadyAt(revision) if barrier.wants_grants => {
+                        Response::Granted(revision, Box::new(self.oracle.known_grants().clone()))
+                    }
+                    response => response,
+                };
+                self.settled.push_back((self.auth.get(), barrier.reader, response));
+            },
         );
     }
 

@@ -21,6 +21,7 @@ pub(super) struct Barrier {
     pub(super) reader: Reader,
     /// `None` requires the partitions to be complete.
     pub(super) keys: Option<Vec<Span>>,
+    pub(super) wants_grants: bool,
 }
 
 #[derive(Debug)]
@@ -62,7 +63,7 @@ impl ReadGate {
     pub(super) fn release(
         &mut self,
         open_writes: impl Fn(GroupId, Revision) -> OpenWrites,
-        mut respond: impl FnMut(Reader, Response),
+        mut respond: impl FnMut(&Barrier, Response),
     ) {
         // The reads of a round have the same revision, and so share the lists of keys.
         let mut shared: BTreeMap<(GroupId, Revision), Arc<OpenWrites>> = BTreeMap::new();
@@ -75,8 +76,8 @@ impl ReadGate {
                 if writes.overlaps(keys) { Err(group) } else { Ok((group, Arc::clone(writes))) }
             };
             match read.groups.iter().copied().filter(is_open).map(pass).collect::<Result<Vec<_>, GroupId>>() {
-                Ok(passed) if passed.is_empty() => respond(read.barrier.reader, Response::ReadReadyAt(revision)),
-                Ok(passed) => respond(read.barrier.reader, Response::KeysReadyAt(revision, passed)),
+                Ok(passed) if passed.is_empty() => respond(&read.barrier, Response::ReadReadyAt(revision)),
+                Ok(passed) => respond(&read.barrier, Response::KeysReadyAt(revision, passed)),
                 Err(group) => self.blocked.entry(group).or_default().push(read),
             }
         }

@@ -14,6 +14,7 @@ use placement::Topology;
 
 use super::{ForwardResult, PeerMessage, SnapshotId, Ticket, TxnView};
 use crate::moves::ReplicaChange;
+use crate::revision_oracle::KnownGrants;
 
 /// Where the response to a request goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,6 +84,8 @@ pub enum Response {
     ReadReadyAt(Revision),
     /// The requested keys can be read now, at this revision. Open transactions may still write the listed keys there.
     KeysReadyAt(Revision, Vec<(GroupId, Arc<txn::OpenWrites>)>),
+    /// The revision oracle's current revision, and the grants that it has reported to this node.
+    Granted(Revision, Box<KnownGrants>),
     /// The cross-partition transaction has committed.
     Committed {
         /// The revision of all its writes.

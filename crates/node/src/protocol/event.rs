@@ -52,6 +52,8 @@ pub enum Request {
         /// The keys.
         keys: Vec<txn::Span>,
     },
+    /// [`Request::ReadPartitions`] for no partition. The response is [`crate::Response::Granted`].
+    ReadGrants,
     /// Allocate [`crate::revision_oracle::SKIPPED`] revisions that no write gets. The response is
     /// [`crate::Response::ReadReadyAt`] with the last of them, which is the revision of a partition that is founded
     /// again. Requires several partitions, and is refused on a standby.

@@ -1,14 +1,15 @@
 //! The last revision that the oracle has granted to each partition.
 //!
 //! The allocator keeps this table, and each reading node has a copy that the responses to its reads update. A replica
-//! that has applied the last grant of its partition can be read without contacting that partition's leader.
+//! that has applied the last grant of its partition can be read without contacting that partition's leader, and a watch
+//! can pass a partition that has had no grant since its last change.
 //!
 //! Invariant: an entry may be too high, which costs a request to a leader, but is never too low for the current epoch.
 
 use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Revision};
+use base::{GroupId, Index, Revision};
 
 use crate::protocol::LISTED_MAX;
 
@@ -48,6 +49,44 @@ impl Grants {
     pub(super) fn last_of(&self, group: GroupId) -> Revision {
         let unnamed = self.last.get(&UNNAMED).filter(|_| !planted(Defect::UnnamedGrantIgnored));
         self.last.get(&group).max(unnamed).copied().unwrap_or_default()
+    }
+}
+
+/// What the oracle has reported to one node.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct KnownGrants {
+    pub(super) grants: Grants,
+    /// The newest epoch.
+    epoch: Index,
+    /// The first revision that was reported in that epoch. Earlier epochs have issued none above it.
+    since: Revision,
+    through: Revision,
+}
+
+impl KnownGrants {
+    /// Adds a response of the oracle: its epoch, its current revision, and the grants that this copy lacked.
+    pub(crate) fn record(&mut self, epoch: Index, revision: Revision, last: Vec<(GroupId, Revision)>) {
+        if epoch > self.epoch {
+            (self.epoch, self.since) = (epoch, revision);
+        }
+        self.through = self.through.max(revision);
+        last.into_iter().for_each(|(group, revision)| self.grants.record(group, revision));
+    }
+
+    /// The newest revision up to which all grants are known.
+    #[must_use]
+    pub const fn through(&self) -> Revision {
+        self.through
+    }
+
+    /// Returns for each of these partitions, which are in ascending order, a revision after which no command for its
+    /// keys has got one, up to [`Self::through`]. Any other partition may have taken over keys in a split.
+    pub fn idle_since(&self, partitions: &[GroupId]) -> impl Fn(GroupId) -> Revision {
+        let is_unknown = |group| partitions.binary_search(group).is_err() && !planted(Defect::IdleDespiteSuccessor);
+        let unknown = self.grants.last.iter().filter(|(group, _)| is_unknown(group)).map(|(_, last)| *last);
+        let since = if planted(Defect::IdleSinceEarlierEpoch) { Revision(0) } else { self.since };
+        let of_all = unknown.fold(since, Revision::max);
+        move |partition| self.grants.last_of(partition).max(of_all)
     }
 }
 

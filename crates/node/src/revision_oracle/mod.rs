@@ -48,7 +48,8 @@ pub use allocator::{ALLOCATION_MAX, Allocator, Extension, WINDOW};
 pub(crate) use auth::AuthIndex;
 pub use auth::{Authorization, authorized_at, split_authorized};
 pub use frontier::Frontier;
-use grants::{Grants, UNNAMED};
+pub use grants::KnownGrants;
+use grants::UNNAMED;
 use partition::Partition;
 use reads::{Read, Round};
 
@@ -110,8 +111,7 @@ pub struct RevisionOracle<W, R> {
     waiting: Vec<Read<R>>,
     /// Reads by the number of the request for their revision.
     rounds: BTreeMap<u64, Round<R>>,
-    /// The grants that the oracle has reported to this node.
-    grants: Grants,
+    known: KnownGrants,
     /// See [`RevisionOracle::enable_grants`].
     uses_grants: bool,
 }
@@ -128,7 +128,7 @@ impl<W, R> RevisionOracle<W, R> {
             in_flight: BTreeMap::new(),
             waiting: Vec::new(),
             rounds: BTreeMap::new(),
-            grants: Grants::default(),
+            known: KnownGrants::default(),
             uses_grants: false,
         }
     }
@@ -136,6 +136,12 @@ impl<W, R> RevisionOracle<W, R> {
     /// The cluster has reached [`base::ClusterVersion::GRANTS`].
     pub const fn enable_grants(&mut self) {
         self.uses_grants = true;
+    }
+
+    /// The grants that the oracle has reported to this node.
+    #[must_use]
+    pub const fn known_grants(&self) -> &KnownGrants {
+        &self.known
     }
 
     /// This node has a new replica of a partition.
@@ -324,7 +330,7 @@ impl<W, R> RevisionOracle<W, R> {
         self.next_number += 1;
         // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
         let request = if self.uses_grants && skipped == 0 {
-            let since = (!reads.is_empty()).then_some(self.grants.newest());
+            let since = (!reads.is_empty()).then_some(self.known.grants.newest());
             Message::AllocateFor { number, shares: shares.clone(), since }
         } else {
             Message::Allocate { number, count }
@@ -369,7 +375,7 @@ impl<W, R> RevisionOracle<W, R> {
                 // The response to a request from before a restart would leave a gap in the table.
                 if let Some(round) = self.rounds.get_mut(&number).filter(|round| round.revision.is_none()) {
                     round.epoch = Some(epoch);
-                    last.into_iter().for_each(|(group, revision)| self.grants.record(group, revision));
+                    self.known.record(epoch, before, last);
                 }
                 self.on_time(number, before, actions);
             }
@@ -393,7 +399,7 @@ impl<W, R> RevisionOracle<W, R> {
         if let Some(round) = self.rounds.get_mut(&number) {
             before.0 = before.0.saturating_add(i64::from(round.skipped));
             round.revision = Some(before);
-            round.follow(&mut self.partitions, &self.grants);
+            round.follow(&mut self.partitions, &self.known.grants);
             if !planted(Defect::ReadInParallel) {
                 settle(number, round, actions);
             }
@@ -459,7 +465,7 @@ impl<W, R> RevisionOracle<W, R> {
             !partition.is_at_rest()
         });
         self.rounds.retain(|_, round| {
-            round.follow(&mut self.partitions, &self.grants);
+            round.follow(&mut self.partitions, &self.known.grants);
             let ready = round.take_ready().into_iter();
             actions.extend(ready.map(|(read, revision)| Action::Readable(read.reader, read.groups, revision)));
             !round.reads.is_empty()

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::{GroupId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, NodeId, Revision};
 use mvcc::{Change, Span, View};
 use node::remote::feed::{
     self, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
@@ -90,6 +90,10 @@ impl Replicas for LocalReplicas<'_> {
 
     fn checks_permissions(&self) -> bool {
         false
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.process.groups[GroupId::META].state.cluster_version()
     }
 }
 
@@ -229,6 +233,11 @@ impl World<'_> {
         let Some(local) = self.local_feed(machine) else { return };
         local.is_planning = false;
         let (feed, settling) = (Rc::clone(&local.feed), std::mem::take(&mut local.settling));
+        let idle = feed.borrow_mut().pass_idle();
+        for step in idle {
+            self.trace.note(world, 54, || format!("n{}'s feed passes {step:?}", machine + 1));
+            self.queue_step(machine, Arc::new(step));
+        }
         let fetches = feed.borrow_mut().plan(&locator.borrow(), now);
         for fetch in fetches {
             self.start_feed_procedure(machine, async move |host| FeedResult::Fetched(feed::fetch(host, fetch).await));

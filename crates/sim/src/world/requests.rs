@@ -106,7 +106,7 @@ impl World<'_> {
             _ => {}
         }
         let reply = match response {
-            Response::ReadReady | Response::ReadReadyAt(_) | Response::KeysReadyAt(..) => {
+            Response::ReadReady | Response::ReadReadyAt(_) | Response::KeysReadyAt(..) | Response::Granted(..) => {
                 let detail = format!("request {} passes a read barrier, but is not a read", ticket.0);
                 return self.fail(FailureKind::Answers, detail);
             }

@@ -127,14 +127,22 @@ impl World<'_> {
             .calls
             .insert(ticket, Call { caller: Caller::Hub, machine, life, group: GroupId::META, read: None });
         self.hub_requests.insert(ticket, (request, groups.clone()));
-        self.notify(machine, Event::Request(Ticket(ticket), Request::ReadPartitions { groups }));
+        let wants_grants = groups.is_empty() && self.has_feed(machine);
+        let request = if wants_grants { Request::ReadGrants } else { Request::ReadPartitions { groups } };
+        self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
     /// Handles the result of a hub's read barrier, which may have failed.
     pub(super) fn on_hub_response(&mut self, machine: usize, ticket: Ticket, response: &Response) {
         self.clients.calls.remove(&ticket.0);
         let Some((request, groups)) = self.hub_requests.remove(&ticket.0) else { return };
-        let revision = if let Response::ReadReadyAt(revision) = response { Some(*revision) } else { None };
+        if let (Response::Granted(_, grants), Some(local)) = (response, self.local_feed(machine)) {
+            local.feed.borrow_mut().learn_grants((**grants).clone());
+        }
+        let revision = match response {
+            Response::ReadReadyAt(revision) | Response::Granted(revision, _) => Some(*revision),
+            _ => None,
+        };
         let now = self.now();
         self.trace.note(now, 53, || format!("n{}'s watches: {groups:?} are settled at {revision:?}", machine + 1));
         if let Some(revision) = revision {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{GroupId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, NodeId, Revision};
 use mvcc::{State, View};
 
 /// The member that serves a feed call.
@@ -26,6 +26,9 @@ pub trait Replicas {
 
     /// Whether the local replica of group 0 has authentication enabled.
     fn checks_permissions(&self) -> bool;
+
+    /// The version that the local replica of group 0 has reached.
+    fn cluster_version(&self) -> ClusterVersion;
 }
 
 /// The last compaction that a replica has applied.

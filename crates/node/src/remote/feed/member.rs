@@ -1,7 +1,8 @@
 //! The feed of one member: a cursor for each partition that it follows, and one fetch for each holder.
 //!
 //! Invariant: a cursor only rises, and only by a response that reaches back to it and was made for a filter that covers
-//! all subscriptions. Late responses and lagging replicas are therefore harmless.
+//! all subscriptions, or over revisions that the oracle has not granted to a drained partition. Late responses and
+//! lagging replicas are therefore harmless.
 //!
 //! A fetch that no longer asks for enough is not cancelled. The member sends the next one, and the holder responds to
 //! the earlier one at once. So at most two are in flight to a holder, and only one of them waits.
@@ -18,6 +19,7 @@ use super::calls::Fetched;
 use super::message::{Cursor, NO_CURSOR, Part, Request};
 use super::subscriptions::{Subscriber, SubscriptionId, Subscriptions};
 use crate::remote::{Call, Locator, Service};
+use crate::revision_oracle::KnownGrants;
 
 /// The backoff after all holders of a partition have failed.
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -64,6 +66,8 @@ pub enum Settlement {
 #[derive(Debug, Default)]
 pub(super) struct Followed {
     pub(super) cursor: Cursor,
+    /// Every change above this revision, which the cursor has reached, comes from a command above it.
+    drained: Option<Revision>,
     /// The best holder when `failed` was last emptied.
     best: Option<NodeId>,
     failed: BTreeSet<NodeId>,
@@ -86,6 +90,7 @@ pub struct Feed {
     pub(super) subscriptions: Subscriptions,
     pub(super) followed: BTreeMap<GroupId, Followed>,
     lanes: BTreeMap<NodeId, Lane>,
+    grants: KnownGrants,
     /// The highest revision in any step so far, or at which a cursor has started without a gap.
     pub(super) newest: Revision,
     /// The partition rules up to this number have been applied locally.
@@ -103,6 +108,7 @@ impl Feed {
             subscriptions: Subscriptions::default(),
             followed: BTreeMap::new(),
             lanes: BTreeMap::new(),
+            grants: KnownGrants::default(),
             newest: Revision(0),
             rules: 0,
             last_number: 0,
@@ -177,6 +183,13 @@ impl Feed {
         }
     }
 
+    /// Takes the grants that came with a revision from the oracle, before the feed is to settle at it.
+    pub fn learn_grants(&mut self, grants: KnownGrants) {
+        if grants.through() >= self.grants.through() {
+            self.grants = grants;
+        }
+    }
+
     /// Has these partitions fetched up to a revision from the revision oracle, and reports how far they are. The host
     /// repeats the call after [`Feed::plan`] and [`Feed::receive`], for as long as the result is pending.
     pub fn settle(&mut self, partitions: &[GroupId], revision: Revision) -> Settlement {
@@ -189,6 +202,21 @@ impl Feed {
             }
         }
         settlement
+    }
+
+    /// Settles the partitions that have had no grant since they were drained, without a call. The host calls this before
+    /// [`Feed::plan`], and passes the steps to its hubs like those of [`Feed::receive`].
+    pub fn pass_idle(&mut self) -> Vec<Step> {
+        let idle_since = std::cell::LazyCell::new(|| self.grants.idle_since(&self.partitions));
+        let mut steps = Vec::new();
+        for (partition, Followed { cursor, drained, .. }) in &mut self.followed {
+            let after = cursor.settle_at.min(self.grants.through());
+            if after > cursor.after && drained.is_some_and(|drained| drained >= idle_since(*partition)) {
+                steps.push(Step::of(*partition, std::mem::replace(&mut cursor.after, after), after, Some(Vec::new())));
+                self.newest = self.newest.max(after);
+            }
+        }
+        steps
     }
 
     /// The fetches to send now. The host calls this after every other change of the feed, and at [`Feed::deadline`].
@@ -225,11 +253,13 @@ impl Feed {
                 followed.failed.insert(fetch.holder);
             }
             let before = followed.cursor.after;
+            let drained = part.as_ref().filter(|part| part.is_drained).map(|part| part.through);
             if let Some((after, changes)) = part.filter(|_| is_covering).and_then(|part| continuation(before, part)) {
                 followed.cursor.after = after;
                 self.newest = self.newest.max(after);
                 steps.push(Step::of(partition, before, after, changes));
             }
+            followed.drained = followed.drained.max(drained.filter(|drained| *drained <= followed.cursor.after));
         }
         steps
     }

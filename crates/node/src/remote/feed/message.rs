@@ -60,11 +60,13 @@ pub(super) struct Part {
     pub(super) changes: Option<Vec<Change>>,
     /// The replica may not advance, so another holder should be tried.
     pub(super) is_stalled: bool,
+    /// The replica has applied nothing above `through`, so only a command with a higher revision can change it.
+    pub(super) is_drained: bool,
 }
 
 impl Part {
     pub(super) const fn empty(after: Revision) -> Self {
-        Self { after, through: after, changes: Some(Vec::new()), is_stalled: false }
+        Self { after, through: after, changes: Some(Vec::new()), is_stalled: false, is_drained: false }
     }
 
     /// Whether it has changes, or is a gap.
@@ -131,7 +133,7 @@ impl Code for History {
 
 impl Code for Part {
     fn put(&self, out: &mut Vec<u8>) {
-        put!(out, self.after, self.through, [self.changes.is_none(), self.is_stalled]);
+        put!(out, self.after, self.through, [self.changes.is_none(), self.is_stalled, self.is_drained]);
         if let Some(changes) = &self.changes {
             put_list(out, changes, write_change);
         }
@@ -139,14 +141,14 @@ impl Code for Part {
 
     fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
         let (after, through) = (read_revision(reader, "start of a part")?, read_revision(reader, "end of a part")?);
-        let [is_gap, is_stalled]: [bool; 2] = reader.read("flags of a part")?;
+        let [is_gap, is_stalled, is_drained]: [bool; 3] = reader.read("flags of a part")?;
         let changes = if is_gap { None } else { Some(reader.list(read_change)?) };
         let mut last = after;
         let mut revisions = changes.iter().flatten().map(|change| change.revision);
         if !revisions.all(|revision| std::mem::replace(&mut last, revision) < revision) || last > through {
             return Err(reader.error("order of revisions"));
         }
-        Ok(Self { after, through, changes, is_stalled })
+        Ok(Self { after, through, changes, is_stalled, is_drained })
     }
 }
 
@@ -202,8 +204,8 @@ mod tests {
         let prev_kv = Some(KeyValue { mod_revision: Revision(2), value: "v".into(), ..kv.clone() });
         let change = Change { revision: Revision(4), events: vec![Event { kind: EventKind::Delete, kv, prev_kv }] };
         let parts = vec![
-            Part { after: Revision(3), through: Revision(5), changes: Some(vec![change]), is_stalled: false },
-            Part { after: NO_CURSOR, through: Revision(1), changes: None, is_stalled: true },
+            Part { through: Revision(5), changes: Some(vec![change]), ..Part::empty(Revision(3)) },
+            Part { through: Revision(1), changes: None, is_stalled: true, ..Part::empty(NO_CURSOR) },
         ];
         let bytes = b"\x01\x01\x02\x06\x0a\0\x01\x08\x01\x03\x01k\0\x08\0\0\0\x01k\0\x04\0\0\x01v\0\x02\x03";
         (Response { rules: 1, checks_permissions: true, parts }, bytes)
@@ -218,6 +220,8 @@ mod tests {
         let (response, bytes) = response();
         assert_eq!(response.encode(), bytes);
         assert_eq!(Response::decode(bytes.into()), Ok(response));
+        let drained = Part { is_drained: true, ..Part::empty(Revision(3)) };
+        assert_eq!(codec::encode(&drained), &b"\x06\x06\x04\0"[..]);
     }
 
     #[test]

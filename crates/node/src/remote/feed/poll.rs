@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{Fault, GroupId, NodeId, Revision, limits};
+use base::{ClusterVersion, Fault, GroupId, NodeId, Revision, limits};
 use bytes::Bytes;
 use mvcc::read::history::events_where;
 use mvcc::{EventBudget, EventQuery, Joined, ReadError, Span, State, View};
@@ -59,6 +59,8 @@ struct Partition {
     settle_at: Revision,
     has_barrier: bool,
     is_sealed: bool,
+    /// The newest revision of the replica when it was last read.
+    newest: Option<Revision>,
     /// For a fetch: what has been read so far.
     part: Part,
 }
@@ -94,6 +96,7 @@ impl Poll {
             settle_at,
             has_barrier: false,
             is_sealed: false,
+            newest: None,
             part: Part::empty(after),
         };
         Ok(Self { kind, partitions: partitions.iter().zip(cursors).map(partition).collect() })
@@ -163,10 +166,11 @@ impl Poll {
         let parts = match self.kind {
             Kind::Fetch { from, number, .. } => {
                 replicas.holder(|holder| holder.latest.retain(|member, latest| (*member, *latest) != (from, number)));
+                let reports_drained = replicas.cluster_version() >= ClusterVersion::DRAINED_PARTITIONS;
                 let part = |partition: Partition| {
                     let is_unsettled = is_timed_out && partition.part.through < partition.settle_at;
                     let is_stalled = is_unsettled || partition.is_sealed || leaderless.contains(&partition.group);
-                    Part { is_stalled, ..partition.part }
+                    Part { is_stalled, is_drained: reports_drained && partition.is_drained(), ..partition.part }
                 };
                 self.partitions.into_iter().map(part).collect()
             }
@@ -215,6 +219,12 @@ impl Partition {
         !self.is_sealed && !self.part.has_news() && self.complete_to(replicas) > self.part.through
     }
 
+    /// Whether the part reaches the last write and the last prepare. That it reaches the revision of the last command
+    /// would not do, because a transaction may commit at a higher one.
+    fn is_drained(&self) -> bool {
+        self.newest.is_some_and(|newest| newest <= self.part.through || planted(Defect::FeedDrainedEarly))
+    }
+
     /// Extends the part, which has no changes yet. Returns the size of those that it has afterwards.
     fn read(&mut self, replicas: &impl Replicas, filter: &Filter, bytes_max: usize) -> Result<usize, HolderError> {
         let complete = self.complete_to(replicas);
@@ -227,6 +237,7 @@ impl Partition {
             self.is_sealed = true;
             return Ok(0);
         }
+        self.newest = Some(state.newest());
         if planted(Defect::FeedNewestWrite) {
             complete = complete.max(state.newest());
         }

@@ -33,6 +33,7 @@ struct Watch {
 struct Walk {
     prng: Prng,
     has_splits: bool,
+    has_grants: bool,
     cluster: Cluster,
     hub: Hub,
     /// Every accepted write, in the order of revisions and keys.
@@ -57,7 +58,8 @@ impl Walk {
         };
         let (writes, watches, polls, responses, queries, cursors) = Default::default();
         let (prng, cluster, hub) = (Prng::new(seed), Cluster::new(), new_hub(config));
-        Self { prng, has_splits: seed % 2 == 1, cluster, hub, writes, watches, polls, responses, queries, cursors }
+        let (has_splits, has_grants) = (seed % 2 == 1, seed % 4 >= 2);
+        Self { prng, has_splits, has_grants, cluster, hub, writes, watches, polls, responses, queries, cursors }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -68,6 +70,7 @@ impl Walk {
         match self.below(if self.has_splits { 17 } else { 16 }) {
             0 => self.write(),
             1 if self.below(2) == 0 => self.write(),
+            1 if self.has_grants && self.below(4) == 0 => self.cluster.replace_oracle(),
             1 => drop(self.cluster.write(&[])),
             2 if self.below(8) == 0 => {
                 self.cluster.compact(Revision(self.cluster.oracle.get().0 - self.prng.below(3) as i64))
@@ -93,7 +96,7 @@ impl Walk {
                 }
                 self.watches[stream.0 as usize].is_open &= self.hub.watches_of(stream) > 0;
             }
-            8 | 9 => self.send(),
+            8 | 9 => self.send()?,
             10 | 11 if !self.polls.is_empty() => {
                 let (nth, fate) = (self.below(self.polls.len()), self.below(8));
                 self.serve(nth, fate < 3, fate == 0);
@@ -173,13 +176,16 @@ impl Walk {
         self.watches.push(Watch { span, start, events: Vec::new(), covered: Revision(0), is_open: true, read: None });
     }
 
-    fn send(&mut self) {
+    fn send(&mut self) -> Result<(), String> {
         self.cluster.now.set(self.cluster.now.get() + Duration::from_millis(300));
         self.cluster.feed.borrow_mut().update_hub(0, &mut self.hub);
+        let idle = self.cluster.feed.borrow_mut().pass_idle();
+        self.publish(idle)?;
         for fetch in self.cluster.plan() {
             let poll = self.cluster.start(fetch.holder, &fetch.call);
             self.polls.push((fetch, poll));
         }
+        Ok(())
     }
 
     fn serve(&mut self, nth: usize, is_timed_out: bool, is_lost: bool) {
@@ -194,6 +200,10 @@ impl Walk {
 
     fn receive(&mut self, fetched: Fetched) -> Result<(), String> {
         let steps = self.cluster.feed.borrow_mut().receive(fetched);
+        self.publish(steps)
+    }
+
+    fn publish(&mut self, steps: Vec<Step>) -> Result<(), String> {
         for step in steps {
             self.check_step(&step)?;
             self.hub.applied_in(step.group, step.before, step.after, step.changes.as_deref());
@@ -217,7 +227,8 @@ impl Walk {
     /// Serves the hub's queries, and sends the watches all that it has for them.
     fn deliver(&mut self) {
         while let Some(query) = self.hub.next_query() {
-            self.queries.push((query, self.cluster.oracle.get()));
+            let revision = if self.has_grants { self.cluster.read_grants() } else { self.cluster.oracle.get() };
+            self.queries.push((query, revision));
         }
         for (query, revision) in std::mem::take(&mut self.queries) {
             let groups = query.groups(&self.cluster.followed.borrow().live());
@@ -258,7 +269,7 @@ impl Walk {
     fn exchange(&mut self, last: Revision) -> Result<(), String> {
         (0..self.watches.len()).for_each(|number| self.hub.progress(StreamId(number as u64), last));
         self.deliver();
-        self.send();
+        self.send()?;
         while !self.polls.is_empty() {
             self.serve(0, true, false);
         }
@@ -353,7 +364,7 @@ fn a_sealed_partition_delays_no_event_of_another() {
     assert_eq!(covered, [2, 4]);
 }
 
-/// F1 needs an open transaction, and is found by the simulator.
+/// F1 needs an open transaction, and is found by the simulator. F8 has a scenario.
 #[test]
 fn planted_defects_are_found() {
     for (defect, symptom) in [
@@ -364,6 +375,7 @@ fn planted_defects_are_found() {
         (Defect::FeedKeepsRecent, "wrong events"),
         (Defect::FeedIdleCompacted, "needless gap"),
         (Defect::SealedAdvancesWatches, "wrong events"),
+        (Defect::IdleSinceEarlierEpoch, "wrong events"),
     ] {
         plant(Some(defect));
         let is_found = (0..SEEDS).any(|seed| walk(seed).is_err_and(|error| error.starts_with(symptom)));

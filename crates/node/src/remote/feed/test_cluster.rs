@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, Index, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Command, Compact, Engine as _, EventBudget, GroupEngine, Machine, MemEngine, Put, SourceReader, Space, Span,
@@ -19,6 +19,7 @@ use super::message::Response;
 use super::{Feed, Fetch, Fetched, Holder, Host, Next, Poll, Replicas};
 use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
+use crate::revision_oracle::KnownGrants;
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 pub(super) const HOLDERS: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
@@ -98,11 +99,17 @@ pub(super) struct Member {
     pub(super) leaderless: RefCell<BTreeSet<GroupId>>,
     pub(super) newest_rule: Cell<u32>,
     pub(super) has_users: Cell<bool>,
+    pub(super) version: Cell<ClusterVersion>,
 }
 
 pub(super) struct Cluster {
     base: Base,
     pub(super) oracle: Cell<Revision>,
+    /// The oracle's epoch, and its grants in it.
+    epoch: Cell<u64>,
+    pub(super) grants: RefCell<BTreeMap<GroupId, Revision>>,
+    /// What the oracle has reported to member 1.
+    known_grants: RefCell<KnownGrants>,
     logs: RefCell<BTreeMap<GroupId, Vec<Bytes>>>,
     /// The map of the cluster, and the one that member 1 follows.
     pub(super) map: RefCell<Map>,
@@ -135,6 +142,7 @@ impl Cluster {
                     leaderless,
                     newest_rule,
                     has_users,
+                    version: Cell::new(ClusterVersion::LATEST),
                 },
             )
         };
@@ -144,6 +152,9 @@ impl Cluster {
         Self {
             base: Base::new(2, 0),
             oracle: Cell::new(Revision(1)),
+            epoch: Cell::new(1),
+            grants: RefCell::default(),
+            known_grants: RefCell::default(),
             logs: RefCell::new(PARTITIONS.map(|partition| (partition, Vec::new())).into()),
             map: RefCell::default(),
             followed: RefCell::default(),
@@ -165,13 +176,36 @@ impl Cluster {
 
     /// Writes at most one key in each partition, at the next revision. A sealed partition rejects its key.
     pub(super) fn write(&self, keys: &[&'static str]) -> Revision {
+        self.write_value(keys, &Bytes::new())
+    }
+
+    pub(super) fn write_value(&self, keys: &[&'static str], value: &Bytes) -> Revision {
         self.oracle.set(Revision(self.oracle.get().0 + 1));
         for &key in keys {
-            let put = Command::Put(Put { key: key.into(), ..Put::default() }).encode();
+            let put = Command::Put(Put { key: key.into(), value: value.clone(), ..Put::default() }).encode();
             let partition = self.map.borrow().home_of(key);
             self.logs.borrow_mut().entry(partition).or_default().push(mvcc::stamp(&put, self.oracle.get()));
-            self.newest.borrow_mut().insert(partition, self.oracle.get());
+            self.grant(partition);
         }
+        self.oracle.get()
+    }
+
+    fn grant(&self, partition: GroupId) {
+        self.newest.borrow_mut().insert(partition, self.oracle.get());
+        self.grants.borrow_mut().insert(partition, self.oracle.get());
+    }
+
+    /// The oracle has a new leader, which knows no earlier grant.
+    pub(super) fn replace_oracle(&self) {
+        self.epoch.update(|epoch| epoch + 1);
+        self.grants.take();
+    }
+
+    /// Member 1 requests the current revision, and passes the grants to its feed.
+    pub(super) fn read_grants(&self) -> Revision {
+        let mut known = self.known_grants.borrow_mut();
+        known.record(Index(self.epoch.get()), self.oracle.get(), self.grants.borrow().clone().into_iter().collect());
+        self.feed.borrow_mut().learn_grants(known.clone());
         self.oracle.get()
     }
 
@@ -185,7 +219,7 @@ impl Cluster {
     pub(super) fn compact_stamped(&self, revision: Revision) {
         for (partition, log) in &mut *self.logs.borrow_mut() {
             log.push(mvcc::stamp(&Command::Compact(Compact { revision }).encode(), self.write(&[])));
-            self.newest.borrow_mut().insert(*partition, self.oracle.get());
+            self.grant(*partition);
         }
     }
 
@@ -232,6 +266,7 @@ impl Cluster {
             self.newest.borrow_mut().insert(target, split.final_revision().unwrap());
         }
         self.propose(source, SplitStep::Retire);
+        self.epoch.update(|epoch| epoch + 1);
         self.map.borrow_mut().0.insert(source, targets);
         self.place();
     }
@@ -336,6 +371,10 @@ impl Replicas for Member {
 
     fn checks_permissions(&self) -> bool {
         self.has_users.get()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.version.get()
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use base::{NodeId, Revision};
+use base::planted::plant;
+use base::{ClusterVersion, Defect, GroupId, NodeId, Revision};
 use futures_util::FutureExt as _;
 use mvcc::Span;
 use watch_hub::{Source, Step};
@@ -73,6 +74,65 @@ fn only_a_new_key_replaces_a_fetch_and_at_most_two_are_in_flight() {
     assert_eq!((cluster.run(FIRST, &mut first), cluster.run(FIRST, &mut second)), (Next::Respond, Next::Wait));
     subscribe(&cluster, "c");
     assert!(cluster.plan().is_empty());
+}
+
+/// Settles both partitions at the current revision, and returns those that need no call for it.
+fn settle_idle(cluster: &Cluster) -> Vec<GroupId> {
+    let revision = cluster.read_grants();
+    let mut feed = cluster.feed.borrow_mut();
+    feed.settle(&PARTITIONS, revision);
+    feed.pass_idle().into_iter().map(|step| step.group).collect()
+}
+
+/// A cluster whose feed has fetched both partitions up to the current revision.
+fn settled(version: ClusterVersion) -> Cluster {
+    let cluster = Cluster::new();
+    cluster.members[&FIRST].version.set(version);
+    cluster.feed.borrow_mut().subscribe(Source::All, Span::all());
+    cluster.read_grants();
+    exchange(&cluster);
+    cluster
+}
+
+#[test]
+fn only_a_partition_with_a_new_grant_needs_a_call_to_settle() {
+    let cluster = settled(ClusterVersion::LATEST);
+    for (key, idle) in [("a", 1), ("a", 1), ("c", 0)] {
+        let revision = cluster.write(&[key]);
+        assert_eq!(settle_idle(&cluster), [PARTITIONS[idle]]);
+        assert_eq!(revisions(&exchange(&cluster)), [revision]);
+    }
+    // The next leader of the oracle does not know this grant.
+    cluster.write(&["a"]);
+    cluster.replace_oracle();
+    assert_eq!(settle_idle(&cluster), []);
+    exchange(&cluster);
+    cluster.write(&[]);
+    assert_eq!(settle_idle(&cluster), PARTITIONS);
+}
+
+#[test]
+fn below_cluster_version_4_no_partition_is_reported_as_drained() {
+    let cluster = settled(ClusterVersion::THIRD);
+    cluster.write(&[]);
+    assert_eq!(settle_idle(&cluster), []);
+}
+
+#[test]
+fn a_commit_above_the_last_grant_is_not_passed() {
+    for (defect, idle) in [(None, &PARTITIONS[1..]), (Some(Defect::FeedDrainedEarly), &PARTITIONS[..])] {
+        let cluster = settled(ClusterVersion::LATEST);
+        // This write fills a response. The next one stands for a transaction that has prepared before it.
+        let granted = cluster.write_value(&["a"], &vec![0; 2 << 20].into());
+        cluster.write(&["b"]);
+        cluster.grants.borrow_mut().insert(PARTITIONS[0], granted);
+        apply_all(&cluster);
+        plant(defect);
+        let steps = exchange(&cluster);
+        plant(None);
+        assert_eq!(revisions(&steps), [granted]);
+        assert_eq!(settle_idle(&cluster), idle);
+    }
 }
 
 #[test]
