@@ -57,6 +57,8 @@ impl ClusterVersion {
     pub const UNRELATED_AUTH_CHANGES: Self = Self(4);
     /// The holder of a feed call reports the partitions that it has drained.
     pub const DRAINED_PARTITIONS: Self = Self(4);
+    /// The holder of a partition passes the only read barrier of a linearizable read.
+    pub const DIRECT_READS: Self = Self(4);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(4);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

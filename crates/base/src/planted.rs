@@ -239,6 +239,8 @@ defects! {
     PartitionMissing = "V2",
     /// A member that misses its pings keeps its calls and forwarded writes until they time out.
     SilentPeerTrusted = "V3",
+    /// A holder serves a linearizable read that was authorized by outdated users and roles.
+    OldUsersRead = "V4",
     /// The cluster version is raised although some members have not announced support for it.
     SilentMembersAgree = "U1",
     /// A new revision oracle issues revisions before its epoch start is applied.

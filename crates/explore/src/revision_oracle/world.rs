@@ -552,7 +552,9 @@ impl State {
                         self.send(at, To::Node(to), Message::Settled { number, group, end })?;
                     }
                 }
-                Action::Readable(read, _, revision) => self.serve(at, read, revision).and_then(|()| self.check_idle(at))?,
+                Action::Readable(read, _, revision) => {
+                    self.serve(at, read, revision).and_then(|()| self.check_idle(at))?
+                }
             }
         }
         self.confirm(at);

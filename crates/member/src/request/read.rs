@@ -141,7 +141,8 @@ impl Reader {
         retry_moved(&self.host(None), attempt).await
     }
 
-    /// Opens the state for a read, and then authorizes it, so that users and roles are as recent as that state.
+    /// Opens the state for a read, and then authorizes it, so that users and roles are as recent as that state. If a
+    /// holder finds that they are not, they are by the time of the confirmation.
     async fn open(
         &self,
         context: &Context,

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use base::Revision;
+use base::{ClusterVersion, Revision};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{Joined, ListCounts, ReadError, View};
 use node::consistency::{Recency, Refresh};
@@ -84,6 +84,17 @@ impl read::Host for ServerHost<'_> {
 impl remote::Host for ServerHost<'_> {
     fn newest_rule(&self) -> u32 {
         self.member.state.stores.routing.newest_rule()
+    }
+
+    fn auth_version(&self) -> remote::AuthVersion {
+        remote::AuthVersion::of(&self.member.state.access.state.get().1)
+    }
+
+    fn may_read_directly(&self) -> bool {
+        let state = &self.member.state;
+        state.member_list.cluster_version() >= ClusterVersion::DIRECT_READS
+            && !state.stores.is_importing()
+            && !state.node_status.is_learner()
     }
 
     fn page_bytes(&self) -> usize {

@@ -4,6 +4,7 @@
 //! never takes the caller's word that the revision oracle has reached a revision: unless the keys are known to be
 //! complete there, it passes a read barrier of its own.
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::partial::Query;
@@ -15,9 +16,8 @@ use super::message::{At, Body, Request, Response};
 /// Serves a call of another member, and returns the body of the reply.
 pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
     let request = Request::decode(body).map_err(Error::Malformed)?;
-    let (At::Exactly(least) | At::AtLeast(least)) = request.at;
     // Waiting for a leader here would use up the time in which another holder could serve the read.
-    if !host.has_leader() && readable_to(host, partitions, &request.keys()) < least {
+    if !host.has_leader() && readable_to(host, partitions, &request.keys()) < request.at.least() {
         return Err(Error::NoLeader);
     }
     Ok(respond(host, partitions, &request).await?.encode())
@@ -28,26 +28,25 @@ pub(super) async fn respond<H: Host>(
     partitions: &[GroupId],
     request: &Request,
 ) -> Result<Response, Error<H::Error>> {
+    let settled = settle(host, partitions, request).await?;
     let revision = match request.at {
-        At::AtLeast(least) => settle(host, partitions, request, least).await?,
-        At::Exactly(revision) if settle(host, partitions, request, revision).await? >= revision => revision,
+        At::AtLeast(_) | At::Current(_) => settled,
+        At::Exactly(revision) if settled >= revision => revision,
         At::Exactly(_) => return Err(Error::Rejected(Reject::FutureRevision)),
     };
     let rules = host.newest_rule();
+    let has_other_users = matches!(request.at, At::Current(auth) if auth != host.auth_version());
     let body = match &request.query {
+        _ if has_other_users && !planted(Defect::OldUsersRead) => Body::UsersChanged,
         None => Body::Settled,
         Some(query) => read(host, partitions, revision, query).await?,
     };
     Ok(Response { partitions: partitions.to_vec(), revision, rules, body })
 }
 
-/// Returns a revision up to which the keys of a request are complete. It is below `least` only if the oracle is.
-async fn settle<H: Host>(
-    host: &H,
-    partitions: &[GroupId],
-    request: &Request,
-    least: Revision,
-) -> Result<Revision, Error<H::Error>> {
+/// Returns a revision up to which the keys of a request are complete. It is below [`At::least`] only if the oracle is.
+async fn settle<H: Host>(host: &H, partitions: &[GroupId], request: &Request) -> Result<Revision, Error<H::Error>> {
+    let least = request.at.least();
     // This revision is preferred, because no later request of the same read has to wait at it.
     let mut revision = host.complete_to(partitions);
     if revision < least {

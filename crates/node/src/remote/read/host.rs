@@ -6,6 +6,7 @@ use base::{DecodeError, Fault, GroupId};
 use mvcc::partial::{Found, Query};
 use mvcc::{Joined, ListCounts, ReadError, Reject};
 
+use super::message::AuthVersion;
 use crate::consistency::Refresh;
 use crate::member::Member;
 use crate::remote::{CallError, Caller, HolderError};
@@ -17,7 +18,7 @@ pub enum Error<E> {
     Rejected(Reject),
     /// The response exceeds its limit.
     TooLarge,
-    /// Compactions or new partition rules overtook every attempt.
+    /// Compactions, new partition rules or changes of users overtook every attempt.
     Overtaken,
     /// This holder would need a read barrier, and knows no leader.
     NoLeader,
@@ -63,6 +64,14 @@ impl<E> From<CallError> for Error<E> {
 pub trait Host: Member {
     /// The number of the newest partition rule that any local replica has applied.
     fn newest_rule(&self) -> u32;
+
+    /// The version of the users and roles in the local replica of group 0.
+    fn auth_version(&self) -> AuthVersion;
+
+    /// Whether a holder's read barrier can replace that of this member. It needs
+    /// [`base::ClusterVersion::DIRECT_READS`]. On a standby the member must apply the import cursor, and a learner must
+    /// refuse the read.
+    fn may_read_directly(&self) -> bool;
 
     /// The size of the pages to request.
     fn page_bytes(&self) -> usize;

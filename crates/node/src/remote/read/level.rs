@@ -59,6 +59,10 @@ pub(super) async fn choose<H: Host>(host: &H, partitions: &[GroupId], recency: R
         return Ok(At::Exactly(revision));
     }
     match host.freshness(|freshness| freshness.plan_at_holders(now, partitions, recency)) {
+        // Without a leader, the member's own barrier reports the cause.
+        HolderPlan::Current if partitions.len() == 1 && host.may_read_directly() && host.has_leader() => {
+            Ok(At::Current(host.auth_version()))
+        }
         HolderPlan::Current => current(host, partitions).await.map(At::Exactly),
         HolderPlan::Confirm => confirm(host, partitions).await.map(At::Exactly),
         HolderPlan::AtLeast { revision, refresh } => {

@@ -56,7 +56,7 @@ impl Budget {
 }
 
 impl Merge {
-    /// Requests the first pages, and the count unless it is known. Only a single partition may be read [`At::AtLeast`]
+    /// Requests the first pages, and the count unless it is known. Several partitions must be read [`At::Exactly`]
     /// a revision.
     pub(super) async fn open<H: Host>(
         host: &H,

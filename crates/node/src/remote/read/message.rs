@@ -6,9 +6,9 @@
 use base::codec::list_up_to;
 use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};
 use bytes::Bytes;
-use mvcc::Span;
 use mvcc::cross_partition::locked;
 use mvcc::partial::{Found, Query};
+use mvcc::{Auth, Span};
 use placement::PARTITIONS_MAX;
 
 const SETTLE: u8 = 1;
@@ -16,12 +16,41 @@ const QUERY: u8 = 2;
 
 /// The revision at which a holder reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::enum_variant_names, reason = "`AtLeast` is a phrase of its own")]
 pub(super) enum At {
     /// This one. The holder rejects a revision that the revision oracle has not reached.
     Exactly(Revision),
     /// The one up to which its replicas are complete, if that is no lower than this; otherwise the oracle's current
     /// revision, even if that is lower.
     AtLeast(Revision),
+    /// The oracle's current revision, if the caller has the users and roles of that moment.
+    Current(AuthVersion),
+}
+
+impl At {
+    /// The replicas need no read barrier if they are complete up to this revision.
+    pub(super) const fn least(self) -> Revision {
+        match self {
+            Self::Exactly(least) | Self::AtLeast(least) => least,
+            Self::Current(_) => Revision(i64::MAX),
+        }
+    }
+}
+
+/// Identifies a state of users and roles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct AuthVersion {
+    pub(super) revision: u64,
+    /// Enabling authentication does not change the auth revision.
+    is_enabled: bool,
+}
+
+impl AuthVersion {
+    /// The version of this state.
+    #[must_use]
+    pub fn of(auth: &Auth) -> Self {
+        Self { revision: auth.revision(), is_enabled: auth.is_enabled() }
+    }
 }
 
 /// A request to a holder. The call names the partitions.
@@ -52,6 +81,8 @@ pub(super) enum Body {
     Found(Revision, Found),
     /// The revision of the response is below a compaction floor.
     Compacted,
+    /// The holder has other users and roles than [`At::Current`] names, and has read nothing.
+    UsersChanged,
 }
 
 impl Request {
@@ -102,12 +133,15 @@ impl Response {
 codec!(enum At {
     1 => Exactly(revision),
     2 => AtLeast(revision),
+    3 => Current(auth),
 });
+codec!(struct AuthVersion { revision, is_enabled });
 codec!(struct Response { partitions: list_up_to::<{ PARTITIONS_MAX as usize }, _>, revision, rules, body });
 codec!(enum Body {
     SETTLE => Settled,
     QUERY => Found(floor, found),
     3 => Compacted,
+    4 => UsersChanged,
 });
 
 #[cfg(test)]
@@ -119,7 +153,7 @@ mod tests {
 
     use super::*;
 
-    fn requests() -> [(Request, &'static [u8]); 3] {
+    fn requests() -> [(Request, &'static [u8]); 4] {
         let range = RangeRequest { key: "a".into(), range_end: "b".into(), limit: 2, ..RangeRequest::default() };
         let page = Query::Page { range, counts: true, bytes_max: 128 };
         let (result, target) = (CompareResult::Less, CompareTarget::Version(1));
@@ -127,12 +161,16 @@ mod tests {
         let at = At::Exactly(Revision(5));
         [
             (Request { at: At::AtLeast(Revision(5)), query: None }, b"\x02\x0a\x01"),
+            (
+                Request { at: At::Current(AuthVersion { revision: 6, is_enabled: true }), query: None },
+                b"\x03\x06\x01\x01",
+            ),
             (Request { at, query: Some(page) }, b"\x01\x0a\x02\x01\x01\x80\x01\0\x01a\x01b\x04\0\0\0\0\0\0\0"),
             (Request { at, query: Some(compares) }, b"\x01\x0a\x02\x02\x01\x01a\0\x02\0\x02"),
         ]
     }
 
-    fn responses() -> [(Response, &'static [u8]); 4] {
+    fn responses() -> [(Response, &'static [u8]); 5] {
         let with = |body| Response { partitions: vec![GroupId(1), GroupId(3)], revision: Revision(5), rules: 7, body };
         let (create_revision, mod_revision, lease) = (Revision(2), Revision(3), LeaseId(4));
         let kv = KeyValue { key: "a".into(), create_revision, mod_revision, version: 1, lease, value: "v".into() };
@@ -141,6 +179,7 @@ mod tests {
         [
             (with(Body::Settled), b"\x02\x01\x03\x0a\x07\x01"),
             (with(Body::Compacted), b"\x02\x01\x03\x0a\x07\x03"),
+            (with(Body::UsersChanged), b"\x02\x01\x03\x0a\x07\x04"),
             (
                 with(Body::Found(Revision(-1), page)),
                 b"\x02\x01\x03\x0a\x07\x02\x01\x01\x09\x01b\x01\x01a\x04\x06\x02\x08\x01v",

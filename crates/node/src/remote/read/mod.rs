@@ -10,6 +10,8 @@
 //!  merge   ◄────────── partitions, S, one page ───────────
 //! ```
 //!
+//! For a linearizable read of one partition, the holder chooses S.
+//!
 //! A holder keeps no state between calls, so any other holder can serve the next page.
 //!
 //! | file | contents |
@@ -41,6 +43,7 @@ mod tests;
 pub use holder::serve;
 pub use host::{Error, Host};
 pub(crate) use level::{confirm, make_visible};
+pub use message::AuthVersion;
 pub(crate) use snapshot::learns_rules;
 pub use snapshot::{Snapshot, Subject};
 pub use stream::Stream;

@@ -43,7 +43,8 @@ impl Header {
     }
 }
 
-/// Fails with [`Error::Overtaken`] if the revision of the read has been compacted in one of the partitions.
+/// Fails with [`Error::Overtaken`] if the revision of the read has been compacted in one of the partitions, or if this
+/// member lacks a change of users.
 pub(super) async fn scatter<H: Host>(
     host: &H,
     partitions: &[GroupId],
@@ -99,5 +100,5 @@ fn check<E>(request: &Request, response: &Response) -> Result<(), Error<E>> {
     if matches!(request.at, At::Exactly(revision) if revision != response.revision) {
         return Err(Error::Mismatched("revision"));
     }
-    if response.body == Body::Compacted { Err(Error::Overtaken) } else { Ok(()) }
+    if matches!(response.body, Body::Compacted | Body::UsersChanged) { Err(Error::Overtaken) } else { Ok(()) }
 }

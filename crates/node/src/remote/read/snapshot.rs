@@ -188,7 +188,7 @@ impl Snapshot {
         Ok(true)
     }
 
-    /// Continues with the current rules and the current revision, which satisfies every level.
+    /// Continues with the current rules, users and revision, which satisfies every level.
     async fn restart<H: Host>(&mut self, host: &H, subject: Subject<'_>) -> Result<(), Error<H::Error>> {
         if self.attempts == ATTEMPTS_MAX {
             return Err(Error::Overtaken);

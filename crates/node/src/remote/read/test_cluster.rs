@@ -13,7 +13,7 @@ use mvcc::{Command, Compact, Joined, ListCounts, ReadError};
 use placement::{Reach, Table};
 use txn::Span;
 
-use super::{Error, Host, serve};
+use super::{AuthVersion, Error, Host, serve};
 use crate::consistency::{Freshness, Refresh};
 use crate::member::Member as _;
 use crate::member::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
@@ -49,6 +49,12 @@ pub(super) struct Cluster {
     pub(super) counted: Cell<u64>,
     /// How many refreshes members were to run in the background.
     pub(super) refreshes: Cell<usize>,
+    pub(super) may_read_directly: Cell<bool>,
+    /// The users and roles of the cluster, and those that each member has received with its last read barrier.
+    pub(super) auth: Cell<AuthVersion>,
+    pub(super) known_auth: RefCell<BTreeMap<NodeId, AuthVersion>>,
+    /// The members that have started a read barrier so far, in order.
+    pub(super) barriers: RefCell<Vec<NodeId>>,
 }
 
 deref_to_base!(Cluster);
@@ -80,6 +86,10 @@ impl Cluster {
             replies: RefCell::default(),
             counted: Cell::new(0),
             refreshes: Cell::new(0),
+            may_read_directly: Cell::new(seed % 2 == 1),
+            auth: Cell::default(),
+            known_auth: RefCell::default(),
+            barriers: RefCell::default(),
         }
     }
 
@@ -144,6 +154,7 @@ impl Scenario for Cluster {
 
     fn barrier(member: &Member<'_>, partitions: &[GroupId], keys: Option<&[Span]>) -> Result<Revision, HostError> {
         let cluster = member.cluster;
+        cluster.barriers.borrow_mut().push(member.id);
         let is_apart = |locked: &Span| keys.is_some_and(|keys| !keys.iter().any(|span| span.overlaps(locked)));
         let partitions = if cluster.locked.borrow().as_ref().is_some_and(is_apart) { &[] } else { partitions };
         member.assert_holds(partitions);
@@ -154,6 +165,7 @@ impl Scenario for Cluster {
         if !cluster.has_leader.get() || !partitions.is_empty() && cluster.locked.borrow().is_some() {
             return Err(NO_LEADER);
         }
+        cluster.known_auth.borrow_mut().insert(member.id, cluster.auth.get());
         member.freshness(|freshness| freshness.passed(partitions, cluster.revision.get()));
         Ok(cluster.revision.get())
     }
@@ -162,6 +174,14 @@ impl Scenario for Cluster {
 impl Host for Member<'_> {
     fn newest_rule(&self) -> u32 {
         self.cluster.newer_routing.borrow().clone().unwrap_or_else(|| self.routing()).known()
+    }
+
+    fn auth_version(&self) -> AuthVersion {
+        self.cluster.known_auth.borrow().get(&self.id).copied().unwrap_or_default()
+    }
+
+    fn may_read_directly(&self) -> bool {
+        self.cluster.may_read_directly.get()
     }
 
     fn page_bytes(&self) -> usize {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::planted::{Defect, plant};
 use base::threshold::Thresholds;
-use base::{Consistency, Prng, Revision};
+use base::{Consistency, NodeId, Prng, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use mvcc::partial::PAGE_BYTES_MAX;
@@ -366,6 +366,33 @@ fn a_stuck_transaction_delays_only_reads_of_its_keys() {
                 assert!(matches!(result, Err(Error::Call(_) | Error::Host(NO_LEADER))), "{level}: {result:?}");
             }
         }
+    }
+}
+
+#[test]
+fn a_linearizable_read_of_one_partition_passes_one_barrier() {
+    let cluster = filled(1);
+    for (may_read_directly, barriers) in [(true, 1), (false, 2)] {
+        cluster.may_read_directly.set(may_read_directly);
+        let written = put(&cluster, "00/key", "new");
+        let response = read(&cluster.member(1), &span("00/key", ""), STRONG).unwrap();
+        assert_eq!((response.revision, response.result.kvs[0].mod_revision), (written, written));
+        assert_eq!(cluster.barriers.take().len(), barriers);
+    }
+}
+
+#[test]
+fn a_direct_read_returns_only_once_its_member_has_the_current_users() {
+    for defect in [None, Some(Defect::OldUsersRead)] {
+        let cluster = filled(1);
+        let mut auth = cluster.auth.get();
+        auth.revision += 1;
+        cluster.auth.set(auth);
+        plant(defect);
+        let response = read(&cluster.member(1), &span("00/key", ""), STRONG);
+        plant(None);
+        assert_eq!(response.unwrap().result.kvs.len(), 1);
+        assert_eq!(cluster.known_auth.borrow().get(&NodeId(1)) == Some(&auth), defect.is_none());
     }
 }
 

@@ -17,7 +17,7 @@ use crate::routing::Routing;
 /// The ranges whose first pages are requested concurrently. They share the size of one page.
 const CONCURRENT_RANGES_MAX: usize = 16;
 
-/// Runs a validated read-only transaction. Only a single partition may be read [`At::AtLeast`] a revision.
+/// Runs a validated read-only transaction. Several partitions must be read [`At::Exactly`] a revision.
 pub(super) async fn run<H: Host>(
     host: &H,
     routing: &Routing,
@@ -30,7 +30,7 @@ pub(super) async fn run<H: Host>(
     add_compares(txn, &mut compares);
     let (holds, mut header) = match at {
         At::Exactly(revision) if compares.is_empty() && !names_revision(txn) => (Vec::new(), Header::at(revision)),
-        At::Exactly(_) | At::AtLeast(_) => compare(host, partitions, at, compares).await?,
+        At::Exactly(_) | At::AtLeast(_) | At::Current(_) => compare(host, partitions, at, compares).await?,
     };
     let branch = Branch::choose(txn, &mut holds.into_iter());
     let mut ranges = Vec::new();
@@ -73,7 +73,9 @@ async fn compare<H: Host>(
             Body::Found(_, Found::Compares(results)) if results.len() == all.len() => {
                 all.iter_mut().zip(results).for_each(|(all, result)| *all = all.and(*result));
             }
-            Body::Found(..) | Body::Settled | Body::Compacted => return Err(Error::Mismatched("compares")),
+            Body::Found(..) | Body::Settled | Body::Compacted | Body::UsersChanged => {
+                return Err(Error::Mismatched("compares"));
+            }
         }
     }
     Ok((all.iter().map(|compared| compared.holds).collect(), Header::of(&covered)))
