@@ -205,3 +205,33 @@ fn clients_cannot_exhaust_the_file_descriptors_of_the_node() {
         .await;
     });
 }
+
+#[test]
+fn cert_syncs_each_file_before_its_rename_and_the_directory_afterwards() {
+    if is_reference() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let strace = || {
+        let mut command = Command::new("strace");
+        // With -y, each file descriptor is followed by its path in angle brackets.
+        command.args(["-f", "-qqq", "-y", "-e", "trace=/^(fsync|rename.*)$", "-o", "trace"]).current_dir(folder.path());
+        command
+    };
+    if !strace().arg("true").output().is_ok_and(|output| output.status.success()) {
+        return crate::skip("strace is missing or not permitted here, so no fsync can be observed");
+    }
+    let mut command = strace();
+    command.arg(binary()).args(["cert", "certs"]);
+    let ended = run_to_end(command);
+    assert!(ended.status.success(), "{}", ended.output);
+
+    let trace = fs::read_to_string(folder.path().join("trace")).expect("a trace");
+    let calls: Vec<&str> = trace.lines().collect();
+    for file in ["ca.key", "ca.crt", "server.key", "server.crt", "client.key", "client.crt"] {
+        let target = format!("\"certs/{file}\"");
+        let is_published =
+            |calls: &[&str]| calls[0].contains("/certs/") && calls[1].contains(&target) && calls[2].contains("/certs>");
+        assert!(calls.windows(3).any(is_published), "{file} is not durable: {trace}");
+    }
+}

@@ -67,6 +67,39 @@ fn a_growth_is_checked_recorded_cancelled_and_repeated() {
 }
 
 #[test]
+fn the_rule_of_a_cancelled_growth_is_reported_only_for_the_new_partitions() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(1, &["--partitions=2", "--quota-backend-bytes=20000000"]).await;
+        cluster.succeeds(0, &["node", "pause"]).await;
+        cluster.succeeds(0, &["partition", "grow", "--to=4", "--rule==keys", "--no-wait"]).await;
+        // A copy of partition 2 would exceed the quota, so the growth waits after its first split.
+        let (client, value) = (cluster.client(0), "v".repeat(150_000));
+        for number in 0..80 {
+            put(&client, &format!("a/{number}"), value.as_str()).await;
+        }
+        // The size of a partition does not include write buffers.
+        cluster.succeeds(0, &["defrag"]).await;
+        cluster.wait_placement("the size is known", |list| list.partitions.iter().any(|it| it.bytes > 11 << 20)).await;
+        cluster.succeeds(0, &["node", "resume"]).await;
+        eventually("the second split waits", || async {
+            let status = cluster.command(0, &["status"]).await.out;
+            if status.contains("second copy of partition 2") { Ok(()) } else { Err(status) }
+        })
+        .await;
+        cluster.succeeds(0, &["partition", "grow", "--cancel"]).await;
+
+        assert_eq!(
+            cluster.succeeds(0, &["partition", "show", "a/1", "c/k"]).await,
+            "a/1: partition 2, with all of a/, by rule =1\nc/k: partition 4, by itself, by rule =keys\n"
+        );
+        assert_eq!(cluster.succeeds(0, &["partition", "rule", "list"]).await, "=keys (only in partitions 3, 4)\n");
+    });
+}
+
+#[test]
 fn status_advises_a_split_that_spreads_a_large_directory() {
     if is_reference() {
         return;

@@ -165,7 +165,6 @@ fn append(prev: Position, entries: Vec<Entry>) -> Body {
     Body::Append { prev, entries: entries.into(), commit: Index(0), sync_index: Index(0), confirm_seq: 1, preferred: 0 }
 }
 
-/// Known bug 32 (`testscripts/README.md`): no message may exhaust a counter.
 #[test]
 fn a_probe_below_the_commit_index_does_not_block_later_appends() {
     let (mut replica, old, new) = (replica(), ballot(1, 2), ballot(2, 2));
@@ -193,6 +192,7 @@ fn a_leader_continues_after_the_staged_entries_even_below_the_match() {
     assert!(sent.iter().any(continues), "{sent:?}");
 }
 
+/// Known bug 32 (`testscripts/README.md`): no message may exhaust a counter.
 #[test]
 fn impossible_messages_are_dropped_and_counted() {
     let huge = 1 << 62;

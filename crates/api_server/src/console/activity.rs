@@ -150,3 +150,17 @@ fn job(job: &pb::ProgressResponse) -> Value {
         "repeated": job.repeated_after_error.saturating_add(job.repeated_after_loss),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_marked_as_estimates_unless_all_keys_were_sampled() {
+        for (keys_seen, is_estimated) in [(90, true), (9000, false)] {
+            let stored = Some(pb::Stored { keys: 9000, keys_seen, ..Default::default() });
+            let encoded = top(pb::TopResponse { stored, ..Default::default() });
+            assert_eq!(encoded["estimated"].as_bool(), Some(is_estimated), "{keys_seen}");
+        }
+    }
+}
