@@ -134,27 +134,38 @@ impl Reader {
         let recency = subject.recency(context.consistency);
         let attempt = || async {
             let (source, verdict) = self.open(context, subject, recency).await?;
-            let result = read(source).await?;
-            self.authorizer.confirm(context, &verdict)?;
-            Ok(result)
+            let result = read(source).await;
+            self.confirm(context, subject, &verdict).await.and(result)
         };
         retry_moved(&self.host(None), attempt).await
     }
 
-    /// Opens the state for a read, and then authorizes it, so that users and roles are as recent as that state. If a
-    /// holder finds that they are not, they are by the time of the confirmation.
+    /// Opens the state for a read, and then authorizes it, so that users and roles are as recent as that state. For a
+    /// direct read they are so only by the time of [`Self::confirm`].
     async fn open(
         &self,
         context: &Context,
         subject: Subject<'_>,
         recency: Recency,
     ) -> Result<(Source, Verdict), Error> {
-        let source = node::read::open(&self.host(recency.level), subject, recency).await?;
-        let needs = || match subject {
-            Subject::Range(request) => request.needs(),
-            Subject::Txn(txn) => txn.needs(),
-        };
-        Ok((source, self.authorizer.allow(context, needs).await?))
+        let host = self.host(recency.level);
+        let source = node::read::open(&host, subject, recency).await?;
+        let mut verdict = self.authorizer.allow(context, || subject.needs()).await;
+        if verdict.is_err() && matches!(&source, Source::Remote(snapshot) if snapshot.is_direct()) {
+            // A member that cannot catch up must report that, and not a refusal that may be out of date.
+            verdict = boxed(async {
+                host.catch_up().await?;
+                self.authorizer.allow(context, || subject.needs()).await
+            })
+            .await;
+        }
+        Ok((source, verdict?))
+    }
+
+    /// Checks that a read is still allowed. If not, it is refused as if users and roles had changed before it.
+    async fn confirm(&self, context: &Context, subject: Subject<'_>, verdict: &Verdict) -> Result<(), Error> {
+        let Err(changed) = self.authorizer.confirm(context, verdict) else { return Ok(()) };
+        boxed(self.authorizer.allow(context, || subject.needs())).await.and(Err(changed))
     }
 
     /// Starts reading a range in chunks.
@@ -208,7 +219,9 @@ impl Reader {
                 Ok((verdict, ChunkSource::Local { stream, bookmark: Bookmark::of(&view), first: Some(view) }, revision))
             }
             (Source::Remote(snapshot), verdict) => {
-                let stream = boxed(snapshot.stream(&self.host(recency.level), request)).await?;
+                let stream = boxed(snapshot.stream(&self.host(recency.level), request)).await;
+                let stream =
+                    self.confirm(context, Subject::Range(request), &verdict).await.and(stream.map_err(Error::from))?;
                 let revision = stream.revision();
                 Ok((verdict, ChunkSource::Remote(recency.level, stream), revision))
             }

@@ -95,6 +95,8 @@ impl remote::Host for ServerHost<'_> {
         state.member_list.cluster_version() >= ClusterVersion::DIRECT_READS
             && !state.stores.is_importing()
             && !state.node_status.is_learner()
+            // The log would show a read as allowed that is then refused.
+            && state.access.audit.is_none()
     }
 
     fn page_bytes(&self) -> usize {

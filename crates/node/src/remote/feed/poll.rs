@@ -14,7 +14,7 @@ use base::planted::{Defect, planted};
 use base::{ClusterVersion, Fault, GroupId, NodeId, Revision, limits};
 use bytes::Bytes;
 use mvcc::read::history::events_where;
-use mvcc::{EventBudget, EventQuery, Joined, ReadError, Span, State, View};
+use mvcc::{AddedRules, EventBudget, EventQuery, Joined, ReadError, Span, State, View};
 
 use super::filter::Filter;
 use super::holder::Replicas;
@@ -61,6 +61,8 @@ struct Partition {
     is_sealed: bool,
     /// The newest revision of the replica when it was last read.
     newest: Option<Revision>,
+    /// The number of rules in that state. After a snapshot it is visible before [`Replicas::newest_rule`] has them.
+    rules: u32,
     /// For a fetch: what has been read so far.
     part: Part,
 }
@@ -97,6 +99,7 @@ impl Poll {
             has_barrier: false,
             is_sealed: false,
             newest: None,
+            rules: 0,
             part: Part::empty(after),
         };
         Ok(Self { kind, partitions: partitions.iter().zip(cursors).map(partition).collect() })
@@ -163,6 +166,7 @@ impl Poll {
     pub fn finish(self, replicas: &impl Replicas) -> Result<Bytes, HolderError> {
         let is_timed_out = self.next(replicas) == Next::Wait;
         let leaderless = self.leaderless(replicas);
+        let rules_read = self.partitions.iter().map(|partition| partition.rules).max().unwrap_or(0);
         let parts = match self.kind {
             Kind::Fetch { from, number, .. } => {
                 replicas.holder(|holder| holder.latest.retain(|member, latest| (*member, *latest) != (from, number)));
@@ -178,7 +182,7 @@ impl Poll {
             Kind::History(_, None) => return Err(unavailable()),
         };
         // These are read last, so that they include everything that precedes the changes.
-        let (rules, checks_permissions) = (replicas.newest_rule(), replicas.checks_permissions());
+        let (rules, checks_permissions) = (replicas.newest_rule().max(rules_read), replicas.checks_permissions());
         Ok(Response { rules, checks_permissions, parts }.encode())
     }
 
@@ -238,6 +242,7 @@ impl Partition {
             return Ok(0);
         }
         self.newest = Some(state.newest());
+        self.rules = AddedRules::load(&*view).map_err(|fault| damaged(&fault))?.count();
         if planted(Defect::FeedNewestWrite) {
             complete = complete.max(state.newest());
         }

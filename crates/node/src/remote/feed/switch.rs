@@ -1,7 +1,8 @@
 //! Makes a member's feed and its hubs follow the splits of partitions.
 //!
-//! Invariant: the targets of a split continue from the cursor of their source. A sealed source does not advance it, so
-//! it is below every write that the targets accept, and they have the history from there.
+//! Invariant: the targets of a split continue from the cursor of their source. A sealed source does not advance it, and
+//! a grant to a target stops an idle one. So it is below every write that the targets accept, and they have the history
+//! from there.
 
 use std::collections::BTreeMap;
 

@@ -49,8 +49,13 @@ pub(crate) async fn make_visible<H: Host>(host: &H, revision: Revision) -> Resul
     Ok(())
 }
 
-/// The revision at which to read these partitions.
-pub(super) async fn choose<H: Host>(host: &H, partitions: &[GroupId], recency: Recency) -> Result<At, Error<H::Error>> {
+/// The revision at which to read these partitions. If the read begins with one call, its holder may choose it.
+pub(super) async fn choose<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    recency: Recency,
+    is_one_call: bool,
+) -> Result<At, Error<H::Error>> {
     let now = host.now();
     // An error that also prevents the read is reported by the read.
     if host.freshness(|freshness| freshness.prefers_confirmation(now, partitions, recency))
@@ -60,7 +65,7 @@ pub(super) async fn choose<H: Host>(host: &H, partitions: &[GroupId], recency: R
     }
     match host.freshness(|freshness| freshness.plan_at_holders(now, partitions, recency)) {
         // Without a leader, the member's own barrier reports the cause.
-        HolderPlan::Current if partitions.len() == 1 && host.may_read_directly() && host.has_leader() => {
+        HolderPlan::Current if is_one_call && host.may_read_directly() && host.has_leader() => {
             Ok(At::Current(host.auth_version()))
         }
         HolderPlan::Current => current(host, partitions).await.map(At::Exactly),

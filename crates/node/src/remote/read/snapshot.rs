@@ -43,6 +43,15 @@ impl Subject<'_> {
         }
     }
 
+    /// The permissions that it needs.
+    #[must_use]
+    pub fn needs(self) -> Vec<Need> {
+        match self {
+            Self::Range(range) => range.needs(),
+            Self::Txn(txn) => txn.needs(),
+        }
+    }
+
     /// How recent its state must be, if the client has chosen `level`.
     #[must_use]
     pub fn recency(self, level: Option<Consistency>) -> Recency {
@@ -79,12 +88,20 @@ impl Snapshot {
     pub async fn open<H: Host>(host: &H, subject: Subject<'_>, recency: Recency) -> Result<Self, Error<H::Error>> {
         let routing = host.routing();
         let partitions = routing.groups(subject.reach(&routing));
-        let mut at = level::choose(host, &partitions, recency).await?;
+        // The ranges of a transaction need their revision first. Without compares, that would take a call of its own.
+        let is_one_call = partitions.len() == 1 && !matches!(subject, Subject::Txn(txn) if txn.compares.is_empty());
+        let mut at = level::choose(host, &partitions, recency, is_one_call).await?;
         if matches!(at, At::AtLeast(_)) && partitions.len() > 1 {
             // Holders may be complete up to different revisions. All of them can serve the lowest.
             at = At::Exactly(Header::of(&scatter(host, &partitions, &Request { at, query: None }).await?).revision);
         }
         Ok(Self { recency, routing, partitions, at, attempts: 1 })
+    }
+
+    /// Whether the holder passes the only read barrier. Until the read has ended, the member may lack changes of users.
+    #[must_use]
+    pub const fn is_direct(&self) -> bool {
+        matches!(self.at, At::Current(_))
     }
 
     /// Reads a range whose pairs may take at most `bytes_max` stored bytes.
