@@ -73,6 +73,7 @@ mod metrics;
 mod migrate;
 mod netns;
 mod older_releases;
+mod ordered;
 mod origins;
 mod overload;
 mod packaging;

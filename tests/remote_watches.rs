@@ -131,10 +131,10 @@ fn the_calls_between_members_grow_neither_with_the_watching_clients_nor_with_idl
         let idle = 5 * (started.elapsed().as_secs() + 1);
         assert!((WRITES - 1..=2 * WRITES + idle).contains(&calls), "{calls} calls for {WRITES} writes");
 
-        // A watch of all keys also waits for the other partition, which takes two more calls unless it counts as idle.
+        // A watch of a prefix also waits for the other partition, which takes two more calls unless it counts as idle.
         drop(streams);
         let mut all = Stream::open(&client).await;
-        all.created(prefix("")).await;
+        all.created(prefix("w")).await;
         let (started, before) = (Instant::now(), feed_calls(&cluster, at).await);
         for _ in 0..5 * WRITES {
             events_through(&mut all, write(&client, &keys).await).await;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use api::sinew::v1::{ListPartitionsResponse, LocateResponse, Partition, ReplicaMove};
+use api::sinew::v1::{KeyRange, ListPartitionsResponse, LocateResponse, Partition, ReplicaMove};
 use clap::{Args, Subcommand};
 use connect::{Client, Failure, Format, Settings};
 use placement::Rule;
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::kv::bytes_of;
 use crate::nodes::{Listing, grow, recover};
+use crate::quote::quoted;
 use crate::streams::Streams;
 
 /// Arguments of `partition`.
@@ -20,12 +21,14 @@ users/8, are stored in the same partition. They can be written together without 
 cross-partition transaction. A rule changes the grouping for a prefix:
 use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
 running one. `grow` and `split` add partitions while clients keep working.
+`split --at` divides them into ranges of keys, which need no rule.
 
 Examples:
   sinew partition list
   sinew partition show users/7 /registry/pods/default/web
   sinew partition rule add events/=keys
   sinew partition grow --to 8
+  sinew partition split --at /registry/pods/
   sinew partition split --rule /registry/pods/=3 --into 8")]
 pub struct PartitionArgs {
     #[command(subcommand)]
@@ -47,7 +50,7 @@ enum PartitionCommand {
     Rule(RuleCommand),
     /// Add partitions to a running cluster
     Grow(grow::GrowArgs),
-    /// Spread one large or busy directory over new partitions
+    /// Divide a partition at a key, or spread one directory over new partitions
     Split(grow::SplitArgs),
     /// Recover a partition that has lost its majority; this can lose acknowledged writes
     Recover(recover::RecoverArgs),
@@ -96,6 +99,7 @@ pub(crate) async fn run(
             let rules = describe_rules(&listed);
             match is_json {
                 true => writeln!(streams.out, "{}", json!(listed.rules))?,
+                false if rules.is_empty() && listed.ordered => writeln!(streams.out, "no rules: keys are in ranges")?,
                 false if rules.is_empty() => {
                     writeln!(streams.out, "no rules: keys with the same first part lie together")?;
                 }
@@ -124,6 +128,8 @@ fn list(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> String {
     if listing.is_some() {
         rows[0].extend(["leader name", "replicas", "moving"].map(str::to_owned));
     }
+    let has_ranges = listed.partitions.iter().any(|partition| partition.range.is_some());
+    rows[0].extend(has_ranges.then(|| "range".to_owned()));
     for partition in &listed.partitions {
         let leader = if partition.leader == 0 { "none".to_owned() } else { format!("{:x}", partition.leader) };
         let [leader, keys, revision] = [leader, partition.keys.to_string(), partition.revision.to_string()]
@@ -135,14 +141,35 @@ fn list(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> String {
         };
         let mut row = vec![format!("{:<10} {leader:<17} {keys:>10} {revision:>12}  {missing}", partition.number)];
         row.extend(listing.into_iter().flat_map(|listing| placement_columns(partition, listing)));
+        row.extend(has_ranges.then(|| describe_range(&partition.range.clone().unwrap_or_default())));
         rows.push(row);
     }
-    let rules = if listed.rules.is_empty() {
+    let rules = if listed.ordered {
+        "the keys of a range".to_owned()
+    } else if listed.rules.is_empty() {
         "keys with the same first part".to_owned()
     } else {
         describe_rules(listed).join(", ")
     };
     format!("{}together: {rules}\n", align(&rows))
+}
+
+fn describe_range(KeyRange { start, end }: &KeyRange) -> String {
+    match (start.is_empty(), end.is_empty()) {
+        (true, true) => "any key".to_owned(),
+        (true, false) => format!("below {}", quoted(end)),
+        (false, true) => format!("from {}", quoted(start)),
+        (false, false) => format!("from {} below {}", quoted(start), quoted(end)),
+    }
+}
+
+/// Adds the bounds of a partition that has any to an object.
+fn with_range(mut json: Value, range: Option<&KeyRange>) -> Value {
+    if let Some(KeyRange { start, end }) = range {
+        let bound = |key: &[u8]| (!key.is_empty()).then(|| String::from_utf8_lossy(key).into_owned());
+        json["range"] = json!({ "start": bound(start), "end": bound(end) });
+    }
+    json
 }
 
 /// The rules as text. One that applies only in some partitions is followed by their numbers.
@@ -200,7 +227,7 @@ fn list_json(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> Valu
             json["size_bytes"] = json!(placement.bytes);
             json["moves"] = placement.moves.iter().map(|one| listing.move_json(one)).collect();
         }
-        json
+        with_range(json, partition.range.as_ref())
     });
     json!({
         "member": listed.member_id,
@@ -213,26 +240,27 @@ fn list_json(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> Valu
 fn show(keys: &[OsString], located: &LocateResponse) -> String {
     let mut out = String::new();
     for (key, place) in keys.iter().zip(&located.locations) {
-        let beside = match &place.directory[..] {
-            [] => "by itself".to_owned(),
-            directory => format!("with all of {}", directory.escape_ascii()),
+        let beside = match (&place.range, &place.directory[..]) {
+            (Some(range), _) => describe_range(range),
+            (None, []) => "by itself".to_owned(),
+            (None, directory) => format!("with all of {}", directory.escape_ascii()),
         };
-        let key = bytes_of(key);
+        let rule = if place.rule.is_empty() { String::new() } else { format!(", by rule {}", place.rule) };
         // Writing to a `String` cannot fail.
-        let _ =
-            writeln!(out, "{}: partition {}, {beside}, by rule {}", key.escape_ascii(), place.partition, place.rule);
+        let _ = writeln!(out, "{}: partition {}, {beside}{rule}", bytes_of(key).escape_ascii(), place.partition);
     }
     out
 }
 
 fn show_json(keys: &[OsString], located: &LocateResponse) -> Value {
     let one = |(key, place): (&OsString, &api::sinew::v1::Location)| {
-        json!({
+        let json = json!({
             "key": String::from_utf8_lossy(&bytes_of(key)),
             "partition": place.partition,
             "rule": place.rule,
             "directory": String::from_utf8_lossy(&place.directory),
-        })
+        });
+        with_range(json, place.range.as_ref())
     };
     keys.iter().zip(&located.locations).map(one).collect()
 }
@@ -253,6 +281,7 @@ mod tests {
             missing,
             leader_answered: leader != 0,
             unreachable: number == 4,
+            range: None,
         };
         let listed = ListPartitionsResponse {
             partial_rules: Vec::new(),
@@ -265,6 +294,7 @@ mod tests {
                 partition(4, 0, vec![]),
             ],
             clock: 0xab,
+            ordered: false,
         };
         assert_eq!(
             list(&listed, None),
@@ -288,8 +318,12 @@ mod tests {
              m3 -> m4, drop m2 (planned)\n\
              together: users/=keys\n"
         );
-        let place =
-            |directory: &'static str| Location { partition: 2, rule: "=1".to_owned(), directory: directory.into() };
+        let place = |directory: &'static str| Location {
+            partition: 2,
+            rule: "=1".to_owned(),
+            directory: directory.into(),
+            range: None,
+        };
         let located = LocateResponse { locations: vec![place("a/"), place("")] };
         assert_eq!(
             show(&["a/1".into(), "b".into()], &located),

@@ -205,11 +205,11 @@ impl Partitions for Store {
         None
     }
 
-    fn stores(&self, _: Source) -> Result<Vec<Box<dyn View>>, Fault> {
+    fn stores(&self, _: &Source) -> Result<Vec<Box<dyn View>>, Fault> {
         Ok(vec![self.engine.view()])
     }
 
-    fn state(&self, _: Source) -> Result<State, Fault> {
+    fn state(&self, _: &Source) -> Result<State, Fault> {
         mvcc::state(&*self.engine.view())
     }
 

@@ -3,6 +3,10 @@
 //! So a task and the key that it changes are in one partition, and a worker changes both in one local transaction.
 //! Inside a lane's name `/` is written `%2F` and `%` is written `%25`.
 
+use std::borrow::Cow;
+
+use crate::rule::leading_parts;
+
 /// The prefix of all job keys. Operators' rules must not cover it, because lanes rely on its placement.
 pub(crate) const JOBS_PREFIX: &[u8] = b"sinew-jobs/";
 
@@ -18,6 +22,13 @@ pub fn lane_beside(directory: &[u8]) -> Vec<u8> {
         }
     }
     lane
+}
+
+/// What stands for a key in the order of key ranges: the key itself, unless it is in a lane. Then it is the directory
+/// beside the lane, or else the lane.
+pub(crate) fn ordered_name(key: &[u8]) -> Cow<'_, [u8]> {
+    let Some(lane) = key.starts_with(JOBS_PREFIX).then(|| leading_parts(key, 2)).flatten() else { return key.into() };
+    directory_beside(lane).map_or(Cow::Borrowed(lane), Cow::Owned)
 }
 
 /// The directory that a directory of jobs is colocated with, if its lane names one.

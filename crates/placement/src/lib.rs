@@ -5,7 +5,8 @@
 //!
 //! A key belongs to a *directory*, the key's prefix up to its first `/`, or up to a later one where a
 //! [`Rule`] says so. All keys of a directory are stored in one partition, so a list, a watch or a transaction inside it
-//! concerns one replicated group.
+//! concerns one replicated group. A split at a key divides a partition into two ranges instead, whatever the
+//! directories.
 //!
 //! - `partition`: how many partitions there are, and their numbers.
 //! - `rule`: which keys are colocated below a prefix, and `rule_set`: the rules in force.
@@ -45,7 +46,7 @@ pub use partitioning::{BadPartitioning, Partitioning};
 pub use planner::{Planner, Timing};
 pub use report::{LeaderReport, ReplicaReport, Report};
 pub use rule::{BadRule, Rule, Split};
-pub use split::{BadSplit, Divider, Division, PartitionSplit};
+pub use split::{BadSplit, Divider, Division, KeyRange, PartitionSplit};
 pub use table::Table;
 pub use topology::{
     Attempt, BadFactor, Factor, GRACE_PERIOD, Growth, Intent, JoinToken, NodeRecord, Recovery, Replica, Role, Row,

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -14,7 +15,7 @@ use crate::lane::JOBS_PREFIX;
 use crate::partition::{PARTITIONS_MAX, PartitionCount, PartitionId};
 use crate::rule::{Rule, Split};
 use crate::rule_set::{RuleSet, is_default};
-use crate::split::{BadSplit, Divider, Division, PartitionSplit};
+use crate::split::{BadSplit, Divider, Division, KeyRange, PartitionSplit, overlaps};
 
 /// Maximum rules per cluster. Each key is compared with all of them.
 const RULES_MAX: usize = 64;
@@ -33,6 +34,8 @@ pub struct PartitionMap {
     /// The inner nodes of the tree, by source.
     dividers: BTreeMap<PartitionId, Divider>,
     leaves: BTreeSet<PartitionId>,
+    /// The range of each partition, live or not, that has a bound.
+    ranges: BTreeMap<PartitionId, KeyRange>,
 }
 
 /// An invalid set of rules.
@@ -59,10 +62,12 @@ pub enum BadRules {
 }
 
 /// The partitions that a range of keys can touch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reach {
     /// This one alone.
     One(PartitionId),
+    /// At least two but not all, in ascending order.
+    Several(Arc<[PartitionId]>),
     /// Any of them.
     All,
 }
@@ -70,9 +75,10 @@ pub enum Reach {
 impl Reach {
     /// Whether `partition` may hold a key of the range.
     #[must_use]
-    pub fn contains(self, partition: PartitionId) -> bool {
+    pub fn contains(&self, partition: PartitionId) -> bool {
         match self {
-            Self::One(only) => only == partition,
+            Self::One(only) => *only == partition,
+            Self::Several(partitions) => partitions.binary_search(&partition).is_ok(),
             Self::All => true,
         }
     }
@@ -125,7 +131,7 @@ impl PartitionMap {
     /// The source is not live, or the targets are too few, too many or not new.
     pub fn divider(&self, split: &PartitionSplit) -> Result<Divider, BadSplit> {
         let is_valid = self.is_live(split.source)
-            && split.targets.len() >= 2
+            && split.division.fits(split.targets.len())
             && split.targets.is_sorted_by(|a, b| a < b)
             && self.leaves.last() < split.targets.first()
             && self.leaves.len() - 1 + split.targets.len() <= usize::from(PARTITIONS_MAX);
@@ -228,17 +234,42 @@ impl PartitionMap {
     }
 
     /// The rule that has placed a key, and its directory by that rule. During a growth, and after one was cancelled,
-    /// this differs from [`Self::rule_of`] in the partitions that were not split.
+    /// this differs from [`Self::rule_of`] in the partitions that were not split. `None` if only bounds have placed it.
     #[must_use]
-    pub fn placement_of<'a>(&self, key: &'a [u8]) -> (&Rule, Option<&'a [u8]>) {
-        let (mut partition, mut rules) = (self.root_of(key), &self.root_rules);
+    pub fn placement_of<'a>(&self, key: &'a [u8]) -> Option<(&Rule, Option<&'a [u8]>)> {
+        let (mut partition, mut rules) = (self.root_of(key), None);
         while let Some(divider) = self.dividers.get(&partition) {
-            if !matches!(&divider.split.division, Division::Prefix(rule) if !key.starts_with(rule.prefix())) {
-                rules = &divider.rules;
+            match &divider.split.division {
+                Division::Prefix(rule) if !key.starts_with(rule.prefix()) => {}
+                Division::Hash(_) | Division::Prefix(_) => rules = Some(&divider.rules),
+                Division::Bounds(_) => {}
             }
             partition = divider.target_of(key);
         }
-        (rules.rule_of(key), rules.directory_of(key))
+        let has_rules = self.founding_count != PartitionCount::ONE || self.range_of(partition).is_none();
+        let rules = rules.or(has_rules.then_some(&self.root_rules))?;
+        Some((rules.rule_of(key), rules.directory_of(key)))
+    }
+
+    /// The range of a partition, if a split has given it a bound. Hashing may leave it only some of those keys.
+    #[must_use]
+    pub fn range_of(&self, partition: PartitionId) -> Option<&KeyRange> {
+        self.ranges.get(&partition)
+    }
+
+    /// The lower bound of a partition, if it has no key of the range from `key` to `range_end` below that, and the
+    /// bound is inside that range.
+    #[must_use]
+    pub fn later_start(&self, partition: PartitionId, key: &[u8], range_end: &[u8]) -> Option<&Bytes> {
+        let (start, end) = (&self.range_of(partition)?.start, Some(range_end).filter(|end| *end != [0]));
+        (*key < **start && end.is_none_or(|end| **start < *end) && !overlaps(JOBS_PREFIX, key, end)).then_some(start)
+    }
+
+    /// Whether there are several partitions, and no key is hashed.
+    #[must_use]
+    pub fn is_ordered(&self) -> bool {
+        let has_only_bounds = self.splits.iter().all(|split| matches!(split.division, Division::Bounds(_)));
+        self.founding_count == PartitionCount::ONE && self.has_several() && has_only_bounds
     }
 
     /// The partitions in which one of [`Self::rules`] applies, in ascending order; `None` if it places all its keys.
@@ -268,8 +299,9 @@ impl PartitionMap {
     }
 
     /// The partitions that may hold keys from `key` on and below `range_end`, as etcd names ranges: an empty end means
-    /// `key` alone, an end of one zero byte means all keys from `key` on. Exact for a range inside one directory. A
-    /// range without any key reaches the partition of `key`, so that some partition serves it.
+    /// `key` alone, an end of one zero byte means all keys from `key` on. Exact for a range inside one directory, and
+    /// where only bounds place its keys. A range without any key reaches the partition of `key`, so that some partition
+    /// serves it.
     #[must_use]
     pub fn partitions_of(&self, key: &[u8], range_end: &[u8]) -> Reach {
         let end = Some(range_end).filter(|end| *end != [0]);
@@ -277,17 +309,49 @@ impl PartitionMap {
         if !self.has_several() || end.is_some_and(has_one_key_at_most) {
             return Reach::One(self.partition_of(key));
         }
-        if self.founding_count != PartitionCount::ONE && !self.root_rules.is_one_directory(key, end) {
+        let is_spread = self.founding_count != PartitionCount::ONE && !self.root_rules.is_one_directory(key, end);
+        if is_spread && self.splits.is_empty() {
             return Reach::All;
         }
-        let mut partition = self.root_of(key);
-        while let Some(divider) = self.dividers.get(&partition) {
-            if !divider.keeps_together(key, end) {
-                return Reach::All;
+        let mut pending = if is_spread { self.founding_count.partitions().collect() } else { vec![self.root_of(key)] };
+        let mut found = Vec::new();
+        while let Some(next) = pending.pop() {
+            match self.dividers.get(&next) {
+                Some(divider) => pending.extend(divider.targets_of(key, end)),
+                None => found.push(next),
             }
-            partition = divider.target_of(key);
         }
-        Reach::One(partition)
+        self.reach(found)
+    }
+
+    /// The partitions that are in any of these reaches. Without one, it is the partition of the empty key.
+    #[must_use]
+    pub fn union(&self, reaches: &[Reach]) -> Reach {
+        match reaches {
+            [] => return self.partitions_of(b"", b""),
+            [first, rest @ ..] if rest.iter().all(|next| next == first) => return first.clone(),
+            _ => {}
+        }
+        let mut found = Vec::new();
+        for reach in reaches {
+            match reach {
+                Reach::One(partition) => found.push(*partition),
+                Reach::Several(partitions) => found.extend_from_slice(partitions),
+                Reach::All => return Reach::All,
+            }
+        }
+        self.reach(found)
+    }
+
+    /// The reach of at least one live partition.
+    fn reach(&self, mut partitions: Vec<PartitionId>) -> Reach {
+        partitions.sort_unstable();
+        partitions.dedup();
+        match partitions[..] {
+            [only] => Reach::One(only),
+            _ if partitions.len() == self.leaves.len() => Reach::All,
+            _ => Reach::Several(partitions.into()),
+        }
     }
 
     fn root_of(&self, key: &[u8]) -> PartitionId {
@@ -309,6 +373,7 @@ impl PartitionMap {
             rules,
             dividers: BTreeMap::new(),
             leaves: founding_count.partitions().collect(),
+            ranges: BTreeMap::new(),
         };
         for split in splits {
             map.apply(map.unchecked_divider(split));
@@ -325,6 +390,10 @@ impl PartitionMap {
     }
 
     fn apply(&mut self, divider: Divider) {
+        let PartitionSplit { source, targets, division } = &divider.split;
+        let whole = self.ranges.get(source).cloned().unwrap_or_default();
+        let ranges = targets.iter().zip(0..).map(|(target, position)| (*target, whole.of_target(division, position)));
+        self.ranges.extend(ranges.filter(|(_, range)| *range != KeyRange::default()));
         self.leaves.remove(&divider.split.source);
         self.leaves.extend(&divider.split.targets);
         self.splits.push(divider.split.clone());

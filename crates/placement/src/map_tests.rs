@@ -16,6 +16,10 @@ fn split(map: &PartitionMap, source: PartitionId, targets: u16, division: Divisi
     map.with_splits(&[map.splits(), &[next]].concat()).unwrap()
 }
 
+fn split_at(map: &PartitionMap, key: &[u8]) -> PartitionMap {
+    split(map, map.partition_of(key), 2, Division::Bounds(vec![key.to_vec().into()]))
+}
+
 fn by_prefix(rule: &str) -> Division {
     Division::Prefix(rule.parse().unwrap())
 }
@@ -92,9 +96,9 @@ fn a_split_by_rule_keeps_the_other_keys_together() {
         ("/registry/pods/", "/registry/pods0", Reach::All),
         ("/registry/", "/registry0", Reach::All),
         ("/registry/pods/a/", "/registry/pods/a0", one("/registry/pods/a/1")),
-        ("/registry/nodes/", "/registry/nodes0", rest),
-        ("/a", "/registry/pods/", rest),
-        ("/registry/pods0", "b", rest),
+        ("/registry/nodes/", "/registry/nodes0", rest.clone()),
+        ("/a", "/registry/pods/", rest.clone()),
+        ("/registry/pods0", "b", rest.clone()),
         ("t", "\0", rest),
         // Lanes may follow the directories of the prefix.
         ("sinew-jobs/", "sinew-jobs0", Reach::All),
@@ -246,13 +250,17 @@ fn rule() -> impl Strategy<Value = Rule> {
 
 /// A map with one to four founding partitions and up to five splits, whose rules only divide directories.
 fn grown_map() -> impl Strategy<Value = PartitionMap> {
-    let step = (key(), 2..5u16, proptest::option::of(rule()), any::<bool>());
+    let step = (key(), 2..5u16, proptest::option::of(rule()), 0..3);
     (0..3u16, proptest::option::of(rule()), proptest::collection::vec(step, 1..6)).prop_map(|(bits, founded, steps)| {
         let founded = founded.into_iter().filter(|_| bits > 0).collect();
         let mut map = PartitionMap::new(PartitionCount::new(1 << bits).unwrap(), founded).unwrap();
-        for (key, targets, rule, is_by_prefix) in steps {
+        for (key, targets, rule, kind) in steps {
+            if kind == 2 {
+                map = split_at(&map, &key);
+                continue;
+            }
             let division = match rule.filter(|rule| map.check_division(std::slice::from_ref(rule)).is_ok()) {
-                Some(rule) if is_by_prefix => Division::Prefix(rule),
+                Some(rule) if kind == 1 => Division::Prefix(rule),
                 rule => Division::Hash(rule.into_iter().collect()),
             };
             map = split(&map, map.partition_of(&key), targets, division);
@@ -262,9 +270,41 @@ fn grown_map() -> impl Strategy<Value = PartitionMap> {
 }
 
 /// A key of the range from `from` to `end` that is not within its reach.
-fn outside<'a>(map: &PartitionMap, reach: Reach, from: &[u8], end: &[u8], keys: &'a [Vec<u8>]) -> Option<&'a Vec<u8>> {
+fn outside<'a>(map: &PartitionMap, reach: &Reach, from: &[u8], end: &[u8], keys: &'a [Vec<u8>]) -> Option<&'a Vec<u8>> {
     let mut inside = keys.iter().filter(|key| key.as_slice() >= from && (key.as_slice() < end || end == [0]));
     inside.find(|key| !reach.contains(map.partition_of(key)))
+}
+
+#[test]
+fn a_range_reaches_only_the_ordered_partitions_that_it_overlaps() {
+    // Partition 3 is below "f", 4 below "m", 5 below "t", and 6 has the rest.
+    let map = ["m", "f", "t"].into_iter().fold(map(1, &[]), |map, key| split_at(&map, key.as_bytes()));
+    let lane = String::from_utf8(task_beside(b"g/")).unwrap();
+    for (key, range_end, expected) in [
+        ("f", "", &[4][..]),
+        ("e", "f", &[3]),
+        ("e", "f\0", &[3, 4]),
+        ("g", "n", &[4, 5]),
+        ("t", "\0", &[6]),
+        ("z", "a", &[6]),
+        (&lane, &format!("{lane}z"), &[4]),
+        ("s", "t", &[3, 4, 5, 6]),
+    ] {
+        let reach = map.partitions_of(key.as_bytes(), range_end.as_bytes());
+        let reached: Vec<_> = map.partitions().filter(|it| reach.contains(*it)).map(|it| it.0).collect();
+        assert_eq!(reached, expected, "{key} to {range_end}");
+    }
+    assert_eq!(map.range_of(PartitionId(4)), Some(&KeyRange { start: "f".into(), end: Some("m".into()) }));
+    assert_eq!((map.is_ordered(), map.placement_of(b"a/1")), (true, None));
+}
+
+#[test]
+fn a_split_with_misordered_or_missing_bounds_is_rejected() {
+    for bounds in [&["b", "a"][..], &["a", "a"], &["a"]] {
+        let division = Division::Bounds(bounds.iter().map(|bound| bound.as_bytes().to_vec().into()).collect());
+        let split = PartitionSplit { source: PartitionId(0), targets: [1, 2, 3].map(PartitionId).into(), division };
+        assert_eq!(map(1, &[]).with_splits(&[split]), Err(BadSplit(PartitionId(0))), "{bounds:?}");
+    }
 }
 
 #[test]
@@ -272,7 +312,7 @@ fn a_reach_that_is_too_small_is_noticed() {
     let map = map(256, &["a/b/=keys"]);
     let keys = [b"a/a".to_vec(), b"a/b/1".to_vec()];
     let without_the_rule = Reach::One(map.partition_of(b"a/a"));
-    assert_eq!(outside(&map, without_the_rule, b"a/", b"a0", &keys), Some(&keys[1]));
+    assert_eq!(outside(&map, &without_the_rule, b"a/", b"a0", &keys), Some(&keys[1]));
 }
 
 proptest! {
@@ -288,7 +328,7 @@ proptest! {
         let Ok(map) = PartitionMap::new(PartitionCount::new(256).unwrap(), rules) else { return Ok(()) };
         let (from, end) = ends;
         let reach = map.partitions_of(&from, &end);
-        prop_assert_eq!(outside(&map, reach, &from, &end, &keys), None);
+        prop_assert_eq!(outside(&map, &reach, &from, &end, &keys), None);
     }
 
     #[test]
@@ -303,7 +343,7 @@ proptest! {
         keys.extend(keys.clone().iter().map(|key| task_beside(key)));
         let directory = map.directory_of(&from).map(|it| (it.to_vec(), [&it[..it.len() - 1], b"0"].concat()));
         for (from, end) in directory.into_iter().chain([(from.clone(), end)]) {
-            prop_assert_eq!(outside(&map, map.partitions_of(&from, &end), &from, &end, &keys), None);
+            prop_assert_eq!(outside(&map, &map.partitions_of(&from, &end), &from, &end, &keys), None);
         }
     }
 
@@ -314,9 +354,14 @@ proptest! {
         let (was, is) = (before.partition_of(&key), map.partition_of(&key));
         prop_assert_eq!(is, if was == last.source { before.divider(last).unwrap().target_of(&key) } else { was });
         prop_assert!(map.successors(was).contains(&is));
+        if let Some(KeyRange { start, end }) = map.range_of(is) {
+            prop_assert!(*start <= key && end.as_ref().is_none_or(|end| key < *end));
+        }
         if let Some(directory) = map.directory_of(&key) {
-            prop_assert_eq!(map.partition_of(directory), is);
-            prop_assert_eq!(map.partition_of(&task_beside(directory)), is);
+            let first = map.partition_of(directory);
+            prop_assert_eq!(map.partition_of(&task_beside(directory)), first);
+            // Only a bound can divide a directory.
+            prop_assert!(first == is || map.range_of(is).is_some());
         }
     }
 
@@ -343,15 +388,15 @@ fn the_rule_of_an_unfinished_growth_applies_only_where_it_has_split() {
     let mut seen = BTreeSet::new();
     for directory in (0..20).map(|number| format!("{number}/")) {
         let key = format!("{directory}key");
-        let (placed_by, together) = half.placement_of(key.as_bytes());
+        let (placed_by, together) = half.placement_of(key.as_bytes()).unwrap();
         let is_split = half.partition_of(key.as_bytes()) != PartitionId(2);
         let expected = if is_split { ("=keys", None) } else { ("=1", Some(directory.as_bytes())) };
         assert_eq!((placed_by.to_string().as_str(), together), expected);
-        assert_eq!(whole.placement_of(key.as_bytes()), (&rule, None));
+        assert_eq!(whole.placement_of(key.as_bytes()), Some((&rule, None)));
         seen.insert(is_split);
     }
     assert_eq!(seen.len(), 2);
     let (founded, own) = (map(2, &[]), "a/=keys".parse().unwrap());
     let spread = split(&founded, founded.partition_of(b"a/"), 3, by_prefix("a/=keys"));
-    assert_eq!((spread.scope_of(&own), spread.placement_of(b"a/1")), (None, (&own, None)));
+    assert_eq!((spread.scope_of(&own), spread.placement_of(b"a/1")), (None, Some((&own, None))));
 }

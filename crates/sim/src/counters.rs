@@ -267,6 +267,8 @@ counters! {
     SplitsOfSeveral = "splits of one of several partitions",
     /// Splits that spread one directory.
     SplitsByRule = "splits by rule",
+    /// Splits into key ranges.
+    SplitsAtKeys = "splits at keys",
     /// Attempts at a split that were aborted or cancelled.
     SplitsAborted = "splits aborted",
     /// Sealed sources that served clients again after an abort.

@@ -15,6 +15,8 @@ use crate::workload::{BANK, LISTS_PREFIX};
 
 /// Directories that hold keys of the workloads: accounts, lists, leased keys, and the queue of a lock.
 const DIRECTORIES: &[&str] = &[BANK, LISTS_PREFIX, "leased0/", "lock/0/"];
+/// Keys that divide ranges and directories of the workloads.
+const BOUNDS: &[&str] = &["bank/2", "k02", "k04", "leased0/1", "list/1", "lock/0/", "lock/0/8", "pair/"];
 /// The steps at which a node founds the replica of a target, or deletes it after an abort.
 const REPLICA_STEPS: &[MoveStep] = &[
     MoveStep::BeforeListing,
@@ -38,6 +40,8 @@ pub enum Goal {
         /// The number of partitions for those keys.
         into: u16,
     },
+    /// `sinew partition split --at KEY`.
+    SplitAt(&'static str),
 }
 
 /// A step of a split, after which [`Fault::DisruptSplit`] strikes. It may also strike during the next step.
@@ -105,11 +109,17 @@ pub enum Disruption {
     Cancel,
 }
 
-/// The commands and faults of a run with their times in microseconds, from `start` until before `end`.
-pub(crate) fn script(prng: &mut Prng, config: &Config, (start, end): (u64, u64)) -> Vec<(u64, Fault)> {
+/// The commands and faults of a run with their times in microseconds, from `start` until before `end`. A cluster
+/// with old members may never reach the version that a split at a key needs.
+pub(crate) fn script(
+    prng: &mut Prng,
+    config: &Config,
+    has_old_members: bool,
+    (start, end): (u64, u64),
+) -> Vec<(u64, Fault)> {
     let mut script = Vec::new();
     let mut at = between(prng, start, start + (end - start) / 2);
-    for goal in goals(prng, config) {
+    for goal in goals(prng, config, has_old_members) {
         script.extend(disruptions(prng, config.profile).into_iter().map(|fault| (at, fault)));
         script.push((at, Fault::Grow(goal)));
         at = between(prng, at, end - 1);
@@ -117,8 +127,13 @@ pub(crate) fn script(prng: &mut Prng, config: &Config, (start, end): (u64, u64))
     script
 }
 
-/// One or two goals, which lead to at most eight partitions.
-fn goals(prng: &mut Prng, config: &Config) -> Vec<Goal> {
+/// Up to three goals, which lead to at most eight partitions.
+fn goals(prng: &mut Prng, config: &Config, has_old_members: bool) -> Vec<Goal> {
+    if !has_old_members && percent(prng, 40) {
+        let mut bounds = BOUNDS.to_vec();
+        let count = if config.is_partitioned() { 2 } else { 3 };
+        return (0..count).map(|_| Goal::SplitAt(bounds.remove(prng.below(bounds.len() as u64) as usize))).collect();
+    }
     let split = Goal::Split { prefix: pick::<&str>(prng, DIRECTORIES), into: between(prng, 2, 3) as u16 };
     let double = Goal::Grow(2);
     match (config.partitions.get(), config.distributes_keys) {

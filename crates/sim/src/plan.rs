@@ -208,7 +208,12 @@ impl<'a> Draw<'a> {
             faults.extend(script.into_iter().map(|(at, task)| PlannedFault { at, fault: Fault::Administer(task) }));
         }
         if self.config.grows {
-            let script = growth::script(&mut stream(self.config.seed, 91), self.config, (WARM_UP_US, self.end));
+            let script = growth::script(
+                &mut stream(self.config.seed, 91),
+                self.config,
+                draw_old_release(self.config).is_some(),
+                (WARM_UP_US, self.end),
+            );
             faults.extend(script.into_iter().map(|(at, fault)| PlannedFault { at, fault }));
         }
         if self.config.loses_partition {

@@ -2,10 +2,12 @@
 //!
 //! Invariant: requests without keys go to group 0, as do all requests in a cluster with one partition.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use base::{Fault, GroupId, Revision};
 use mvcc::{AddedRules, Command, Span};
 use node::routing::{self, Route, Routing};
-use placement::{PartitionMap, PartitionSplit, Reach};
+use placement::{PartitionMap, PartitionSplit};
 
 use crate::config::Config;
 use crate::history::ClientRequest;
@@ -30,7 +32,7 @@ impl Routes {
     pub(crate) fn after(config: &Config, splits: &[PartitionSplit]) -> Self {
         let founded = config.map();
         let routing = Routing::new(&founded, splits, &AddedRules::default()).expect("the splits are valid");
-        let groups = routing.groups(Reach::All).last().map_or(1, |group| group.0 + 1);
+        let groups = routing.partitions().last().map_or(1, |group| group.0 + 1);
         Self { founded, splits: splits.to_vec(), routing, groups }
     }
 
@@ -55,7 +57,7 @@ impl Routes {
 
     /// The groups that hold the clients' keys.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = GroupId> + use<> {
-        self.routing.groups(Reach::All).into_iter()
+        self.routing.partitions().into_iter()
     }
 
     /// The group that serves this request. `None` if its keys may be in several.
@@ -66,24 +68,34 @@ impl Routes {
                 Route::EveryPartition { .. } => Some(GroupId::META),
                 Route::CrossPartition => None,
             },
-            ClientRequest::Read(read) | ClientRequest::ReadAt(_, read) => {
-                only(self.routing.reach(&read.key, &read.range_end, read.revision))
+            ClientRequest::Read(_) | ClientRequest::ReadAt(..) | ClientRequest::ReadTxn(_) => {
+                <[GroupId; 1]>::try_from(self.groups_of(request)).ok().map(|[only]| only)
             }
-            ClientRequest::ReadTxn(txn) => only(routing::of_txn(&self.routing, txn)),
             ClientRequest::KeepAlive(_) | ClientRequest::Lock { .. } | ClientRequest::Unlock { .. } => {
                 Some(GroupId::META)
             }
         }
     }
 
-    /// The groups whose state a read needs.
-    pub(crate) fn groups_of(&self, read: &ClientRequest) -> Vec<GroupId> {
-        self.group_of(read).map_or_else(|| self.partitions().collect(), |group| vec![group])
+    /// The groups whose state a read needs. Any other request counts for its one group, or for all partitions.
+    pub(crate) fn groups_of(&self, request: &ClientRequest) -> Vec<GroupId> {
+        match request {
+            ClientRequest::Read(read) | ClientRequest::ReadAt(_, read) => {
+                self.routing.groups(&self.routing.reach(&read.key, &read.range_end, read.revision))
+            }
+            ClientRequest::ReadTxn(txn) => self.routing.groups(&routing::of_txn(&self.routing, txn)),
+            ClientRequest::Write(_)
+            | ClientRequest::KeepAlive(_)
+            | ClientRequest::Lock { .. }
+            | ClientRequest::Unlock { .. } => {
+                self.group_of(request).map_or_else(|| self.routing.partitions(), |group| vec![group])
+            }
+        }
     }
 
     /// The groups that may hold some of these keys.
     pub(crate) fn groups_in(&self, span: &Span) -> Vec<GroupId> {
-        only(self.routing.reach_of(span, Revision(0))).map_or_else(|| self.partitions().collect(), |group| vec![group])
+        self.routing.groups(&self.routing.reach_of(span, Revision(0)))
     }
 
     /// The connection number to record in the history. A node may lag in one partition and not in another, so its
@@ -92,20 +104,12 @@ impl Routes {
         if self.groups == 1 {
             return number;
         }
-        let lane = match request {
+        let groups = match request {
             // An added rule may send it to any partition.
-            ClientRequest::Write(Command::Put(put)) if put.key.starts_with(FORKS.as_bytes()) => self.groups + 1,
-            _ => self.group_of(request).map_or(self.groups, |group| group.0),
+            ClientRequest::Write(Command::Put(put)) if put.key.starts_with(FORKS.as_bytes()) => Vec::new(),
+            _ => self.groups_of(request),
         };
-        number.wrapping_mul(self.groups + 2).wrapping_add(lane)
-    }
-}
-
-/// The group of the one partition that is reached.
-fn only(reach: Reach) -> Option<GroupId> {
-    match reach {
-        Reach::One(partition) => Some(partition.group()),
-        Reach::All => None,
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((number, groups))
     }
 }
 

@@ -273,11 +273,11 @@ fn an_import_equals_its_source_under_faults_in_every_kind_of_cluster() {
 #[test]
 fn clients_do_not_notice_that_partitions_are_split() {
     let mut counters = Counters::default();
-    for (seed, partitions) in [(0, 1), (1, 1), (2, 2), (3, 2)] {
+    for (seed, partitions) in [(0, 1), (1, 1), (2, 2), (3, 2), (4, 1), (5, 1), (6, 1), (7, 2)] {
         let config = Config { distributes_keys: seed % 2 == 0, ..config(seed, Profile::Calm, 6) };
         counters.merge(&passes(&config.with_partitions(partitions).with_growth()).counters);
     }
-    met(&counters, &[Counter::SplitsOfOne, Counter::SplitsOfSeveral, Counter::SplitsByRule]);
+    met(&counters, &[Counter::SplitsOfOne, Counter::SplitsOfSeveral, Counter::SplitsByRule, Counter::SplitsAtKeys]);
     met(&counters, &[Counter::SplitEventsCompared, Counter::GrowthsCancelled]);
 }
 

@@ -66,7 +66,7 @@ impl Hub {
             Ok(page) => {
                 state.next = page.next;
                 if planted(Defect::WatchHistoryTwice) {
-                    state.next = page.next.min(Revision(self.feeds.of(state.source).recent.current().0 + 1));
+                    state.next = page.next.min(Revision(self.feeds.of(&state.source).recent.current().0 + 1));
                 }
                 let wanted = |event: &Event| state.wants(event.kind);
                 let events: Vec<_> = page.changes.into_iter().flat_map(|change| change.events).filter(wanted).collect();
@@ -94,7 +94,7 @@ impl Hub {
         let state = self.watchers.get_mut(&watcher)?;
         let Mode::Current(pending) = &mut state.mode else { return None };
         let first = *pending.front()?;
-        let recent = &self.feeds.of(state.source).recent;
+        let recent = &self.feeds.of(&state.source).recent;
         if first < recent.first() {
             // The pending changes were evicted from memory.
             self.put_behind(watcher, first);
@@ -136,7 +136,7 @@ impl Hub {
     /// Catches up a watcher that is behind: from recent changes if possible, otherwise from history.
     fn catch_up(&mut self, watcher: WatcherId, left: &mut usize) -> Option<Next> {
         let state = self.watchers.get_mut(&watcher)?;
-        let recent = &self.feeds.of(state.source).recent;
+        let recent = &self.feeds.of(&state.source).recent;
         if state.next < recent.first() || state.next <= state.history_until {
             return self.read_history(watcher);
         }
@@ -182,7 +182,8 @@ impl Hub {
         on.reading = Some(watcher);
         state.mode = Mode::Reading;
         let query = EventQuery { span: state.span.clone(), from: state.next, prev_kv: state.prev_kv };
-        let (source, until) = (state.source, self.feeds.of(state.source).recent.current().max(state.history_until));
+        let (source, until) =
+            (state.source.clone(), self.feeds.of(&state.source).recent.current().max(state.history_until));
         Some(Next::Read(PageRead { watcher, source, until, query, budget: self.config.budget }))
     }
 }

@@ -127,14 +127,14 @@ impl Hub {
     /// Creates a watch. `state` is the store's current state; a caller without watches must start forwarding changes
     /// before it reads that state.
     pub fn create(&mut self, stream: StreamId, create: &Create, state: &State) {
-        self.create_in(Source::ONLY, stream, create, state, state.revision);
+        self.create_in(&Source::ONLY, stream, create, state, state.revision);
     }
 
     /// Creates a watch on keys in `source`, which is at `state`. A watch without a start revision gets the events after
     /// `now`.
-    pub fn create_in(&mut self, source: Source, stream: StreamId, create: &Create, state: &State, now: Revision) {
+    pub fn create_in(&mut self, source: &Source, stream: StreamId, create: &Create, state: &State, now: Revision) {
         let waits_for_all = planted(Defect::WatchWaitsForAll) && !self.feeds.is_one();
-        let source = if waits_for_all { Source::All } else { source };
+        let source = if waits_for_all { &Source::All } else { source };
         self.feeds.restart_unused(source, state.revision);
         self.seen = self.seen.max(state.revision);
         let span = match self.check(stream, create) {
@@ -157,7 +157,7 @@ impl Hub {
         self.next_watcher += 1;
         on.watches.insert(id, watcher);
         on.join(source);
-        self.watchers.insert(watcher, Watcher::new((stream, id), source, span.clone(), create, start));
+        self.watchers.insert(watcher, Watcher::new((stream, id), source.clone(), span.clone(), create, start));
         let feed = self.feeds.join(source, state.revision);
         let is_current = start > feed.recent.current();
         if is_current {
@@ -244,14 +244,14 @@ impl Hub {
         changes: Option<&[Arc<Change>]>,
     ) {
         self.seen = self.seen.max(after);
-        self.advance(Source::Partition(partition), before, after, changes);
+        self.advance(&Source::Partition(partition), before, after, changes);
         self.merge(partition, before, after, changes);
     }
 
     /// All changes of a source from `before` to `after`.
     pub(crate) fn advance(
         &mut self,
-        source: Source,
+        source: &Source,
         before: Revision,
         after: Revision,
         changes: Option<&[Arc<Change>]>,
@@ -276,7 +276,7 @@ impl Hub {
     }
 
     /// Matches one change with the watchers.
-    fn take_in(&mut self, source: Source, change: &Arc<Change>) {
+    fn take_in(&mut self, source: &Source, change: &Arc<Change>) {
         self.feeds.push(source, change);
         let mut found = std::mem::take(&mut self.found);
         for event in &change.events {
@@ -306,13 +306,13 @@ impl Hub {
     }
 
     /// Changes up to `revision` will not come; watchers that need them read history.
-    fn skip_to(&mut self, source: Source, revision: Revision) {
+    fn skip_to(&mut self, source: &Source, revision: Revision) {
         let known = self.feeds.of(source).recent.current();
         self.feeds.of_mut(source).recent.restart(revision);
         let concerned: Vec<_> = self
             .watchers
             .iter()
-            .filter(|(_, watcher)| watcher.source == source && matches!(watcher.mode, Mode::Current(_)))
+            .filter(|(_, watcher)| watcher.source == *source && matches!(watcher.mode, Mode::Current(_)))
             .map(|(id, watcher)| (*id, Revision(watcher.sent_through(known).0 + 1)))
             .filter(|(_, next)| *next <= revision)
             .collect();
@@ -324,7 +324,7 @@ impl Hub {
     /// Marks a watcher as behind: it catches up from `next` when its client can receive.
     pub(crate) fn put_behind(&mut self, watcher: WatcherId, next: Revision) {
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
-        let feed = self.feeds.of_mut(state.source);
+        let feed = self.feeds.of_mut(&state.source);
         if let Mode::Current(pending) = &state.mode {
             self.counts.pending -= pending.len();
             self.counts.slow_watchers += 1;
@@ -338,12 +338,12 @@ impl Hub {
     /// Marks a watcher as current: each further change is matched with it.
     pub(crate) fn put_current(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
-        let feed = self.feeds.of_mut(state.source);
+        let feed = self.feeds.of_mut(&state.source);
         assert!(state.next > feed.recent.current(), "caught up at {} of {}", state.next, feed.recent.current());
         state.mode = Mode::Current(VecDeque::new());
         self.counts.slow_watchers -= 1;
         feed.index.insert(&state.span, watcher);
-        self.feeds.matched(state.source);
+        self.feeds.matched(&state.source);
     }
 
     /// The watcher may have something to send.
@@ -362,7 +362,7 @@ impl Hub {
     pub(crate) fn forget(&mut self, watcher: WatcherId) {
         let Some(state) = self.watchers.remove(&watcher) else { return };
         self.remove_interest(watcher);
-        let feed = self.feeds.of_mut(state.source);
+        let feed = self.feeds.of_mut(&state.source);
         match &state.mode {
             Mode::Current(pending) => {
                 self.counts.pending -= pending.len();
@@ -370,9 +370,9 @@ impl Hub {
             }
             Mode::Behind | Mode::Reading => self.counts.slow_watchers -= 1,
         }
-        self.feeds.leave(state.source);
+        self.feeds.leave(&state.source);
         if let Some(on) = self.streams.get_mut(&state.stream) {
-            on.leave(state.source);
+            on.leave(&state.source);
         }
     }
 }

@@ -23,12 +23,12 @@ impl Hub {
     /// have contained all their keys.
     pub fn start_interests(&mut self) -> Vec<(WatcherId, Source, Span)> {
         self.interests.get_or_insert_default();
-        self.watchers.iter().map(|(id, watcher)| (*id, watcher.source, watcher.span.clone())).collect()
+        self.watchers.iter().map(|(id, watcher)| (*id, watcher.source.clone(), watcher.span.clone())).collect()
     }
 
     /// The revision up to which the watches of a source have the changes of one of its partitions; 0 if it is unknown.
     #[must_use]
-    pub fn received(&self, source: Source, partition: GroupId) -> Revision {
+    pub fn received(&self, source: &Source, partition: GroupId) -> Revision {
         self.feeds.received(source, partition)
     }
 
@@ -56,7 +56,12 @@ impl Hub {
     /// Reports a watcher that was just inserted.
     pub(crate) fn add_interest(&mut self, watcher: WatcherId, created_at: Revision) {
         if let Some((interests, state)) = self.interests.as_mut().zip(self.watchers.get(&watcher)) {
-            interests.push(Interest::Added { watcher, source: state.source, span: state.span.clone(), created_at });
+            interests.push(Interest::Added {
+                watcher,
+                source: state.source.clone(),
+                span: state.span.clone(),
+                created_at,
+            });
         }
     }
 

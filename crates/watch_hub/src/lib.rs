@@ -218,7 +218,7 @@ impl PageRead {
     /// # Errors
     /// A store cannot be read, or the hub requested an invalid page, which is a bug.
     pub fn read_joined(&self, stores: Vec<Box<dyn View>>) -> Result<Result<EventPage, Revision>, ReadError> {
-        if let ([only], Source::Partition(_)) = (&stores[..], self.source) {
+        if let ([only], Source::Partition(_)) = (&stores[..], &self.source) {
             return self.read(&**only);
         }
         let mut compacted = Revision(0);

@@ -1,4 +1,4 @@
-//! Merges the changes of all partitions into one order, for watches that span several.
+//! Merges the changes of several partitions into one order, for the watches that span them.
 //!
 //! Invariant: a change is released only when no partition can produce another at or below its revision, and all changes
 //! of one revision are released as one. The buffer is bounded: on overflow the oldest changes are dropped, and watches
@@ -27,29 +27,30 @@ pub(crate) struct Merge {
     /// By revision; a revision may have changes in several partitions.
     waiting: BTreeMap<Revision, Vec<(GroupId, Arc<Change>)>>,
     bytes: usize,
-    bytes_max: usize,
+    pub(crate) bytes_max: usize,
     /// The revision up to which each partition's changes were received.
     reached: BTreeMap<GroupId, Revision>,
     /// Up to here changes may be missing.
     gap_to: Revision,
     /// Everything up to here was released. `None` at first, when what preceded the first change is unknown.
     settled: Option<Revision>,
-    /// Whether a query was sent since buffering started. After the result of an earlier query, changes may be missing.
-    is_queried: bool,
+    /// The number of the first query since buffering started. After the result of an earlier one, changes may be
+    /// missing.
+    first_query: u64,
     /// The last change that a watch waits for.
     awaited: Revision,
 }
 
 impl Merge {
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize, first_query: u64) -> Self {
         let (waiting, reached) = (BTreeMap::new(), BTreeMap::new());
         let (gap_to, awaited) = (Revision(0), Revision(0));
-        Self { waiting, bytes: 0, bytes_max, reached, gap_to, settled: None, is_queried: false, awaited }
+        Self { waiting, bytes: 0, bytes_max, reached, gap_to, settled: None, first_query, awaited }
     }
 
-    /// A buffer that continues after `settled`, with the steps of each partition from where it has `reached`.
-    pub(crate) fn resumed(bytes_max: usize, settled: Revision, reached: BTreeMap<GroupId, Revision>) -> Self {
-        Self { reached, settled: Some(settled), ..Self::new(bytes_max) }
+    /// Makes a new buffer continue after `settled`, with the steps of each partition from where it has `reached`.
+    pub(crate) fn resumed(self, settled: Revision, reached: BTreeMap<GroupId, Revision>) -> Self {
+        Self { reached, settled: Some(settled), ..self }
     }
 
     /// Lets the successors of each partition continue where it has ended. Its buffered changes stay.
@@ -94,6 +95,13 @@ impl Merge {
         self.reached.get(&partition).copied().unwrap_or_default()
     }
 
+    /// A revision up to which these partitions have no unreleased change for the current watches. Without such changes
+    /// no query is sent, so it may be far above the settled one.
+    pub(crate) fn idle_through(&self, partitions: &[GroupId]) -> Option<Revision> {
+        self.settled.filter(|settled| self.awaited.max(self.gap_to) <= *settled)?;
+        partitions.iter().map(|partition| self.reached(*partition)).min()
+    }
+
     /// There is a watch that has not been matched with what waits.
     pub(crate) fn await_buffered(&mut self) {
         let last = self.waiting.last_key_value().map(|(revision, _)| *revision);
@@ -106,17 +114,17 @@ impl Merge {
         self.settled.is_none_or(|settled| self.awaited.max(self.gap_to) > settled) || self.bytes > self.bytes_max / 2
     }
 
-    /// Notes that all partitions are being queried.
-    pub(crate) fn mark_queried(&mut self) {
-        self.is_queried = true;
-    }
-
-    /// Settles everything up to `revision`. Returns the released changes, and the revision after which they have no
-    /// gap.
-    pub(crate) fn settle(&mut self, revision: Revision, order: Order) -> Option<(Revision, Vec<Arc<Change>>)> {
+    /// Settles everything up to `revision`, the result of the query with this number. Returns the released changes, and
+    /// the revision after which they have no gap.
+    pub(crate) fn settle(
+        &mut self,
+        query: u64,
+        revision: Revision,
+        order: Order,
+    ) -> Option<(Revision, Vec<Arc<Change>>)> {
         let last = self.waiting.last_key_value().map(|(last, _)| *last);
         let revision = last.filter(|_| planted(Defect::WatchUnsettled)).unwrap_or(revision);
-        if !self.is_queried || self.settled.is_some_and(|settled| settled >= revision) {
+        if query < self.first_query || self.settled.is_some_and(|settled| settled >= revision) {
             return None;
         }
         let known_from = self.settled.map_or(revision, |settled| self.gap_to.clamp(settled, revision));

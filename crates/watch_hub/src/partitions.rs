@@ -1,14 +1,15 @@
 //! The hub in a cluster with several partitions.
 //!
 //! Invariant: a watch on keys of one partition receives what that partition applies, and waits for no other. A watch
-//! over several receives everything in one order. Both report progress as a revision of the whole store.
+//! over several receives their changes in one order, and waits only for them. Both report progress as a revision of the
+//! whole store.
 //!
 //! ```text
 //! applied in partition 1 ─┬────────────► feed of partition 1 ─► its watches
-//!                         └──► Merge ──► feed of all ─────────► watches over several partitions
+//!                         └──► Merge ──► feed of 1 and 2 ─────► watches over these partitions
 //! applied in partition 2 ─┬──►   ▲
 //!                         └──────┼─────► feed of partition 2 ─► its watches
-//!            Question ─► host ─► answered: nothing at or below this revision is still to come
+//!            Query ─► host ─► result: nothing at or below this revision is still to come
 //! ```
 //! The cluster is queried only while a watch over several partitions waits for a change, or progress is due.
 
@@ -39,7 +40,7 @@ impl Hub {
     }
 
     /// The sources of all watches.
-    pub fn sources(&self) -> impl Iterator<Item = Source> {
+    pub fn sources(&self) -> impl Iterator<Item = &Source> {
         self.feeds.sources()
     }
 
@@ -51,31 +52,31 @@ impl Hub {
         after: Revision,
         changes: Option<&[Arc<Change>]>,
     ) {
-        let Some((merge, feed)) = self.feeds.merge() else { return };
-        let is_awaited = |change: &Change| {
-            let mut found = Vec::new();
-            change.events.iter().for_each(|event| feed.index.matching(&event.kv.key, &mut found));
-            !found.is_empty()
-        };
-        merge.take_in(partition, (before, after), changes, is_awaited);
+        for (_, merge, index) in self.feeds.merges().filter(|(source, ..)| source.contains(partition)) {
+            let is_awaited = |change: &Change| {
+                let mut found = Vec::new();
+                change.events.iter().for_each(|event| index.matching(&event.kv.key, &mut found));
+                !found.is_empty()
+            };
+            merge.take_in(partition, (before, after), changes, is_awaited);
+        }
     }
 
     /// Switches watches to all partitions if their keys may now be in any of them. The partitions are at `state`.
     pub fn reroute(&mut self, is_concerned: &dyn Fn(&Span) -> bool, state: &State) {
-        let is_partial = |watcher: &Watcher| watcher.source != Source::All || watcher.is_confined;
-        let concerned = |watcher: &Watcher| is_partial(watcher) && is_concerned(&watcher.span);
+        let concerned = |watcher: &Watcher| watcher.source != Source::All && is_concerned(&watcher.span);
         let old: Vec<_> = self.watchers.iter().filter(|(_, watcher)| concerned(watcher)).map(|(id, _)| *id).collect();
         for old in old {
             let watcher = &self.watchers[&old];
-            let moved = watcher.moved_to_all(self.feeds.of(watcher.source).recent.current());
+            let moved = watcher.moved_to_all(self.feeds.matched_through(&watcher.source));
             // A page being read covers only the old partition. Replacing the watcher discards it.
             self.forget(old);
             let new = WatcherId(self.next_watcher);
             self.next_watcher += 1;
-            self.feeds.join(Source::All, state.revision);
+            self.feeds.join(&Source::All, state.revision);
             if let Some(on) = self.streams.get_mut(&moved.stream) {
                 on.watches.insert(moved.id, new);
-                on.join(Source::All);
+                on.join(&Source::All);
             }
             self.counts.slow_watchers += 1;
             self.watchers.insert(new, moved);
@@ -86,12 +87,9 @@ impl Hub {
 
     /// The next query for the cluster, if any. The host passes the result to [`Hub::complete_query`].
     pub fn next_query(&mut self) -> Option<Query> {
-        let is_merge_waiting = self.feeds.merge().is_some_and(|(merge, _)| merge.is_waiting());
-        let query = self.queries.next(is_merge_waiting)?;
-        if let Some((merge, _)) = self.feeds.merge().filter(|_| query.covers(Source::All)) {
-            merge.mark_queried();
-        }
-        Some(query)
+        let waiting = self.feeds.merges().filter(|(_, merge, _)| merge.is_waiting()).map(|(source, ..)| source);
+        let sources = self.queries.next(waiting)?;
+        Some(Query { sources, number: self.feeds.number_query() })
     }
 
     /// Handles the result of a query: its partitions will produce nothing more at or below `settled`, and all that they
@@ -117,14 +115,16 @@ impl Hub {
     }
 
     fn settle(&mut self, query: &Query, settled: Revision) {
-        let partitions: Vec<_> = self.feeds.sources().filter(|source| *source != Source::All).collect();
-        for partition in partitions.into_iter().filter(|partition| query.covers(*partition)) {
+        let partitions: Vec<_> = self.feeds.sources().filter(|source| !source.is_merged()).cloned().collect();
+        for partition in partitions.iter().filter(|partition| query.covers(partition)) {
             self.advance(partition, Revision(0), settled, Some(&[]));
         }
         let order = if self.interests.is_some() { Order::ByPartition } else { Order::Interleaved };
-        let merge = self.feeds.merge().filter(|_| query.covers(Source::All));
-        if let Some((known_from, changes)) = merge.and_then(|(merge, _)| merge.settle(settled, order)) {
-            self.advance(Source::All, known_from, settled, Some(&changes));
+        let merges = self.feeds.merges().filter(|(source, ..)| query.covers(source));
+        let released =
+            merges.filter_map(|(source, merge, _)| Some((source.clone(), merge.settle(query.number, settled, order)?)));
+        for (source, (known_from, changes)) in released.collect::<Vec<_>>() {
+            self.advance(&source, known_from, settled, Some(&changes));
         }
     }
 
@@ -133,12 +133,12 @@ impl Hub {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         on.progress = None;
         self.awaiting_progress.remove(&stream);
-        self.queries.want(on.sources.keys().copied(), stream, Purpose::Progress);
+        self.queries.want(on.sources.keys().cloned(), stream, Purpose::Progress);
     }
 
     fn aim_or_query_again(&mut self, query: &Query, stream: StreamId, settled: Option<Revision>, now: Instant) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
-        let is_about_all = on.sources.keys().all(|source| query.covers(*source));
+        let is_about_all = on.sources.keys().all(|source| query.covers(source));
         let Some(settled) = settled.filter(|_| is_about_all) else { return self.request_progress(stream) };
         if on.held_until.is_none() {
             let until = now + LEVEL_WAIT_MAX;
@@ -152,8 +152,8 @@ impl Hub {
     /// revision holds for all.
     pub(crate) fn level(&mut self, stream: StreamId, sent: Revision) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
-        let is_behind = |source: &Source| self.feeds.of(*source).recent.current() < sent;
-        let behind: Vec<_> = on.sources.keys().copied().filter(is_behind).collect();
+        let is_behind = |source: &&Source| self.feeds.of(source).recent.current() < sent;
+        let behind: Vec<_> = on.sources.keys().filter(is_behind).cloned().collect();
         if !on.is_levelling && !behind.is_empty() {
             on.is_levelling = true;
             self.queries.want(behind, stream, Purpose::Level);
@@ -167,7 +167,7 @@ impl Hub {
             let Some(on) = self.streams.get_mut(&stream) else { continue };
             on.held_until = None;
             let Some(due) = on.progress_due() else { continue };
-            if self.feeds.reached(on.sources.keys().copied()) < due {
+            if self.feeds.reached(on.sources.keys()) < due {
                 self.request_progress(stream);
                 self.woken.insert(stream);
             } else {
@@ -182,7 +182,7 @@ impl Hub {
     fn release_notices(&mut self, query: &Query, stream: StreamId) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         let watchers = &self.watchers;
-        let is_known = |id: &mut WatcherId| watchers.get(id).is_none_or(|watcher| query.covers(watcher.source));
+        let is_known = |id: &mut WatcherId| watchers.get(id).is_none_or(|watcher| query.covers(&watcher.source));
         on.notices.extend(on.overdue.extract_if(.., is_known));
     }
 }

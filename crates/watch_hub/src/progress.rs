@@ -39,12 +39,12 @@ impl Hub {
     pub(crate) fn progress_made(&mut self, stream: StreamId) -> Option<Response> {
         let on = self.streams.get_mut(&stream)?;
         let requested = on.progress_due()?;
-        let is_here = self.feeds.reached(on.sources.keys().copied()) >= requested;
+        let is_here = self.feeds.reached(on.sources.keys()) >= requested;
         // Only these watchers can have unsent events, unless changes are still in flight to all.
         let outstanding = on.ready.iter().chain(&on.readers).chain(&on.reading);
         let mut watchers = outstanding.filter_map(|watcher| self.watchers.get(watcher));
         let is_sent =
-            |watcher: &Watcher| watcher.sent_through(self.feeds.of(watcher.source).recent.current()) >= requested;
+            |watcher: &Watcher| watcher.sent_through(self.feeds.of(&watcher.source).recent.current()) >= requested;
         let is_sent = (is_here || planted(Defect::WatchProgressUnsettled)) && watchers.all(is_sent);
         if is_sent || planted(Defect::WatchEarlyProgress) {
             on.progress = None;
@@ -89,7 +89,7 @@ impl Hub {
                     self.woken.insert(stream);
                 } else {
                     on.overdue.push(*watcher);
-                    self.queries.want([state.source], stream, Purpose::Notices);
+                    self.queries.want([state.source.clone()], stream, Purpose::Notices);
                 }
             }
         }
@@ -107,7 +107,7 @@ impl Hub {
         let on = self.streams.get_mut(&stream)?;
         while let Some(watcher) = on.notices.pop_front() {
             let Some(state) = self.watchers.get(&watcher) else { continue };
-            let revision = self.feeds.of(state.source).recent.current();
+            let revision = self.feeds.of(&state.source).recent.current();
             let is_idle = matches!(&state.mode, Mode::Current(pending) if pending.is_empty());
             // A page of history may have been ahead of the changes.
             let is_behind = state.next.0 > revision.0 + 1;

@@ -16,22 +16,21 @@ use super::feed::Source;
 pub struct Query {
     /// Not empty. If it contains [`Source::All`], it contains nothing else.
     pub(crate) sources: Vec<Source>,
+    /// The number of queries before it.
+    pub(crate) number: u64,
 }
 
 impl Query {
     /// The groups of the partitions that it is about; `all` are those of the cluster.
     #[must_use]
     pub fn groups(&self, all: &[GroupId]) -> Vec<GroupId> {
-        let groups = |source: &Source| match source {
-            Source::Partition(group) => vec![*group],
-            Source::All => all.to_vec(),
-        };
-        self.sources.iter().flat_map(groups).collect()
+        let groups: BTreeSet<_> = self.sources.iter().flat_map(|source| source.groups(all)).collect();
+        groups.into_iter().collect()
     }
 
     /// Whether the result applies to the source.
-    pub(crate) fn covers(&self, source: Source) -> bool {
-        self.sources.contains(&source) || self.sources.contains(&Source::All)
+    pub(crate) fn covers(&self, source: &Source) -> bool {
+        self.sources.contains(source) || self.sources.contains(&Source::All)
     }
 }
 
@@ -55,7 +54,7 @@ pub(crate) struct Queries {
 }
 
 impl Queries {
-    /// The stream waits for the next question about these sources.
+    /// The stream waits for the next query about these sources.
     pub(crate) fn want(&mut self, sources: impl IntoIterator<Item = Source>, stream: StreamId, purpose: Purpose) {
         let mut sources: Vec<_> = sources.into_iter().collect();
         if sources.contains(&Source::All) {
@@ -74,16 +73,15 @@ impl Queries {
         });
     }
 
-    /// The next query to send. The merge buffer may need one for all partitions even if no stream does.
-    pub(crate) fn next(&mut self, is_merge_waiting: bool) -> Option<Query> {
-        let all = [Source::All];
-        if is_merge_waiting && !self.in_flight.contains_key(&all[..]) {
-            self.wanted.entry(all.to_vec()).or_default();
+    /// The sources of the next query to send. Those of `merges` need one even if no stream does.
+    pub(crate) fn next<'a>(&mut self, merges: impl Iterator<Item = &'a Source>) -> Option<Vec<Source>> {
+        for source in merges.map(std::slice::from_ref).filter(|source| !self.in_flight.contains_key(*source)) {
+            self.wanted.entry(source.to_vec()).or_default();
         }
         let sources = self.wanted.keys().find(|sources| !self.in_flight.contains_key(*sources))?.clone();
         let waiting = self.wanted.remove(&sources)?;
         self.in_flight.insert(sources.clone(), waiting);
-        Some(Query { sources })
+        Some(sources)
     }
 
     /// Completes a query, and returns the streams that waited for it.

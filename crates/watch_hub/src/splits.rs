@@ -3,8 +3,8 @@
 //! Invariant: a watch continues at its cursor. One that has been sent everything reads no history, so it is not
 //! cancelled even if its cursor is below the compaction floor.
 //!
-//! A watch whose keys are in several targets joins the watches over all partitions. Changes of the other partitions
-//! cannot concern it, so a merge buffer that is created for it starts wherever their steps do.
+//! A watch whose keys are in several targets gets a merge buffer that starts where their steps do. One that already has
+//! a buffer keeps it, and follows all targets.
 
 use std::collections::BTreeMap;
 
@@ -24,16 +24,6 @@ pub trait KeyMap {
 
     /// The partitions that hold these keys, and their history from revision `start` on.
     fn source_of(&self, span: &Span, start: Revision) -> Source;
-}
-
-/// A watch that leaves a retired partition.
-struct Move {
-    watcher: WatcherId,
-    to: Source,
-    /// The hub has received the changes of the retired partition up to here.
-    received: Revision,
-    /// The steps of its successors start after this revision.
-    cursor: Revision,
 }
 
 /// The revision at which the last step of a sealed partition ends. Its own revision may be higher: rejected commands
@@ -57,54 +47,60 @@ impl Hub {
     pub fn switch(&mut self, map: &impl KeyMap, cursors: &BTreeMap<GroupId, Revision>) -> Vec<(WatcherId, Source)> {
         assert!(self.interests.is_some(), "a hub that follows a split must report interests");
         self.feeds.become_partitioned();
-        if let Some((merge, _)) = self.feeds.merge() {
-            merge.inherit(|partition| map.successors(partition));
+        self.feeds.merges().for_each(|(_, merge, _)| merge.inherit(|partition| map.successors(partition)));
+        let live: Vec<_> = cursors.keys().copied().collect();
+        let successors = |source: &Source| source.groups(&[]).into_iter().flat_map(|it| map.successors(it)).collect();
+        let retired = self.feeds.sources().filter(|source| source.has_retired(&live));
+        let retired: BTreeMap<_, _> = retired.map(|source| (source.clone(), Source::of(successors(source)))).collect();
+        for (from, to) in retired.iter().filter(|(from, _)| from.is_merged()) {
+            self.feeds.rename(from, to.clone());
         }
-        let moves = self.plan_moves(map, cursors);
-        let to_all = moves.iter().filter(|planned| planned.to == Source::All);
-        if let Some(received) = to_all.map(|planned| planned.received).min() {
-            self.feeds.resume_all(received, cursors);
-        }
-        moves.iter().for_each(|planned| self.move_watcher(planned));
-        moves.into_iter().map(|planned| (planned.watcher, planned.to)).collect()
-    }
-
-    fn plan_moves(&self, map: &impl KeyMap, cursors: &BTreeMap<GroupId, Revision>) -> Vec<Move> {
-        let retired = self.feeds.sources().filter_map(|source| match source {
-            Source::Partition(group) if !cursors.contains_key(&group) => Some((source, map.successors(group))),
-            Source::Partition(_) | Source::All => None,
-        });
-        let retired: BTreeMap<_, _> = retired.collect();
-        let moves = self.watchers.iter().filter_map(|(id, watcher)| {
-            let successors = retired.get(&watcher.source)?;
-            let received = self.feeds.of(watcher.source).recent.current();
-            let to = match map.source_of(&watcher.span, Revision(watcher.sent_through(received).0 + 1)) {
-                Source::Partition(target) if successors.contains(&target) => Source::Partition(target),
-                Source::Partition(_) | Source::All => Source::All,
+        let mut moved = Vec::new();
+        for watcher in self.watchers.keys().copied().collect::<Vec<_>>() {
+            let Some((from, successors)) = retired.get_key_value(&self.watchers[&watcher].source) else { continue };
+            let to = match from.is_merged() {
+                true => successors.clone(),
+                false => self.move_to_targets(watcher, map, successors, cursors),
             };
-            let cursor = successors.first().and_then(|target| cursors.get(target)).copied().unwrap_or_default();
-            Some(Move { watcher: *id, to, received, cursor })
-        });
-        moves.collect()
+            let state = self.watchers.get_mut(&watcher).expect("a watcher that moves exists");
+            state.source = to.clone();
+            if let Some(on) = self.streams.get_mut(&state.stream) {
+                on.leave(from);
+                on.join(&to);
+            }
+            // A progress response may wait for the old source.
+            self.woken.insert(state.stream);
+            moved.push((watcher, to));
+        }
+        moved
     }
 
-    /// The watcher keeps its id: a page that the retired partition served before its seal is still valid.
-    fn move_watcher(&mut self, &Move { watcher, to, received, cursor }: &Move) {
+    /// Moves a watcher from the feed of a retired partition to that of the successors with its keys, and returns their
+    /// source. It keeps its id: a page that the retired partition served before its seal is still valid.
+    fn move_to_targets(
+        &mut self,
+        watcher: WatcherId,
+        map: &impl KeyMap,
+        successors: &Source,
+        cursors: &BTreeMap<GroupId, Revision>,
+    ) -> Source {
         let state = &self.watchers[&watcher];
+        let received = self.feeds.of(&state.source).recent.current();
+        let next = Revision(state.sent_through(received).0 + 1);
+        // If a rule has moved keys elsewhere, the host reroutes the watch afterwards.
+        let is_within = |to: &Source| to.partitions().is_some_and(|to| to.iter().all(|it| successors.contains(*it)));
+        let to = Some(map.source_of(&state.span, next)).filter(is_within).unwrap_or_else(|| successors.clone());
         if matches!(state.mode, Mode::Current(_)) {
-            self.put_behind(watcher, Revision(state.sent_through(received).0 + 1));
+            self.put_behind(watcher, next);
         }
+        let cursor = to.groups(&[]).first().and_then(|target| cursors.get(target)).copied().unwrap_or_default();
         let state = self.watchers.get_mut(&watcher).expect("a watcher that moves exists");
-        let from = std::mem::replace(&mut state.source, to);
         state.history_until = state.history_until.max(received).max(cursor);
-        state.is_confined = to == Source::All;
-        self.feeds.leave(from);
-        self.feeds.join(to, received);
-        if let Some(on) = self.streams.get_mut(&state.stream) {
-            on.leave(from);
-            on.join(to);
+        self.feeds.leave(&state.source);
+        if to.is_merged() {
+            self.feeds.resume(&to, received, cursors);
         }
-        // A progress response may wait for the old source.
-        self.woken.insert(state.stream);
+        self.feeds.join(&to, received);
+        to
     }
 }

@@ -63,16 +63,16 @@ impl Stream {
     }
 
     /// One more watch gets its changes from there.
-    pub(crate) fn join(&mut self, source: Source) {
-        *self.sources.entry(source).or_default() += 1;
+    pub(crate) fn join(&mut self, source: &Source) {
+        *self.sources.entry(source.clone()).or_default() += 1;
     }
 
     /// One watch less does.
-    pub(crate) fn leave(&mut self, source: Source) {
-        let Some(watches) = self.sources.get_mut(&source) else { return };
+    pub(crate) fn leave(&mut self, source: &Source) {
+        let Some(watches) = self.sources.get_mut(source) else { return };
         *watches -= 1;
         if *watches == 0 {
-            self.sources.remove(&source);
+            self.sources.remove(source);
         }
     }
 

@@ -30,8 +30,6 @@ pub(crate) struct Watcher {
     pub(crate) next: Revision,
     /// Up to this revision, the hub's recent changes may lack its keys.
     pub(crate) history_until: Revision,
-    /// A split has moved it to all partitions, and the hub may have skipped changes of those that lack its keys.
-    pub(crate) is_confined: bool,
     pub(crate) mode: Mode,
     /// Whether it is in its stream's queue.
     pub(crate) queued: bool,
@@ -70,7 +68,6 @@ impl Watcher {
             start: if create.start.0 == 0 { Revision(next.0 - 1) } else { create.start },
             next,
             history_until: Revision(0),
-            is_confined: false,
             mode: Mode::Current(VecDeque::new()),
             queued: false,
         }
@@ -82,7 +79,6 @@ impl Watcher {
             source: Source::All,
             span: self.span.clone(),
             next: Revision(self.sent_through(current).0 + 1),
-            is_confined: false,
             mode: Mode::Behind,
             queued: false,
             ..*self

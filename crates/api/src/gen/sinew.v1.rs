@@ -2786,13 +2786,13 @@ pub struct GrowRequest {
     #[prost(bool, tag = "6")]
     pub dry_run: bool,
     /// What to do.
-    #[prost(oneof = "grow_request::Action", tags = "1, 2, 3")]
+    #[prost(oneof = "grow_request::Action", tags = "1, 2, 3, 7")]
     pub action: ::core::option::Option<grow_request::Action>,
 }
 /// Nested message and enum types in `GrowRequest`.
 pub mod grow_request {
     /// What to do.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
         /// Splits every partition, so that there are this many: a multiple of the present number.
         #[prost(uint32, tag = "1")]
@@ -2803,6 +2803,9 @@ pub mod grow_request {
         /// Drops the growth in progress. Splits that have finished remain.
         #[prost(message, tag = "3")]
         Cancel(super::CancelGrowth),
+        /// Divides the partition that holds this key into one for its keys below it, and one for the others.
+        #[prost(bytes, tag = "7")]
+        At(::prost::bytes::Bytes),
     }
 }
 /// Cancels a growth.
@@ -2826,6 +2829,9 @@ pub struct GrowResponse {
     /// The settings with the request.
     #[prost(message, optional, tag = "5")]
     pub settings: ::core::option::Option<PlacementSettings>,
+    /// Whether the splits hash keys that only bounds have placed so far.
+    #[prost(bool, tag = "6")]
+    pub hashes_ranges: bool,
 }
 /// A partition that is to be replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3762,6 +3768,9 @@ pub struct ListPartitionsResponse {
     /// Those of the rules that an unfinished or cancelled growth has applied only in some partitions.
     #[prost(message, repeated, tag = "5")]
     pub partial_rules: ::prost::alloc::vec::Vec<PartialRule>,
+    /// Whether there are several partitions, and only their bounds place keys.
+    #[prost(bool, tag = "6")]
+    pub ordered: bool,
 }
 /// A rule that applies only in some partitions.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3797,6 +3806,19 @@ pub struct Partition {
     /// Whether no member with a replica responded. Then only the number is known.
     #[prost(bool, tag = "7")]
     pub unreachable: bool,
+    /// Its bounds, if it comes from a split at a key.
+    #[prost(message, optional, tag = "8")]
+    pub range: ::core::option::Option<KeyRange>,
+}
+/// The keys that the bounds of splits leave to a partition. Hashing may place some of them elsewhere.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRange {
+    /// The first key; empty if there is no lower bound.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    /// The key after the last; empty if there is no upper bound.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: ::prost::bytes::Bytes,
 }
 /// Requests a new rule.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3828,12 +3850,15 @@ pub struct Location {
     /// The partition.
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    /// The rule that applies.
+    /// The rule that applies; empty if only bounds place the key.
     #[prost(string, tag = "2")]
     pub rule: ::prost::alloc::string::String,
     /// The prefix that the key shares with all keys co-located with it; empty if it is placed individually.
     #[prost(bytes = "bytes", tag = "3")]
     pub directory: ::prost::bytes::Bytes,
+    /// The bounds of the partition, if it comes from a split at a key. They may divide the directory.
+    #[prost(message, optional, tag = "4")]
+    pub range: ::core::option::Option<KeyRange>,
 }
 /// Selects the transactions to list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

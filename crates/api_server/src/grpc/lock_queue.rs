@@ -64,7 +64,7 @@ impl QueueBackend {
     /// for its position, which follows.
     async fn is_gone(&self, key: &Bytes, created: Revision, wakeup: Wakeup) -> Result<bool, Error> {
         if wakeup == Wakeup::Change && !self.state.key_waits.has_feed() {
-            match self.state.stores.open(self.state.stores.routing.get().map().partitions_of(key, b""), None) {
+            match self.state.stores.open(&self.state.stores.routing.get().map().partitions_of(key, b""), None) {
                 Err(StoreError::NotHere(_) | StoreError::Moved) => {}
                 view => match recipe::is_gone(&*view?, key, created) {
                     // The read below waits for the end of the split.

@@ -13,7 +13,6 @@ use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, Re
 use member::shared::node_status::{NodeStatus, votes};
 use member::state::MemberState;
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
-use placement::Reach;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
@@ -132,7 +131,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let leaderless = !node_status.has_leader();
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = quota.alarms().into_iter().map(alarm_text);
-        let problems = partition_problems(node_status, &stores.routing.groups(Reach::All), stores.holds_all());
+        let problems = partition_problems(node_status, &stores.routing.partitions(), stores.holds_all());
         let settings = certificates.expired().into_iter().chain(node_status.address_problem());
         let errors = no_leader.into_iter().chain(problems).chain(alarms).chain(settings).collect();
         let is_learner = node_status.is_learner();

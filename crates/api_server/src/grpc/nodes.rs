@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::{GroupId, NodeId};
+use base::{ClusterVersion, GroupId, NodeId};
 use member::access::join_token;
 use member::clock::unix_ms;
 use member::errors::{self, Error};
@@ -231,6 +231,9 @@ impl pb::nodes_server::Nodes for NodesService {
         let (context, is_dry_run) = (self.authorizer.context(&request), request.get_ref().dry_run);
         let change = Change { context, action: growth.action(), is_dry_run };
         self.editor.catch_up().await?;
+        if matches!(growth, GrowthRequest::SplitAt { .. }) {
+            self.editor.require_version(ClusterVersion::KEY_RANGES).await?;
+        }
         let is_cancellation = matches!(growth, GrowthRequest::Cancel);
         if self.state.stores.is_importing() && !is_cancellation {
             let advice = "the cluster is a standby: finish its import with `sinew migrate --finish` first";

@@ -11,7 +11,7 @@ use member::peer::legacy;
 use member::request::{Partitioned, Peers, RequestPath, run_to_completion};
 use member::state::MemberState;
 use member::store::StoreError;
-use placement::{BadRule, Reach};
+use placement::{BadRule, KeyRange, PartitionId, PartitionMap};
 use tonic::{Request, Response, Status};
 
 use super::transactions::Transactions;
@@ -38,9 +38,11 @@ impl PartitionsService {
     /// What this member's replica of a partition shows, if it has one.
     fn describe(&self, group: GroupId, leader: NodeId) -> Result<pb::Partition, Error> {
         let number = u32::try_from(group.0).unwrap_or(u32::MAX);
+        let range =
+            u16::try_from(number).ok().and_then(|it| range_of(self.state.stores.routing.get().map(), PartitionId(it)));
         let view = match self.state.stores.view(group) {
             Err(StoreError::NotHere(_) | StoreError::Moved) => {
-                return Ok(pb::Partition { number, unreachable: true, ..Default::default() });
+                return Ok(pb::Partition { number, unreachable: true, range, ..Default::default() });
             }
             view => view?,
         };
@@ -53,6 +55,7 @@ impl PartitionsService {
             missing: self.state.node_status.missing_in(group).iter().map(|node| node.0).collect(),
             leader_answered: leader == self.state.me,
             unreachable: false,
+            range,
         })
     }
 
@@ -83,7 +86,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
             known.map_or(first, |(_, leader)| *leader).unwrap_or_default()
         };
         let described =
-            self.state.stores.routing.groups(Reach::All).into_iter().map(|group| self.describe(group, leader(group)));
+            self.state.stores.routing.partitions().into_iter().map(|group| self.describe(group, leader(group)));
         let mut partitions = described.collect::<Result<Vec<_>, _>>()?;
         if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(legacy::FORWARDED) {
             self.query_others(&mut partitions).await;
@@ -93,6 +96,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
             member_id: self.state.me.0,
             rules: routing.map().rules().map(ToString::to_string).collect(),
             partial_rules: partial_rules(routing.map()),
+            ordered: routing.map().is_ordered(),
             partitions,
             clock: leader(GroupId::META).0,
         }))
@@ -102,11 +106,12 @@ impl pb::partitions_server::Partitions for PartitionsService {
         let routing = self.state.stores.routing.get();
         let map = routing.map();
         let locate = |key: &bytes::Bytes| {
-            let (rule, directory) = map.placement_of(key);
+            let (partition, (rule, directory)) = (map.partition_of(key), map.placement_of(key).unzip());
             pb::Location {
-                partition: u32::from(map.partition_of(key).0),
-                rule: rule.to_string(),
-                directory: directory.map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
+                partition: partition.0.into(),
+                rule: rule.map(ToString::to_string).unwrap_or_default(),
+                directory: directory.flatten().map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
+                range: range_of(map, partition),
             }
         };
         let locations = request.into_inner().keys.iter().map(locate).collect();
@@ -147,8 +152,13 @@ impl pb::partitions_server::Partitions for PartitionsService {
     }
 }
 
+fn range_of(map: &PartitionMap, partition: PartitionId) -> Option<pb::KeyRange> {
+    let KeyRange { start, end } = map.range_of(partition)?.clone();
+    Some(pb::KeyRange { start, end: end.unwrap_or_default() })
+}
+
 /// The rules that a growth has not applied everywhere.
-fn partial_rules(map: &placement::PartitionMap) -> Vec<pb::PartialRule> {
+fn partial_rules(map: &PartitionMap) -> Vec<pb::PartialRule> {
     let describe = |rule: &placement::Rule| {
         let partitions = map.scope_of(rule)?.iter().map(|partition| partition.0.into()).collect();
         Some(pb::PartialRule { rule: rule.to_string(), partitions })

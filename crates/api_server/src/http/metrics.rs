@@ -10,7 +10,6 @@ use http_body_util::Full;
 use member::metrics::Gauges;
 use member::request::{NodeClient, RequestPath};
 use member::state::MemberState;
-use placement::Reach;
 
 use super::metrics_response;
 
@@ -37,7 +36,7 @@ impl Exporter {
             is_standby: self.state.stores.is_importing(),
             keys: state.as_ref().map_or(0, |state| state.keys),
             has_leader: status.leader.is_some(),
-            partitions: (!leaders.is_empty()).then(|| (self.state.stores.routing.groups(Reach::All).len(), lacking)),
+            partitions: (!leaders.is_empty()).then(|| (self.state.stores.routing.partitions().len(), lacking)),
             held_partitions: self.state.stores.held().len(),
             under_replicated: self.state.node_status.under_replicated().len(),
             topology: self.state.topology.get(),

@@ -58,7 +58,7 @@ impl Client {
     /// if one is sealed.
     pub(super) fn range_unchecked(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
         let stores = &self.backend.state.stores;
-        match stores.open(stores.routing.get().reach(&request.key, &request.range_end, request.revision), None) {
+        match stores.open(&stores.routing.get().reach(&request.key, &request.range_end, request.revision), None) {
             Err(StoreError::NotHere(_) | StoreError::Moved) => Ok(None),
             view => match mvcc::range(&*view?, request) {
                 Err(ReadError::Reject(Reject::Moved)) => Ok(None),

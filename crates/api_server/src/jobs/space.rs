@@ -48,7 +48,7 @@ impl Space {
         let (routing, mut holders) = (self.state.stores.routing.get(), BTreeSet::new());
         for lane in record.lane_keys() {
             let reach = routing.reach(&lane.all(), &txn::end_of(&lane.all()), Revision(0));
-            holders.extend(routing.groups(reach).into_iter().flat_map(|partition| table.holders(partition)).copied());
+            holders.extend(routing.groups(&reach).into_iter().flat_map(|partition| table.holders(partition)).copied());
         }
         let local = holders.remove(&self.state.me).then_some(local);
         let statuses: Vec<StatusResponse> =

@@ -3,6 +3,8 @@
 //! Invariant: the warning is printed before anything changes, and nothing prompts. The cluster finishes a growth by
 //! itself, so the command may be interrupted and repeated.
 
+use std::ffi::OsString;
+
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::sinew::v1::grow_request::Action;
 use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, PlannedSplit};
@@ -15,6 +17,7 @@ use serde_json::json;
 use super::listing::{Listing, settings_json};
 use super::wait::{Goal, wait};
 use super::{Stage, advise};
+use crate::kv::bytes_of;
 use crate::print::bytes;
 use crate::quote::quoted;
 use crate::store::ALL_KEYS;
@@ -51,24 +54,34 @@ pub(crate) struct GrowArgs {
 
 /// Arguments of `partition split`.
 #[derive(Debug, Args)]
-#[command(after_help = "The keys under the prefix must be in one partition. It is replaced by N partitions
-for them, and one for its other keys, while clients keep working. A list or watch
-of the whole prefix then involves every partition. With several partitions,
-revisions have gaps, and only a snapshot leads back to fewer.
+#[command(after_help = "With --at, the partition that holds KEY is replaced by one for its keys below KEY,
+and one for the others. A list, watch or range delete involves only the
+partitions that it overlaps.
+
+With --rule, the keys under the prefix must be in one partition. It is replaced by
+N partitions over which they are hashed, and one for its other keys.
+
+Clients keep working meanwhile. With several partitions, revisions have gaps, and
+only a snapshot leads back to fewer.
 
 The command does not prompt. Ctrl-C stops the waiting, not the split;
 `sinew partition grow --cancel` does that.
 
 Examples:
-  sinew partition split --rule /registry/pods/=3 --into 8 --dry-run
+  sinew partition split --at /registry/pods/ --dry-run
+  sinew partition split --rule /registry/pods/=3 --into 8
   sinew partition split --rule users/=keys --into 4")]
 pub(crate) struct SplitArgs {
+    /// The first key of the upper partition; it need not exist
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["rule", "into"])]
+    at: Option<OsString>,
     /// The directory and how to divide it: PREFIX=PARTS or PREFIX=keys
-    #[arg(long, value_name = "RULE", value_parser = Rule::from_argument)]
-    rule: Rule,
+    #[arg(long, value_name = "RULE", value_parser = Rule::from_argument, required_unless_present = "at")]
+    rule: Option<Rule>,
     /// Number of partitions for the keys under the prefix
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(2..=i64::from(PARTITIONS_MAX - 1)))]
-    into: u32,
+    #[arg(required_unless_present = "at")]
+    into: Option<u32>,
     #[command(flatten)]
     flags: GrowthFlags,
 }
@@ -100,8 +113,11 @@ pub(crate) async fn split(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let rules = std::slice::from_ref(&arguments.rule);
-    request(Action::Into(arguments.into), rules, arguments.flags, settings, streams).await
+    let action = match arguments.into {
+        Some(into) => Action::Into(into),
+        None => Action::At(arguments.at.as_ref().map(bytes_of).unwrap_or_default().into()),
+    };
+    request(action, arguments.rule.as_slice(), arguments.flags, settings, streams).await
 }
 
 async fn request(
@@ -122,6 +138,12 @@ async fn request(
     let mut plan = client.administer(Kind::Read, request.clone()).await.map_err(advise)?;
     if !plan.splits.is_empty() {
         writeln!(streams.err, "{}", warning(&plan))?;
+        if plan.hashes_ranges {
+            writeln!(
+                streams.err,
+                "warning: this hashes ordered keys, so their lists and watches involve more partitions"
+            )?;
+        }
         for rule in rules {
             writeln!(streams.err, "{}", describe_rule(&client, rule).await)?;
         }

@@ -9,10 +9,9 @@
 use std::io::Write;
 use std::time::Duration;
 
-use api::etcdserverpb::{Member, RangeRequest, StatusResponse};
+use api::etcdserverpb::{Member, StatusResponse};
 use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{AdviseRequest, AdviseResponse, ImportStatusRequest};
-use bytes::Bytes;
 use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
@@ -103,11 +102,9 @@ impl Report {
                 client.try_status().await
             }
         });
-        // This range is almost certainly empty, but reading it involves every partition.
-        let (key, range_end) = (Bytes::from_static(b"health"), Bytes::from_static(b"health!"));
         let read = async {
             let started = Instant::now();
-            let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+            let request = crate::store::probe();
             match client.range(request).await {
                 Ok(_) => Ok(started.elapsed()),
                 // Permissions are checked through the quorum, so a denial also proves availability.

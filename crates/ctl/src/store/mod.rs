@@ -221,9 +221,7 @@ impl Store {
     /// Reads the revision at one member. Afterwards that member has applied everything that was committed before,
     /// including leases and users.
     pub(crate) async fn revision_at(&self, link: &Link) -> Result<i64, Error> {
-        // This range is almost certainly empty, but reading it involves every partition.
-        let (key, range_end) = (Bytes::from_static(b"health"), Bytes::from_static(b"health!"));
-        let read = link.call(RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() }).await?;
+        let read = link.call(probe()).await?;
         let header = read.header.unwrap_or_default();
         match self.cluster.get() {
             Some(first) if first != header.cluster_id => Err(Error::fatal(format!(
@@ -288,4 +286,10 @@ impl Link {
         let message = format!("{} at {endpoint}: {}{advice}", self.name, client.explain(status.clone()));
         if is_temporary { Error::Unavailable(message) } else { Error::Rejected { status, message } }
     }
+}
+
+/// A range that is almost certainly empty, but involves every partition, because any of them may hold lanes of jobs.
+pub(crate) fn probe() -> RangeRequest {
+    let (key, range_end) = (Bytes::from_static(b"sinew-jobs/"), Bytes::from_static(b"sinew-jobs/!"));
+    RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() }
 }

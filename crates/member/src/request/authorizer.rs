@@ -153,7 +153,7 @@ impl Authorizer {
                 return Ok(self.state.stores.cluster());
             }
             // The keys of a lease may be in any partition. A retired one would show none.
-            let view = self.state.stores.open(Reach::All, None)?;
+            let view = self.state.stores.open(&Reach::All, None)?;
             mvcc::state(&*view)?.check_readable()?;
             Ok(view)
         })

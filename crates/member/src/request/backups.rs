@@ -13,7 +13,6 @@ use node::remote::read;
 use node::remote::snapshot::{Download, Host, Pins, Rows};
 use node::revision_oracle::WINDOW;
 use parking_lot::Mutex;
-use placement::Reach;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{LocalMember, OnLearner, ServerHost};
@@ -70,7 +69,7 @@ impl Backups {
     async fn open_once(&self) -> Result<Contents, Error> {
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
         let saves_own = self.state.quota.is_corrupt() && self.state.stores.holds_all();
-        let is_remote = || self.state.node_status.has_leader() && self.state.locator.is_any_remote(Reach::All);
+        let is_remote = || self.state.node_status.has_leader() && self.state.locator.is_any_remote();
         if saves_own || !is_remote() {
             match self.open_local().await {
                 // A replica has left this member in the meantime.
@@ -112,7 +111,7 @@ impl Backups {
             }
             let epoch = self.state.stores.routing.epoch();
             let revision =
-                self.member.node.read_barrier(self.state.stores.routing.groups(Reach::All), OnLearner::Reject).await?;
+                self.member.node.read_barrier(self.state.stores.routing.partitions(), OnLearner::Reject).await?;
             // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
             self.member.node.read_point(OnLearner::Reject).await?;
             match self.state.stores.open_backup(Some(revision)) {

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use mvcc::{Command, Import, ImportCursor, OutcomeResult, Reject, View};
-use placement::Reach;
 
 use super::{Context, NodeClient, OnLearner, Writer, run_to_completion};
 use crate::errors::{self, Error};
@@ -42,7 +41,7 @@ impl Importer {
         let (_, OutcomeResult::Import(cursor)) = written else { return Err(errors::mismatched_response()) };
         // Reads at every consistency level through this member must include the cursor, as they do a write.
         let stores = &self.state.stores;
-        stores.freshness.acknowledged(&stores.routing.groups(Reach::All), cursor.revision);
+        stores.freshness.acknowledged(&stores.routing.partitions(), cursor.revision);
         Ok(cursor)
     }
 }

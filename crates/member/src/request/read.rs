@@ -301,7 +301,7 @@ impl Reader {
         if self.state.locator.is_enabled() {
             return self.remote_history(query, budget).await;
         }
-        let view = self.state.stores.open(self.state.stores.routing.get().reach_of(&query.span, query.from), None)?;
+        let view = self.state.stores.open(&self.state.stores.routing.get().reach_of(&query.span, query.from), None)?;
         Ok(mvcc::events(&*view, query, budget)?)
     }
 
@@ -312,7 +312,7 @@ impl Reader {
             return Ok(EventPage { changes: Vec::new(), next: query.from, current });
         }
         let partitions =
-            self.state.stores.routing.groups(self.state.stores.routing.get().reach_of(&query.span, query.from));
+            self.state.stores.routing.groups(&self.state.stores.routing.get().reach_of(&query.span, query.from));
         self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
@@ -331,8 +331,11 @@ impl Reader {
             }
         }
         let (metrics, request) = (Arc::clone(&self.state.metrics), request.clone());
-        let counts = if view.has_all_keys() { self.blocking.list_counts() } else { Arc::default() };
-        let read = move |view: &dyn View| metrics.time_read(|| counts.range_whole(view, &request, RESPONSE_BYTES_MAX));
+        let (counts, has_keys_from) =
+            (self.blocking.list_counts(), view.has_keys_from(self.state.stores.routing.get(), &request));
+        let read = move |view: &dyn View| {
+            metrics.time_read(|| counts.range_whole(view, &has_keys_from, &request, RESPONSE_BYTES_MAX))
+        };
         let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
         self.with_permit(response).await
     }

@@ -50,7 +50,7 @@ impl BlockingReads {
         Self { stores: Arc::clone(&state.stores), permits: ReadPermits::new(), list_counts: Arc::default() }
     }
 
-    /// The remembered counts of lists over all partitions: none while an import writes the past.
+    /// The remembered counts of lists: none while an import writes the past.
     pub(super) fn list_counts(&self) -> Arc<ListCounts> {
         if self.stores.is_importing() { Arc::default() } else { Arc::clone(&self.list_counts) }
     }

@@ -68,13 +68,18 @@ impl TopologyEditor {
     /// Waits until this member knows every completed change. Fails if the cluster cannot store a topology yet.
     pub async fn catch_up(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
-        if reaches_version(&self.state.member_list, ClusterVersion::TOPOLOGY).await {
+        self.require_version(ClusterVersion::TOPOLOGY).await
+    }
+
+    /// Fails unless the cluster has this version, or reaches it soon.
+    pub async fn require_version(&self, version: ClusterVersion) -> Result<(), Error> {
+        if reaches_version(&self.state.member_list, version).await {
             return Ok(());
         }
         Err(Error::precondition(format!(
             "sinew: this needs cluster version {}, but the cluster has version {}: upgrade all members, and make sure \
              that all of them are running",
-            ClusterVersion::TOPOLOGY,
+            version,
             self.state.member_list.cluster_version()
         )))
     }

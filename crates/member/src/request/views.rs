@@ -69,7 +69,7 @@ impl read::Host for ServerHost<'_> {
         if self.member.state.quota.is_corrupt() { Err(errors::corrupt()) } else { Ok(()) }
     }
 
-    fn open_at(&self, reach: Reach, revision: Revision) -> Result<Option<Box<dyn View>>, Error> {
+    fn open_at(&self, reach: &Reach, revision: Revision) -> Result<Option<Box<dyn View>>, Error> {
         match self.member.state.stores.open(reach, Some(revision)) {
             Err(StoreError::Compacted) => Ok(None),
             view => Ok(Some(view?)),

@@ -14,7 +14,6 @@ use base::{GroupId, Revision};
 use mvcc::Span;
 use node::remote::feed::{Feed, Settlement, SubscriptionId};
 use parking_lot::Mutex;
-use placement::Reach;
 use tokio::sync::{Notify, SetOnce};
 use watch_hub::{KeyMap as _, Source};
 
@@ -43,7 +42,7 @@ pub(crate) struct Subscription {
 impl SharedFeed {
     /// An idle feed for the current partitions.
     pub fn new(stores: &Arc<Stores>) -> Arc<Self> {
-        let initial = stores.routing.groups(Reach::All);
+        let initial = stores.routing.partitions();
         let feed = Mutex::new(Feed::new(initial.clone()));
         let (started, changed, advanced) = Default::default();
         Arc::new(Self { feed, stores: Arc::clone(stores), initial, started, changed, advanced })

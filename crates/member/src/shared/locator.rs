@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use node::Node;
 use node::remote::{Holders, Locator};
 use parking_lot::Mutex;
-use placement::{Reach, Table};
+use placement::Table;
 
 use crate::shared::member_list::MemberList;
 use crate::store::Stores;
@@ -46,10 +46,10 @@ impl SharedLocator {
         self.is_enabled.store(true, Ordering::Release);
     }
 
-    /// Whether one of these partitions is remote.
-    pub(crate) fn is_any_remote(&self, reach: Reach) -> bool {
+    /// Whether a partition is remote.
+    pub(crate) fn is_any_remote(&self) -> bool {
         // All threads share the locator's lock, so the routing is read before it is taken.
-        let groups = self.is_enabled().then(|| self.stores.routing.groups(reach));
+        let groups = self.is_enabled().then(|| self.stores.routing.partitions());
         groups.is_some_and(|groups| self.with(|locator| groups.iter().any(|group| locator.is_remote(*group))))
     }
 

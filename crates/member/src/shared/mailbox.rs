@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use base::{GroupId, Revision};
-use node::revision_oracle::KnownGrants;
+use node::protocol::KnownGrants;
 use node::{Event, Request, Response, Ticket};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};

@@ -16,19 +16,18 @@ pub(crate) fn read_in<T>(stores: &Stores, view: &ReadView, read: impl FnOnce(&dy
 }
 
 /// Identifies a [`ReadView`] for a read that continues later, without keeping files open.
-#[derive(Clone, Copy)]
 pub(crate) struct Bookmark(Option<(Reach, Revision)>);
 
 impl Bookmark {
-    pub(crate) const fn of(view: &ReadView) -> Self {
+    pub(crate) fn of(view: &ReadView) -> Self {
         match view {
             ReadView::Meta => Self(None),
-            ReadView::At(_, reach, revision) => Self(Some((*reach, *revision))),
+            ReadView::At(_, reach, revision) => Self(Some((reach.clone(), *revision))),
         }
     }
 
-    pub(crate) fn reopen(self, stores: &Stores) -> Result<ReadView, StoreError> {
-        let Some((reach, revision)) = self.0 else { return Ok(ReadView::Meta) };
-        Ok(ReadView::At(stores.open(reach, Some(revision))?.into(), reach, revision))
+    pub(crate) fn reopen(&self, stores: &Stores) -> Result<ReadView, StoreError> {
+        let Some((reach, revision)) = &self.0 else { return Ok(ReadView::Meta) };
+        Ok(ReadView::At(stores.open(reach, Some(*revision))?.into(), reach.clone(), *revision))
     }
 }

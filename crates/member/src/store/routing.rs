@@ -52,8 +52,13 @@ impl SharedRouting {
     }
 
     /// The groups that may hold some of these keys.
-    pub fn groups(&self, reach: Reach) -> Vec<GroupId> {
+    pub fn groups(&self, reach: &Reach) -> Vec<GroupId> {
         self.current.read().0.groups(reach)
+    }
+
+    /// The groups of all live partitions, in ascending order.
+    pub fn partitions(&self) -> Vec<GroupId> {
+        self.current.read().0.partitions()
     }
 
     /// The number of splits that the routing reflects. This takes no lock.

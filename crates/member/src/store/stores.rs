@@ -153,7 +153,7 @@ impl Stores {
         let meta = if is_alone { Arc::clone(&engine) as Arc<dyn Engine> } else { store_of(&engine, GroupId::META)? };
         let stores = complete.iter().map(|group| Ok((*group, store_of(&engine, *group)?)));
         let stores = stores.chain([Ok((GroupId::META, meta))]).collect::<Result<_, Fault>>()?;
-        let live = routing.groups(Reach::All);
+        let live = routing.partitions();
         let (count, holdings) = (live.len(), Holdings::new(live, complete));
         Ok(Self {
             routing,
@@ -179,7 +179,7 @@ impl Stores {
                 replicas.stores.insert(GroupId::META, meta);
             }
             if let Some((routing, reached)) = switch {
-                let live = routing.groups(Reach::All);
+                let live = routing.partitions();
                 self.freshness.with(|freshness| {
                     freshness.follow(&live);
                     freshness.acknowledge(&[], reached);
@@ -341,7 +341,7 @@ impl Stores {
 
     /// The keys of these partitions in one view: at a revision, or else in the local state, which may lack writes that
     /// other members have acknowledged. A single partition always shows its local state.
-    pub fn open(&self, reach: Reach, at: Option<Revision>) -> Result<Box<dyn View>, StoreError> {
+    pub fn open(&self, reach: &Reach, at: Option<Revision>) -> Result<Box<dyn View>, StoreError> {
         let replicas = self.replicas.read();
         if let Some(store) = replicas.only_store() {
             return Ok(store);
@@ -369,7 +369,7 @@ impl Stores {
     /// other member is reachable.
     pub(crate) fn open_backup(&self, at: Option<Revision>) -> Result<Parts, StoreError> {
         let replicas = self.replicas.read();
-        let (shared, live): (Arc<dyn View>, _) = (self.engine.view().into(), self.routing.groups(Reach::All));
+        let (shared, live): (Arc<dyn View>, _) = (self.engine.view().into(), self.routing.partitions());
         let parts = replicas.parts(&shared, &live)?;
         let is_retired = |group: &GroupId| replicas.topology.role(*group) == Role::Retired;
         let retired: Vec<_> = replicas.stores.keys().copied().filter(is_retired).collect();

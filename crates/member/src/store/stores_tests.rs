@@ -11,7 +11,7 @@ use super::*;
 use crate::clock;
 
 fn open_all(stores: &Stores) -> Result<Vec<Box<dyn View>>, StoreError> {
-    stores.open_each(&stores.routing.groups(Reach::All))
+    stores.open_each(&stores.routing.partitions())
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn targets_are_readable_only_after_the_switch_and_their_barrier() {
         (stores.routing.layout().epoch(), stores.routing.epoch(), stores.filling_voters()),
         (1, 1, targets.to_vec())
     );
-    assert!(matches!(stores.open(Reach::One(source), None), Err(StoreError::Moved)));
+    assert!(matches!(stores.open(&Reach::One(source), None), Err(StoreError::Moved)));
     assert!(matches!(open_all(&stores), Err(StoreError::NotHere(_))));
     assert_eq!(stores.revision(), Ok(Revision(9)), "the revision of the source is not forgotten");
 
@@ -88,10 +88,10 @@ fn a_partition_that_is_not_held_is_never_opened() {
     let stores = Stores::holding(Arc::new(engine), partitioning, Arc::default(), &[0, 1].map(GroupId)).expect("stores");
     let errors = [
         stores.of(GroupId(2)).err(),
-        stores.open(Reach::All, Some(Revision(1))).err(),
+        stores.open(&Reach::All, Some(Revision(1))).err(),
         stores.open_backup(Some(Revision(1))).err(),
         stores.open_backup(None).err(),
-        stores.open(Reach::All, None).err(),
+        stores.open(&Reach::All, None).err(),
         open_all(&stores).err(),
         stores.open_each(&[GroupId(2)]).err(),
     ];

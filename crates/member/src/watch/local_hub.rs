@@ -199,14 +199,14 @@ impl LocalHub {
         let source = self.source_of(create);
         // A partition without changes since the last compaction has no revision from which a client could resume.
         let is_idle = |state: State| state.compacted > state.revision;
-        Ok(source == Source::All || self.partitions.state(source).map(is_idle)?)
+        Ok(source.is_merged() || self.partitions.state(&source).map(is_idle)?)
     }
 
     /// The current revision of the whole store, from the revision oracle. A watch can start without it if it names
     /// its start revision, or if it follows one local replica.
     pub async fn present(&self, create: &Create) -> Result<Option<Revision>, Error> {
         let present = self.partitions.read_barrier(Vec::new()).await;
-        let is_local = self.partitions.feed().is_none() && self.source_of(create) != Source::All;
+        let is_local = self.partitions.feed().is_none() && !self.source_of(create).is_merged();
         if is_local || create.start.0 != 0 { Ok(present.ok()) } else { present.map(Some) }
     }
 
@@ -225,11 +225,11 @@ impl LocalHub {
             // Under the lock, so that a rule or a split that moves the keys either precedes this or finds the watch.
             let source = self.source_of(create);
             // Set before the state is read, so that every later change reaches the hub.
-            self.queue.want(source);
-            match self.partitions.state(source) {
+            self.queue.want(&source);
+            match self.partitions.state(&source) {
                 Ok(state) if is_allowed => {
                     let now = present.unwrap_or(state.revision);
-                    inner.hub.create_in(source, stream, create, &state, now);
+                    inner.hub.create_in(&source, stream, create, &state, now);
                 }
                 Ok(state) => inner.hub.refuse(stream, Refused::TooManyOnNode, state.revision),
                 Err(fault) => created = Err(fault),
@@ -244,7 +244,7 @@ impl LocalHub {
 
     /// The local state of the whole store.
     pub fn state(&self) -> Result<State, Fault> {
-        self.partitions.state(Source::All)
+        self.partitions.state(&Source::All)
     }
 
     /// Whether history must be read from the holders of its partitions, instead of with [`LocalHub::read`].
@@ -254,7 +254,7 @@ impl LocalHub {
 
     /// Reads a page of history, or returns the compaction floor if the page is below it. Blocks, and may be slow.
     pub fn read(&self, read: &PageRead) -> Result<Result<EventPage, Revision>, Fault> {
-        read.read_joined(self.partitions.stores(read.source)?).map_err(|error| match error {
+        read.read_joined(self.partitions.stores(&read.source)?).map_err(|error| match error {
             ReadError::Fault(fault) => fault,
             ReadError::Reject(reject) => panic!("history from {} was refused: {reject}", read.query.from),
         })
@@ -308,8 +308,8 @@ impl LocalHub {
     pub(crate) fn reroute(&self, prefix: &[u8]) -> Result<(), Fault> {
         let mut found = Ok(());
         self.change(|inner| {
-            self.queue.want(Source::All);
-            match self.partitions.state(Source::All) {
+            self.queue.want(&Source::All);
+            match self.partitions.state(&Source::All) {
                 Ok(state) => inner.hub.reroute(&|span| prefix_overlaps(prefix, span), &state),
                 Err(fault) => found = Err(fault),
             }

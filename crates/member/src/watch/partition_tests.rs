@@ -80,13 +80,17 @@ impl Partitions for TwoPartitions {
         None
     }
 
-    fn state(&self, source: Source) -> Result<State, Fault> {
+    fn state(&self, source: &Source) -> Result<State, Fault> {
         mvcc::newest_state(&self.stores(source)?)
     }
 
-    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
-        let is_needed = |group| source == Source::All || source == Source::Partition(group);
-        Ok(self.stores.iter().filter(|(group, _)| is_needed(**group)).map(|(_, (engine, _))| engine.view()).collect())
+    fn stores(&self, source: &Source) -> Result<Vec<Box<dyn View>>, Fault> {
+        Ok(self
+            .stores
+            .iter()
+            .filter(|(group, _)| source.contains(**group))
+            .map(|(_, (engine, _))| engine.view())
+            .collect())
     }
 
     fn read_barrier(&self, groups: Vec<GroupId>) -> PendingBarrier {

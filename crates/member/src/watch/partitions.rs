@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
-use placement::Reach;
 use watch_hub::Source;
 
 use crate::errors::Error;
@@ -29,11 +28,11 @@ pub trait Partitions: Send + Sync {
     fn feed(&self) -> Option<&SharedFeed>;
 
     /// Views of the current local stores of a source, which may be sealed.
-    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault>;
+    fn stores(&self, source: &Source) -> Result<Vec<Box<dyn View>>, Fault>;
 
     /// The newest revision and the highest compaction floor of a source. With a feed, this is the newest revision that
     /// the member knows, and no floor.
-    fn state(&self, source: Source) -> Result<State, Fault>;
+    fn state(&self, source: &Source) -> Result<State, Fault>;
 
     /// Waits until this member has published everything that will ever be at or below the current revision in these
     /// partitions, and returns that revision. If `groups` is empty, only the revision oracle is contacted.
@@ -56,7 +55,7 @@ impl ClusterPartitions {
 
 impl Partitions for ClusterPartitions {
     fn groups(&self) -> Vec<GroupId> {
-        self.stores.routing.groups(Reach::All)
+        self.stores.routing.partitions()
     }
 
     fn source_of(&self, span: &Span, start: Revision) -> Source {
@@ -67,14 +66,14 @@ impl Partitions for ClusterPartitions {
         Some(&*self.feed).filter(|feed| feed.is_enabled())
     }
 
-    fn stores(&self, source: Source) -> Result<Vec<Box<dyn View>>, Fault> {
-        match source {
-            Source::Partition(group) => Ok(self.stores.open_each(&[group])?),
-            Source::All => Ok(self.stores.open_each(&self.groups())?),
+    fn stores(&self, source: &Source) -> Result<Vec<Box<dyn View>>, Fault> {
+        match source.partitions() {
+            Some(groups) => Ok(self.stores.open_each(groups)?),
+            None => Ok(self.stores.open_each(&self.groups())?),
         }
     }
 
-    fn state(&self, source: Source) -> Result<State, Fault> {
+    fn state(&self, source: &Source) -> Result<State, Fault> {
         if self.feed().is_none() {
             match self.stores(source) {
                 // The feed was enabled, and a replica deleted, in the meantime.

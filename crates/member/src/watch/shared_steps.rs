@@ -20,12 +20,12 @@ pub(crate) struct SharedSteps {
 
 impl SharedSteps {
     /// Starts keeping the steps of this source too.
-    pub(crate) fn want(&self, source: Source) {
+    pub(crate) fn want(&self, source: &Source) {
         self.wanted.fetch_or(bits_of(source), Ordering::SeqCst);
     }
 
     /// Keeps only the steps of these sources. If there are none, the queue is emptied.
-    pub(crate) fn want_only(&self, sources: impl Iterator<Item = Source>) {
+    pub(crate) fn want_only<'a>(&self, sources: impl Iterator<Item = &'a Source>) {
         let wanted = sources.map(bits_of).fold(0, |all, bits| all | bits);
         self.wanted.store(wanted, Ordering::SeqCst);
         if wanted == 0 {
@@ -34,7 +34,7 @@ impl SharedSteps {
     }
 
     pub(crate) fn is_wanted(&self, group: GroupId) -> bool {
-        self.wanted.load(Ordering::SeqCst) & bits_of(Source::Partition(group)) != 0
+        self.wanted.load(Ordering::SeqCst) & bit_of(group) != 0
     }
 
     /// The number of queued steps.
@@ -53,9 +53,10 @@ impl SharedSteps {
 }
 
 /// A bit for each partition of a source. Partitions may share a bit, since a hub ignores steps that it does not need.
-fn bits_of(source: Source) -> u64 {
-    match source {
-        Source::Partition(group) => 1 << (group.0 % u64::from(u64::BITS)),
-        Source::All => u64::MAX,
-    }
+fn bits_of(source: &Source) -> u64 {
+    source.partitions().map_or(u64::MAX, |groups| groups.iter().fold(0, |bits, group| bits | bit_of(*group)))
+}
+
+const fn bit_of(group: GroupId) -> u64 {
+    1 << (group.0 % u64::BITS as u64)
 }

@@ -106,7 +106,7 @@ pub struct MemberChange {
 pub struct TopologyChange {
     /// The version of the new topology. A stored one must have the version before it.
     pub version: u64,
-    /// The topology, which is opaque here.
+    /// The topology, which is opaque here except for its format.
     pub topology: Bytes,
     /// The members known to the proposer, which are stored if there are no records yet.
     pub founders: Vec<MemberRecord>,
@@ -272,6 +272,8 @@ impl Command {
             }
             Self::LeaseStep(LeaseStep::Seal(_) | LeaseStep::Revoke(_)) => ClusterVersion::SEALED_LEASES,
             Self::ReserveRevisions(_) => ClusterVersion::RESERVED_REVISIONS,
+            // The first byte of a topology is its format.
+            Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
             Self::Topology(_) => ClusterVersion::TOPOLOGY,
             Self::Import(_) => ClusterVersion::IMPORT,
             Self::Split(_) => ClusterVersion::SPLITS,

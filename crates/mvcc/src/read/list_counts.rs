@@ -44,11 +44,12 @@ struct Rest {
 }
 
 impl ListCounts {
-    /// Like [`range_whole`]. Every `view` must include all partitions of the same cluster, and must be complete up to
-    /// its revision within the range.
+    /// Like [`range_whole`]. Every `view` must be of the same cluster, and complete up to its revision within the
+    /// range. `has_keys_from` is whether it also has the keys from an earlier one up to the range.
     pub fn range_whole(
         &self,
         view: &dyn View,
+        has_keys_from: &dyn Fn(&[u8]) -> bool,
         request: &RangeRequest,
         bytes_max: usize,
     ) -> Result<Option<RangeResponse>, ReadError> {
@@ -59,7 +60,7 @@ impl ListCounts {
         let state = state(view)?;
         let at = resolve(view, &state, request.revision)?;
         let revision = at.map_or(state.revision, Revision);
-        let count = match self.nearest(revision, request) {
+        let count = match self.nearest(revision, request).filter(|rest| has_keys_from(&rest.key)) {
             Some(rest) => rest.count_from(view, at, request)?,
             None => None,
         };

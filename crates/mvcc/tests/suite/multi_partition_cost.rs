@@ -89,7 +89,7 @@ fn rows_of_list(keys: usize, members: usize) -> usize {
     let members: Vec<_> = (0..members).map(|_| ListCounts::default()).collect();
     let mut request = RangeRequest { limit: 100, ..at(cluster.revision, span("k", "l")) };
     for (number, member) in members.iter().cycle().take(keys / 100).enumerate() {
-        let page = member.range_whole(&cluster.view(&cost), &request, usize::MAX).unwrap().unwrap().result;
+        let page = member.range_whole(&cluster.view(&cost), &|_| true, &request, usize::MAX).unwrap().unwrap().result;
         assert_eq!(page.count as usize, keys - 100 * number);
         request.key = [&page.kvs[99].key[..], &[0]].concat().into();
         cluster.write(keys - 1 - number, delete(&name(keys - 1 - number), ""));
@@ -125,7 +125,7 @@ fn remembered_counts_never_change_a_response() {
         };
         let (view, bytes_max) = (cluster.view(&Arc::default()), 50 + random.below(200) as usize);
         let expected = mvcc::range_whole(&view, &request, bytes_max).unwrap();
-        assert_eq!(counts.range_whole(&view, &request, bytes_max).unwrap(), expected, "{request:?}");
+        assert_eq!(counts.range_whole(&view, &|_| true, &request, bytes_max).unwrap(), expected, "{request:?}");
     }
 }
 
@@ -142,7 +142,7 @@ fn a_remembered_count_is_not_used_across_the_keys_of_an_open_transaction() {
         .apply(&Command::Transaction(Box::new(Entry::Finish(txn, Outcome::Committed { revision, branch }))));
     let count = |view: &Joined, from| {
         let request = RangeRequest { limit: 2, ..span(&name(from), "l") };
-        counts.range_whole(view, &request, usize::MAX).unwrap().unwrap().result.count
+        counts.range_whole(view, &|_| true, &request, usize::MAX).unwrap().unwrap().result.count
     };
     assert_eq!([count(&cluster.view(&Arc::default()), 0), count(&while_open, 10)], [21, 10]);
 }

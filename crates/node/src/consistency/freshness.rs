@@ -155,6 +155,10 @@ impl Freshness {
         }
         if let Some(removed) = self.partitions.remove(&partition) {
             self.acknowledge(&[partition], removed.acknowledged.max(removed.complete_to));
+            // It may have been read together with any of the others.
+            self.partitions
+                .values_mut()
+                .for_each(|other| other.acknowledged = other.acknowledged.max(other.complete_to));
         }
     }
 
@@ -318,16 +322,16 @@ impl Freshness {
         }
     }
 
-    /// The highest revision passed to [`Self::acknowledge`] for one partition, or for several together, tracked or not.
+    /// The highest revision passed to [`Self::acknowledge`] for each of these partitions, tracked or not. If they are
+    /// several, it is at least that of any call for several together.
     #[must_use]
     pub fn acknowledged(&self, groups: &[GroupId]) -> Revision {
-        match groups {
-            [only] => {
-                let here = self.partitions.get(only).map(|known| &known.acknowledged);
-                here.max(self.acknowledged_elsewhere.get(only)).copied().unwrap_or_default()
-            }
-            _ => self.acknowledged_across,
-        }
+        let of = |group| {
+            let here = self.partitions.get(group).map(|known| &known.acknowledged);
+            here.max(self.acknowledged_elsewhere.get(group)).copied().unwrap_or_default()
+        };
+        let of_each = groups.iter().map(of).min().unwrap_or_default();
+        if groups.len() == 1 { of_each } else { of_each.max(self.acknowledged_across) }
     }
 
     /// The revision up to which the local replicas of these partitions are complete; 0 if one is not tracked.

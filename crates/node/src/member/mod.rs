@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use base::{GroupId, Revision};
 use mvcc::View;
-use placement::Reach;
 use txn::Span;
 
 use crate::call::Caller;
@@ -75,7 +74,7 @@ pub trait Member: Caller {
 
     /// All partitions of the cluster, in ascending order.
     fn partitions(&self) -> Vec<GroupId> {
-        self.routing().groups(Reach::All)
+        self.routing().partitions()
     }
 
     /// [`Self::view`] of each of these partitions.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use base::{GroupId, Instant, NodeId, Prng, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRules, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Reject, Space, View};
-use placement::{PartitionCount, PartitionMap, Reach};
+use placement::{PartitionCount, PartitionMap};
 use txn::Span;
 
 use super::{Failure, HostError};
@@ -133,7 +133,7 @@ pub(crate) trait Scenario: Deref<Target = Base> + Sized {
     }
 
     fn partitions(&self) -> Vec<GroupId> {
-        self.routing().groups(Reach::All)
+        self.routing().partitions()
     }
 
     fn has_remote_calls(&self) -> bool {

@@ -15,7 +15,6 @@ use base::{GroupId, Revision};
 use bytes::Bytes;
 use futures_util::future::{Either, join_all, select};
 use mvcc::{CompactResult, Outcome, OutcomeResult, Reject};
-use placement::Reach;
 
 use super::host::Host;
 use super::partition_write::propose_step;
@@ -78,7 +77,7 @@ impl Compaction {
         while result.as_ref().is_err_and(HostError::is_moved) {
             reroute.wait(host, &routing).await?;
             routing = host.routing();
-            let mut rest = routing.groups(Reach::All);
+            let mut rest = routing.partitions();
             rest.retain(|partition| !self.compacted.contains(partition));
             result = self.propose(host, rest, false).await;
         }

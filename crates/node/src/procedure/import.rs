@@ -15,7 +15,6 @@ use base::planted::planted;
 use base::{Defect, GroupId, LeaseId, Revision};
 use futures_util::future::join_all;
 use mvcc::{Command, Identity, Import, ImportChanges, ImportCursor, ImportState, Outcome, OutcomeResult, Reject};
-use placement::Reach;
 
 use super::host::Host;
 use super::partition_write::propose_step;
@@ -163,7 +162,7 @@ impl<H: Host> Importer<'_, H> {
     /// No rule can be added during an import, so every member splits changes in the same way.
     fn split(&self, changes: &ImportChanges) -> BTreeMap<GroupId, ImportChanges> {
         let routing = self.host.routing();
-        changes.split(routing.groups(Reach::All), |key| routing.map().partition_of(key).group())
+        changes.split(routing.partitions(), |key| routing.map().partition_of(key).group())
     }
 
     async fn propose(&self, group: GroupId, step: Import) -> Step<ImportCursor, H> {

@@ -124,7 +124,7 @@ async fn write_metadata<H: Host>(
     }
     // With a table, the loss of one partition must not delay leases or the changes of the topology that repair it.
     let has_table = host.has_remote_calls() && host.locator(|locator| locator.has_table());
-    let any_partition = if has_table { Vec::new() } else { routing.groups(routing.map().partitions_of(b"", b"")) };
+    let any_partition = if has_table { Vec::new() } else { routing.groups(&routing.map().partitions_of(b"", b"")) };
     let (revision, outcome) = match command {
         Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) => {
             let outcome = revoke(host, *id, payload).await?;
@@ -157,7 +157,7 @@ async fn transact<H: Host>(
     routing: &Routing,
     authorized: &Authorization,
 ) -> Result<Outcome, H::Error> {
-    let parts = split(command, &|span, revision| routing.groups(routing.reach_of(span, revision)));
+    let parts = split(command, &|span, revision| routing.groups(&routing.reach_of(span, revision)));
     let parts: BTreeMap<_, _> = parts.into_iter().map(|(group, part)| (group, part.routed(routing.known()))).collect();
     let needs: Vec<_> = parts.iter().map(|(group, part)| (*group, part.needs())).collect();
     let is_write = |need: &Need| matches!(need, Need::Keys(Right::Write, _));

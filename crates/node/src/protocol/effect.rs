@@ -12,9 +12,8 @@ use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Record, Refusal};
 use placement::Topology;
 
-use super::{ForwardResult, PeerMessage, SnapshotId, Ticket, TxnView};
+use super::{ForwardResult, KnownGrants, PeerMessage, SnapshotId, Ticket, TxnView};
 use crate::moves::ReplicaChange;
-use crate::revision_oracle::KnownGrants;
 
 /// Where the response to a request goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

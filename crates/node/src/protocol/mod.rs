@@ -10,6 +10,7 @@
 mod batch_message;
 mod effect;
 mod event;
+mod grants;
 mod holder_message;
 mod oracle_message;
 mod transaction;
@@ -19,6 +20,8 @@ pub use batch_message::{BatchResult, Message as BatchMessage};
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
 pub use event::{Condition, Event, KeyStatus, LeaseRequestKind, Reconfiguration, Request, SnapshotId, Ticket, Usage};
+pub use grants::KnownGrants;
+pub(crate) use grants::{Grants, UNNAMED};
 pub use holder_message::Message as HolderMessage;
 pub(crate) use oracle_message::LISTED_MAX;
 pub use oracle_message::{End, Message as OracleMessage};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use base::Revision;
-use mvcc::View;
+use mvcc::{RangeRequest, View};
 use placement::Reach;
 
 use crate::remote;
-use crate::routing::Layout;
+use crate::routing::{Layout, Routing};
 
 /// The member that runs one read.
 pub trait Host: remote::read::Host {
@@ -19,7 +19,7 @@ pub trait Host: remote::read::Host {
 
     /// The local replicas of these of several partitions, joined at a revision; `None` if that is compacted. It must
     /// fail if one of them is not readable.
-    fn open_at(&self, reach: Reach, revision: Revision) -> Result<Option<Box<dyn View>>, Self::Error>;
+    fn open_at(&self, reach: &Reach, revision: Revision) -> Result<Option<Box<dyn View>>, Self::Error>;
 
     /// Completes once a local replica has applied commands after this call, or earlier.
     fn advanced(&self) -> impl Future<Output = ()>;
@@ -30,13 +30,15 @@ pub trait Host: remote::read::Host {
 pub enum ReadView {
     /// The store of group 0 at the time of the read. With one partition, that is all data.
     Meta,
-    /// One or all of several partitions, all at the same revision.
+    /// Some or all of several partitions, all at the same revision.
     At(Arc<dyn View>, Reach, Revision),
 }
 
 impl ReadView {
-    /// Whether the view has every key of the cluster.
-    pub const fn has_all_keys(&self) -> bool {
-        matches!(self, Self::Meta | Self::At(_, Reach::All, _))
+    /// For a view that was opened for `range`: whether it also has the keys from an earlier one up to that range.
+    pub fn has_keys_from(&self, routing: Arc<Routing>, range: &RangeRequest) -> impl Fn(&[u8]) -> bool + use<> {
+        let reach = if let Self::At(_, reach, _) = self { reach.clone() } else { Reach::All };
+        let (range_end, revision) = (range.range_end.clone(), range.revision);
+        move |key| reach == Reach::All || reach == routing.reach(key, &range_end, revision)
     }
 }

@@ -69,8 +69,8 @@ pub(super) async fn latest<H: Host>(host: &H, layout: &Layout, scope: &Scope) ->
         return host.catch_up().await.map(|()| ReadView::Meta);
     }
     for _ in 0..ATTEMPTS_MAX {
-        let revision = host.barrier(layout.groups(scope.reach), scope.keys.clone()).await?;
-        if let Some(view) = at_revision(host, layout, scope.reach, revision)? {
+        let revision = host.barrier(layout.groups(&scope.reach), scope.keys.clone()).await?;
+        if let Some(view) = at_revision(host, layout, &scope.reach, revision)? {
             return Ok(view);
         }
     }
@@ -81,14 +81,14 @@ pub(super) async fn latest<H: Host>(host: &H, layout: &Layout, scope: &Scope) ->
 pub(super) async fn refresh<H: Host>(host: &H, layout: &Layout, scope: &Scope) -> Result<ReadView, H::Error> {
     let requested_at = host.now();
     let view = latest(host, layout, scope).await?;
-    let groups = layout.groups(scope.reach);
+    let groups = layout.groups(&scope.reach);
     host.freshness(|freshness| freshness.confirmed(&groups, requested_at));
     Ok(view)
 }
 
 /// A view that meets [`Recency::minimum`].
 async fn at_level<H: Host>(host: &H, layout: &Layout, scope: &Scope, recency: Recency) -> Result<ReadView, H::Error> {
-    let ((level, mut named), groups) = (recency.minimum(), layout.groups(scope.reach));
+    let ((level, mut named), groups) = (recency.minimum(), layout.groups(&scope.reach));
     if host.has_remote_calls() {
         // These partitions may have been remote, and their holders ahead of the local replicas.
         named = named.max(host.freshness(|freshness| freshness.acknowledged(&groups)));
@@ -102,7 +102,7 @@ async fn at_level<H: Host>(host: &H, layout: &Layout, scope: &Scope, recency: Re
                 if refresh {
                     host.refresh_in_background(Refresh::Local(scope.clone()));
                 }
-                match at_revision(host, layout, scope.reach, revision)? {
+                match at_revision(host, layout, &scope.reach, revision)? {
                     Some(view) => return Ok(view),
                     None => break,
                 }
@@ -130,7 +130,7 @@ async fn at_level<H: Host>(host: &H, layout: &Layout, scope: &Scope, recency: Re
 fn at_revision<H: Host>(
     host: &H,
     layout: &Layout,
-    reach: Reach,
+    reach: &Reach,
     revision: Revision,
 ) -> Result<Option<ReadView>, H::Error> {
     let Layout::Partitioned(routing) = layout else { return Ok(Some(ReadView::Meta)) };
@@ -139,7 +139,7 @@ fn at_revision<H: Host>(
     if host.epoch() != routing.epoch() {
         return Err(Failure::Rejected(Reject::Moved).into());
     }
-    Ok(view?.map(|view| ReadView::At(view.into(), reach, revision)))
+    Ok(view?.map(|view| ReadView::At(view.into(), reach.clone(), revision)))
 }
 
 fn revision_of<H: Host>(host: &H, view: &ReadView) -> Result<Revision, H::Error> {

@@ -30,7 +30,7 @@ pub use host::{Host, ReadView};
 pub enum Source {
     /// All its partitions are local.
     Local(ReadView),
-    /// At least one partition is remote.
+    /// It is read through holders, which may include this member.
     Remote(Box<Snapshot>),
 }
 
@@ -89,7 +89,7 @@ where
 }
 
 /// Opens a view for the keys of `subject`, or for all keys, using a routing table that is recent enough for the read.
-/// Returns `None` if one of its partitions is remote.
+/// Returns `None` if it must be read through holders.
 async fn open_if_local<H: Host>(
     host: &H,
     subject: Option<Subject<'_>>,
@@ -103,12 +103,16 @@ async fn open_if_local<H: Host>(
             }
             (Layout::Single, _) | (Layout::Partitioned(_), None) => Scope::ALL,
         };
-        let groups = if host.has_remote_calls() { layout.groups(scope.reach) } else { Vec::new() };
-        if !groups.is_empty() && host.locator(|locator| groups.iter().any(|group| locator.is_remote(*group))) {
+        let groups = if host.has_remote_calls() { layout.groups(&scope.reach) } else { Vec::new() };
+        let is_remote =
+            !groups.is_empty() && host.locator(|locator| groups.iter().any(|group| locator.is_remote(*group)));
+        // Without all partitions there is no frontier, from which a weak read of several takes its revision.
+        let is_weak = recency.minimum().0 != Consistency::Strong;
+        if is_remote || groups.len() > 1 && is_weak && !host.freshness(|freshness| freshness.has_all()) {
             return local::check(host, recency).map(|()| None);
         }
         let has_lost_any =
-            || host.has_remote_calls() && host.locator(|locator| locator.has_lost_any(&layout.groups(scope.reach)));
+            || host.has_remote_calls() && host.locator(|locator| locator.has_lost_any(&layout.groups(&scope.reach)));
         let view = match local::open(host, &layout, &scope, recency).await {
             // A partition has been split, or a replica has left this member in the meantime.
             Err(_) if host.epoch() != layout.epoch() || has_lost_any() => continue,

@@ -43,8 +43,8 @@ use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
 use super::confirmation::Confirmations;
-use super::grants::Grants;
 use super::{Leadership, Message};
+use crate::protocol::Grants;
 use standby::Standby;
 
 /// Revisions in one window, and how many are reserved ahead.

@@ -8,7 +8,7 @@
 //! - `partition`: on a partition's leader, commands wait for their revisions and are then appended.
 //! - `blocks`: consecutive revisions for batches of transactions.
 //! - `reads`: reads over several partitions at one revision.
-//! - `grants`: the last revision of each partition, with which most reads need no partition's leader.
+//! - `protocol::grants`: the last revision of each partition, with which most reads need no partition's leader.
 //! - `frontier`: the revision at which they can be read without a leader.
 //! - `auth`: keeps partitions from acting on outdated permissions.
 //! - `confirmation`: leaders respond only after a quorum has confirmed them.
@@ -31,7 +31,6 @@ mod auth;
 mod blocks;
 mod confirmation;
 mod frontier;
-mod grants;
 mod partition;
 mod reads;
 
@@ -42,14 +41,13 @@ use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
 pub use crate::protocol::{End, OracleMessage as Message};
+use crate::protocol::{KnownGrants, UNNAMED};
 use allocator::Request;
 pub(crate) use allocator::end_of_window;
 pub use allocator::{ALLOCATION_MAX, Allocator, Extension, WINDOW};
 pub(crate) use auth::AuthIndex;
 pub use auth::{Authorization, authorized_at, split_authorized};
 pub use frontier::Frontier;
-pub use grants::KnownGrants;
-use grants::UNNAMED;
 use partition::Partition;
 use reads::{Read, Round};
 

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use base::{GroupId, Index, Revision};
 
 use super::End;
-use super::grants::Grants;
 use super::partition::Partition;
+use crate::protocol::Grants;
 
 /// A read, and the partitions that it is about.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

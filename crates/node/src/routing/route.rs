@@ -50,7 +50,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
     };
     match reach {
         Reach::One(partition) => Route::Group(partition.group()),
-        Reach::All => Route::CrossPartition,
+        Reach::Several(_) | Reach::All => Route::CrossPartition,
     }
 }
 
@@ -59,8 +59,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
 pub fn of_txn(routing: &Routing, txn: &Txn) -> Reach {
     let mut reached = Vec::new();
     add_reaches(routing, txn, &mut reached);
-    let first = reached.first().copied().unwrap_or_else(|| routing.map().partitions_of(b"", b""));
-    if reached.iter().all(|next| *next == first) { first } else { Reach::All }
+    routing.map().union(&reached)
 }
 
 fn add_reaches(routing: &Routing, txn: &Txn, reached: &mut Vec<Reach>) {

@@ -63,11 +63,17 @@ impl Routing {
 
     /// The groups that replicate these partitions, in ascending order. A reach from an older routing may name a
     /// partition that is retired. It is returned all the same, because no groups would read as no keys.
-    pub fn groups(&self, reach: Reach) -> Vec<GroupId> {
+    pub fn groups(&self, reach: &Reach) -> Vec<GroupId> {
         match reach {
             Reach::One(partition) => vec![partition.group()],
-            Reach::All => self.map.partitions().map(PartitionId::group).collect(),
+            Reach::Several(partitions) => partitions.iter().copied().map(PartitionId::group).collect(),
+            Reach::All => self.partitions(),
         }
+    }
+
+    /// The groups of all live partitions, in ascending order.
+    pub fn partitions(&self) -> Vec<GroupId> {
+        self.map.partitions().map(PartitionId::group).collect()
     }
 
     /// The live partitions that hold the keys of these partitions, which may be retired, in ascending order.
@@ -121,7 +127,7 @@ impl Layout {
     }
 
     /// See [`Routing::groups`].
-    pub fn groups(&self, reach: Reach) -> Vec<GroupId> {
+    pub fn groups(&self, reach: &Reach) -> Vec<GroupId> {
         match self {
             Self::Single => vec![GroupId::META],
             Self::Partitioned(routing) => routing.groups(reach),

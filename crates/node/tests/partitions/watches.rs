@@ -40,7 +40,7 @@ impl Watching {
         });
         hub.open(STREAM, NOW);
         let create = Create { key: "0".into(), range_end: "\0".into(), ..Create::default() };
-        hub.create_in(Source::All, STREAM, &create, &State::FRESH, State::FRESH.revision);
+        hub.create_in(&Source::All, STREAM, &create, &State::FRESH, State::FRESH.revision);
         let passed = (1..=PARTITIONS).map(|number| (partition(number), Revision(0))).collect();
         let mut watching = Self { at, hub, passed, queries: Vec::new(), sent: Vec::new() };
         watching.turn(cluster);

@@ -3,9 +3,11 @@
 //! Invariant: repeating a request is safe. It resumes its growth, or changes nothing if that has finished.
 
 use base::GroupId;
+use bytes::Bytes;
 
 use super::cluster::Cluster;
-use super::refusal::Refusal;
+use super::refusal::{BOUND_BYTES_MAX, Refusal};
+use crate::lane::JOBS_PREFIX;
 use crate::layout::{Obstacle, place_targets};
 use crate::map::{PartitionMap, Reach};
 use crate::partition::{PARTITIONS_MAX, PartitionId};
@@ -78,9 +80,7 @@ impl Cluster {
         if into < 2 {
             return Err(Refusal::TooFewTargets(into));
         }
-        let goal = u32::from(live_count(&map)) + u32::from(into);
-        let goal =
-            u16::try_from(goal).ok().filter(|it| *it <= PARTITIONS_MAX).ok_or(Refusal::TooManyPartitions(goal))?;
+        let goal = goal_of(&map, into)?;
         let Some((_, parts)) = rule.prefix().split_last() else { return Err(Refusal::NoPrefix(rule.clone())) };
         map.check_division(std::slice::from_ref(rule))?;
         let Reach::One(source) = map.partitions_of(rule.prefix(), &[parts, b"0"].concat()) else {
@@ -90,6 +90,26 @@ impl Cluster {
             return Err(Refusal::SpreadsNothing(rule.clone()));
         }
         self.start(Growth::new(goal, vec![source], into + 1, division), factor)
+    }
+
+    /// Divides the partition that holds `key` into one for its keys below that, and one for the others. See
+    /// [`Self::grow`] for the other arguments.
+    pub fn split_at(&self, map: &PartitionMap, key: &Bytes, factor: Option<Factor>) -> Result<Topology, Refusal> {
+        match &key[..] {
+            [] | [0] => return Err(Refusal::EmptyBound),
+            key if key.len() > BOUND_BYTES_MAX => return Err(Refusal::LongBound(key.len())),
+            key if key.starts_with(JOBS_PREFIX) => return Err(Refusal::BoundInJobs),
+            _ => {}
+        }
+        let (map, division) = (map.with_splits(&self.topology.splits)?, Division::Bounds(vec![key.clone()]));
+        if let Some(growth) = &self.topology.growth {
+            return self.resume(growth, growth.division == division, factor);
+        }
+        let source = map.partition_of(key);
+        if map.range_of(source).is_some_and(|range| range.start == key) {
+            return self.set(factor, None);
+        }
+        self.start(Growth::new(goal_of(&map, 1)?, vec![source], 2, division), factor)
     }
 
     /// Drops the growth, and aborts its attempt. Splits that have finished remain.
@@ -162,6 +182,12 @@ pub(super) fn abort_if_involved(topology: &mut Topology, group: GroupId, reason:
     if split.is_some_and(|it| it.targets.iter().chain([&it.source]).any(|partition| partition.group() == group)) {
         topology.abort_attempt(reason);
     }
+}
+
+/// The number of partitions after this many have been added.
+fn goal_of(map: &PartitionMap, added: u16) -> Result<u16, Refusal> {
+    let goal = u32::from(live_count(map)) + u32::from(added);
+    u16::try_from(goal).ok().filter(|goal| *goal <= PARTITIONS_MAX).ok_or(Refusal::TooManyPartitions(goal))
 }
 
 pub(super) fn live_count(map: &PartitionMap) -> u16 {

@@ -26,7 +26,7 @@ pub use forecast::{Forecast, Health, Move, Waiting, health};
 pub use growth::CopyProgress;
 pub use recovery::Loss;
 pub use refusal::{
-    GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, RefusalKind, TOKEN_TTL_MAX, TOKENS_MAX, WEIGHT_MAX,
-    ZONE_BYTES_MAX,
+    BOUND_BYTES_MAX, GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, RefusalKind, TOKEN_TTL_MAX, TOKENS_MAX,
+    WEIGHT_MAX, ZONE_BYTES_MAX,
 };
 pub use tokens::check_token;

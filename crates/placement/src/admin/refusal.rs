@@ -26,6 +26,9 @@ pub const GRACE_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The longest grace period.
 pub const GRACE_PERIOD_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
+/// The longest key at which a partition can be split.
+pub const BOUND_BYTES_MAX: usize = 1024;
+
 /// Why a change is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
@@ -183,6 +186,15 @@ pub enum Refusal {
     /// The rule makes one directory of its prefix.
     #[error("{0} keeps all keys of its prefix together: take at least one more part, or keys")]
     SpreadsNothing(Rule),
+    /// No key is below the bound of a split.
+    #[error("no key is below this one, so a partition would stay empty: choose a higher key")]
+    EmptyBound,
+    /// The bound of a split has this many bytes.
+    #[error("the key has {0} bytes: choose a prefix of it with at most {BOUND_BYTES_MAX}")]
+    LongBound(usize),
+    /// The bound of a split is among the keys of jobs.
+    #[error("the key is under sinew-jobs/, whose keys stay beside the directories of their jobs: choose another key")]
+    BoundInJobs,
     /// Another growth, to this number of partitions, has not finished.
     #[error(
         "a different growth, to {0} partitions, has not finished: wait for it, repeat its command to resume it, or \
@@ -225,6 +237,9 @@ impl Refusal {
             | Self::TooFewTargets(_)
             | Self::NoPrefix(_)
             | Self::SpreadsNothing(_)
+            | Self::EmptyBound
+            | Self::LongBound(_)
+            | Self::BoundInJobs
             | Self::Rules(_) => RefusalKind::Invalid,
             Self::UnknownNode(_) | Self::UnknownPartition(_) => RefusalKind::NotFound,
             Self::BadToken => RefusalKind::Denied,

@@ -14,18 +14,19 @@ use crate::split::{Division, PartitionSplit};
 const FORMAT: u8 = 1;
 /// The format of a cluster that has ever started to grow.
 const FORMAT_WITH_GROWTH: u8 = 2;
+/// The same with a division by bounds, which needs [`base::ClusterVersion::KEY_RANGES`].
+const FORMAT_WITH_BOUNDS: u8 = 3;
 
 impl Topology {
     /// The stored form.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let has_growth =
-            self.attempts > 0 || self.growth.is_some() || !self.splits.is_empty() || self.created != (0..0);
-        let out = &mut vec![if has_growth { FORMAT_WITH_GROWTH } else { FORMAT }];
+        let format = self.format();
+        let out = &mut vec![format];
         let grace_period_ms = u64::try_from(self.grace_period.as_millis()).unwrap_or(u64::MAX);
         put!(out, self.version, self.is_managed, self.is_paused, self.factor, grace_period_ms, self.next_replica);
         put!(out, self.nodes, self.rows, self.tokens);
-        if has_growth {
+        if format != FORMAT {
             put!(out, self.attempts, self.created.start, self.created.end, self.splits, self.growth);
         }
         std::mem::take(out).into()
@@ -34,7 +35,7 @@ impl Topology {
     /// Reads the stored form.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let format = reader.read_if("topology format", |format| [FORMAT, FORMAT_WITH_GROWTH].contains(format))?;
+        let format = reader.read_if("topology format", |format| (FORMAT..=FORMAT_WITH_BOUNDS).contains(format))?;
         let mut topology = Self {
             version: reader.read("topology version")?,
             is_managed: reader.read("managed flag")?,
@@ -47,7 +48,7 @@ impl Topology {
             tokens: reader.read("join tokens")?,
             ..Self::default()
         };
-        if format == FORMAT_WITH_GROWTH {
+        if format != FORMAT {
             topology.attempts = reader.read("number of attempts")?;
             topology.created = reader.read("first created group")?..reader.read("next group")?;
             topology.splits = reader.read("splits")?;
@@ -55,6 +56,18 @@ impl Topology {
         }
         reader.finish("end of the topology")?;
         Ok(topology)
+    }
+
+    /// The oldest format that can hold this topology.
+    fn format(&self) -> u8 {
+        let divisions = self.splits.iter().map(|split| &split.division);
+        if divisions.chain(self.growth.iter().map(|growth| &growth.division)).any(|it| !it.bounds().is_empty()) {
+            FORMAT_WITH_BOUNDS
+        } else if self.attempts > 0 || self.growth.is_some() || !self.splits.is_empty() || self.created != (0..0) {
+            FORMAT_WITH_GROWTH
+        } else {
+            FORMAT
+        }
     }
 }
 
@@ -84,6 +97,7 @@ codec!(enum Intent {
 codec!(enum Division {
     0 => Hash(rules),
     1 => Prefix(rule),
+    2 => Bounds(bounds),
 });
 
 impl Code for JoinToken {

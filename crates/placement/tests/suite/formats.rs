@@ -96,6 +96,16 @@ fn splits_and_a_growth_have_golden_bytes() {
 }
 
 #[test]
+fn bounds_have_golden_bytes_and_a_format_of_their_own() {
+    let growth = Some(Growth::new(2, vec![PartitionId(0)], 2, Division::Bounds(vec!["m".into()])));
+    let mut topology = Topology::default();
+    topology.growth = growth;
+    let (encoded, golden) = (topology.encode(), [1, 2, 0, 2, 0, 1, 0, 2, 1, 1, b'm', 0, 0]);
+    assert_eq!((encoded[0], &encoded[encoded.len() - golden.len()..]), (3, &golden[..]));
+    assert_eq!(Topology::decode(encoded), Ok(topology));
+}
+
+#[test]
 fn a_report_has_golden_bytes() {
     let (report, bytes) = encoded_report();
     assert_eq!(bytes, [1, b'a', 1, 100, 4, 0xAC, 2, 30, 1, 99, 1, 3, 7, 20, 2, 10, 1, 1, 9, 1, 7, 1, 1, 1, 2, 11]);

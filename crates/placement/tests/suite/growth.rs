@@ -203,11 +203,28 @@ fn a_split_replaces_the_partition_of_its_prefix() {
 }
 
 #[test]
+fn a_split_at_a_key_divides_its_partition_once() {
+    let (mut fake, founded) = (Fake::settled(&[""; 3], 4, Factor::Three), map(4, &[]));
+    let split = |fake: &Fake| fake.cluster().split_at(&founded, &"a/m".into(), None).unwrap();
+    fake.store(split(&fake));
+    assert_eq!(fake.cluster().split_at(&founded, &"a/n".into(), None), Err(Refusal::Growing(5)));
+    finish(&mut fake);
+    let grown = founded.with_splits(&fake.topology.splits).unwrap();
+    assert_eq!([b"a/l", b"a/m"].map(|key| grown.partition_of(key).0), [5, 6]);
+    assert_eq!(split(&fake).growth, None, "a repetition changes nothing");
+}
+
+#[test]
 fn a_refusal_says_what_to_do() {
     let (cluster, map) = (Fake::settled(&[""; 3], 4, Factor::Three).cluster(), map(4, &["a/=2", "k/=keys"]));
     let grow = |to, rules: &[&str]| cluster.grow(&map, to, &rules.iter().map(|it| rule(it)).collect::<Vec<_>>(), None);
     let split = |text, into| cluster.split(&map, &rule(text), into, None);
+    let split_at = |key: &str| cluster.split_at(&map, &key.to_owned().into(), None);
     for (result, says) in [
+        (split_at(""), "no key is below"),
+        (split_at("\0"), "no key is below"),
+        (split_at(&"k".repeat(1025)), "at most 1024"),
+        (split_at("sinew-jobs/003f/"), "under sinew-jobs/"),
         (grow(6, &[]), "use --to 8"),
         (grow(2, &[]), "only restoring a snapshot"),
         (grow(0, &[]), "only restoring a snapshot"),

@@ -59,6 +59,7 @@ impl Grower {
         let to = *self.to.get_or_insert(match goal {
             Goal::Grow(times) => count * times,
             Goal::Split { into, .. } => count + into,
+            Goal::SplitAt(_) => count + 1,
         });
         let is_due = match &cluster.topology.growth {
             Some(growth) => growth.is_stopped() || self.cancels,
@@ -96,6 +97,7 @@ impl Grower {
                 let rule = Rule::new(prefix.as_bytes(), Split::Keys).expect("the prefix is a directory");
                 cluster.split(routing.map(), &rule, into, factor)
             }
+            Goal::SplitAt(key) => cluster.split_at(routing.map(), &key.into(), factor),
         };
         let command = if self.cancels { "a cancellation".to_owned() } else { format!("{goal:?}") };
         let next = next.map_err(|refusal| refusal.to_string());

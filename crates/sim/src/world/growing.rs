@@ -74,6 +74,7 @@ impl World<'_> {
             let source = split.source.group();
             self.counters.count(if source == GroupId::META { Counter::SplitsOfOne } else { Counter::SplitsOfSeveral });
             self.counters.add(Counter::SplitsByRule, u64::from(matches!(split.division, Division::Prefix(_))));
+            self.counters.add(Counter::SplitsAtKeys, u64::from(matches!(split.division, Division::Bounds(_))));
             let compared = self.splits.on_switch(split);
             let compared =
                 if self.has_lost_writes() { compared.ok() } else { self.check(FailureKind::Split, compared) };

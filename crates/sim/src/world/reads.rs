@@ -83,7 +83,7 @@ impl read::Host for SimHost {
         Ok(())
     }
 
-    fn open_at(&self, reach: Reach, revision: Revision) -> Result<Option<Box<dyn View>>, Error> {
+    fn open_at(&self, reach: &Reach, revision: Revision) -> Result<Option<Box<dyn View>>, Error> {
         let groups = self.stores.routes().routing().groups(reach);
         if !groups.iter().all(|group| self.is_readable(*group)) {
             return Err(Error::NotApplied);
@@ -179,7 +179,7 @@ fn read_locally(host: &SimHost, view: &ReadView, reading: &Reading, recency: Rec
     let view = match view {
         ReadView::Meta => &*host.stores.view(GroupId::META),
         ReadView::At(view, reach, revision) => {
-            let groups = host.stores.routes().routing().groups(*reach);
+            let groups = host.stores.routes().routing().groups(reach);
             if has_waited {
                 count(if groups.len() > 1 { Counter::CrossPartitionReads } else { Counter::SinglePartitionReads });
             }

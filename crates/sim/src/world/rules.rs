@@ -6,7 +6,7 @@
 use base::GroupId;
 use mvcc::{Command, RangeRequest};
 use node::procedure::add_rule;
-use placement::{Reach, Rule, Split};
+use placement::{Rule, Split};
 
 use super::World;
 use super::clients::{Call, Caller};
@@ -53,7 +53,7 @@ impl World<'_> {
             let routing = machine.stores().routing().map_err(|fault| fault.to_string())?;
             let request =
                 RangeRequest { key: FORKS.into(), range_end: prefix_end(FORKS).into(), ..RangeRequest::default() };
-            for group in routing.groups(Reach::All).into_iter().filter(|group| machine.holds(*group)) {
+            for group in routing.partitions().into_iter().filter(|group| machine.holds(*group)) {
                 let stored = mvcc::range(&*machine.view(group), &request).map_err(|error| error.to_string())?;
                 for pair in stored.result.kvs {
                     let routed = routing.map().partition_of(&pair.key).group();

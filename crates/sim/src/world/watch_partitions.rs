@@ -34,14 +34,14 @@ impl World<'_> {
         self.machines[machine].routes().routing().source_of(span, Revision(0))
     }
 
-    pub(super) fn stores_of(&self, machine: usize, source: Source) -> Vec<Box<dyn View>> {
-        let groups = if let Source::Partition(group) = source { vec![group] } else { self.partitions(machine) };
+    pub(super) fn stores_of(&self, machine: usize, source: &Source) -> Vec<Box<dyn View>> {
+        let groups = source.groups(&self.partitions(machine));
         groups.into_iter().map(|group| self.machines[machine].view(group)).collect()
     }
 
     /// The newest revision in any store of a source, and the highest floor. As in the server, a node with a feed knows
     /// only some recent revision.
-    pub(super) fn state_of(&self, machine: usize, source: Source) -> Result<State, Fault> {
+    pub(super) fn state_of(&self, machine: usize, source: &Source) -> Result<State, Fault> {
         if self.has_feed(machine) {
             return Ok(State { revision: self.known_revision(machine), ..State::FRESH });
         }
@@ -101,10 +101,10 @@ impl World<'_> {
         let source = self.source_of(machine, &Span::new(&key, &create.range_end));
         // The node may have started with a sealed replica.
         self.enable_feed_if_sealed(machine);
-        match self.state_of(machine, source) {
+        match self.state_of(machine, &source) {
             Ok(state) => self.change_hub(machine, |local| {
                 local.want();
-                local.hub.create_in(source, stream, create, &state, present.unwrap_or(state.revision));
+                local.hub.create_in(&source, stream, create, &state, present.unwrap_or(state.revision));
             }),
             Err(fault) => return self.stop(machine, &fault),
         }

@@ -219,7 +219,7 @@ impl World<'_> {
     pub(super) fn serve_watch(&mut self, machine: usize, client: usize, stream: StreamId, request: WatchRequest) {
         let world = self.now();
         let now = self.machines[machine].clock.read(world);
-        let state = match self.state_of(machine, Source::All) {
+        let state = match self.state_of(machine, &Source::All) {
             Ok(state) => state,
             Err(fault) => return self.stop(machine, &fault),
         };
@@ -366,7 +366,7 @@ impl World<'_> {
         if self.has_feed(machine) {
             return self.fetch_history(machine, stream, read);
         }
-        let page = match read.read_joined(self.stores_of(machine, read.source)) {
+        let page = match read.read_joined(self.stores_of(machine, &read.source)) {
             Ok(page) => page,
             Err(ReadError::Fault(fault)) => return self.stop(machine, &fault),
             Err(ReadError::Reject(reject)) => {

@@ -30,7 +30,7 @@ fn open(new: fn(Config) -> Hub) -> Hub {
 }
 
 /// Watches this key from now on, at revision 9.
-fn watch(hub: &mut Hub, source: Source, key: &'static str, range_end: &'static str) {
+fn watch(hub: &mut Hub, source: &Source, key: &'static str, range_end: &'static str) {
     let state = State { revision: Revision(9), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: key.into(), range_end: range_end.into(), ..Create::default() };
     hub.create_in(source, STREAM, &create, &state, state.revision);
@@ -97,8 +97,8 @@ fn split(hub: &mut Hub, cursor: i64) {
 /// How many of ten events a watch of the first partition gets while nobody can say how far the second one is.
 fn sent_beside_a_stalled_partition() -> usize {
     let mut hub = hub();
-    watch(&mut hub, Source::Partition(FIRST), "a", "");
-    watch(&mut hub, Source::All, "a", "c");
+    watch(&mut hub, &Source::Partition(FIRST), "a", "");
+    watch(&mut hub, &Source::All, "a", "c");
     hub.progress(STREAM, Revision(9));
     assert!(!queries(&mut hub).is_empty());
     for revision in 10..20 {
@@ -117,9 +117,49 @@ fn a_stalled_partition_stops_only_the_watches_that_need_it() {
 }
 
 #[test]
+fn a_watch_of_several_partitions_waits_only_for_those() {
+    let (mut hub, third) = (hub(), GroupId(3));
+    watch(&mut hub, &Source::Several([FIRST, SECOND].into()), "a", "c");
+    watch(&mut hub, &Source::Several([SECOND, third].into()), "b", "d");
+    complete_queries(&mut hub, 9);
+    put(&mut hub, SECOND, 9, 10, "b");
+    let sent = queries(&mut hub);
+    assert_eq!(sent.iter().map(groups).collect::<Vec<_>>(), [[FIRST, SECOND], [SECOND, third]]);
+    hub.complete_query(&sent[0], Some(Revision(10)), NOW);
+    assert_eq!(drain(&mut hub), [(0, vec![10])]);
+}
+
+#[test]
+fn a_rule_makes_an_idle_watch_of_several_partitions_read_no_old_history() {
+    let mut hub = hub();
+    watch(&mut hub, &Source::Several([FIRST, SECOND].into()), "a", "c");
+    complete_queries(&mut hub, 9);
+    put(&mut hub, FIRST, 9, 40, "x");
+    put(&mut hub, SECOND, 9, 50, "y");
+    hub.reroute(&|_| true, &State { revision: Revision(50), ..State::FRESH });
+    complete_queries(&mut hub, 60);
+    let read = std::iter::repeat_with(|| hub.next(STREAM)).find(|next| !matches!(next, Next::Response(_)));
+    assert!(matches!(&read, Some(Next::Read(read)) if read.query.from == Revision(41)), "{read:?}");
+}
+
+#[test]
+fn a_query_from_before_a_merge_buffer_does_not_settle_it() {
+    let mut hub = hub();
+    watch(&mut hub, &Source::All, "a", "z");
+    let early = queries(&mut hub);
+    watch(&mut hub, &Source::Several([FIRST, SECOND].into()), "a", "c");
+    let late = queries(&mut hub);
+    hub.complete_query(&early[0], Some(Revision(9)), NOW);
+    // The hub may not have been passed the changes between the two results.
+    hub.complete_query(&late[0], Some(Revision(12)), NOW);
+    let read = std::iter::repeat_with(|| hub.next(STREAM)).find(|next| !matches!(next, Next::Response(_)));
+    assert!(matches!(&read, Some(Next::Read(read)) if read.query.from == Revision(10)), "{read:?}");
+}
+
+#[test]
 fn changes_of_several_partitions_come_in_one_order_once_they_are_settled() {
     let mut hub = hub();
-    watch(&mut hub, Source::All, "a", "c");
+    watch(&mut hub, &Source::All, "a", "c");
     complete_queries(&mut hub, 9);
     put(&mut hub, SECOND, 1, 11, "b");
     put(&mut hub, SECOND, 11, 13, "b");
@@ -138,11 +178,11 @@ fn changes_of_several_partitions_come_in_one_order_once_they_are_settled() {
 #[test]
 fn a_watch_continues_when_one_partition_becomes_several() {
     let mut hub = open(Hub::new);
-    watch(&mut hub, Source::ONLY, "a", "c");
+    watch(&mut hub, &Source::ONLY, "a", "c");
     put(&mut hub, GroupId::META, 9, 10, "a");
     assert_eq!(drain(&mut hub), [(0, vec![10])]);
     split(&mut hub, 10);
-    assert_eq!(hub.sources().collect::<Vec<_>>(), [Source::All]);
+    assert_eq!(hub.sources().cloned().collect::<Vec<_>>(), [Source::Several([FIRST, SECOND].into())]);
     assert_eq!((hub.next(STREAM), queries(&mut hub)), (Next::Wait, vec![]), "it needs no history");
     put(&mut hub, SECOND, 10, 12, "b");
     put(&mut hub, FIRST, 10, 11, "a");
@@ -156,17 +196,17 @@ fn a_watch_continues_when_one_partition_becomes_several() {
 #[test]
 fn a_watch_follows_the_one_target_that_has_its_keys() {
     let mut hub = open(Hub::new);
-    watch(&mut hub, Source::ONLY, "b", "");
+    watch(&mut hub, &Source::ONLY, "b", "");
     split(&mut hub, 9);
-    assert_eq!(hub.sources().collect::<Vec<_>>(), [Source::Partition(SECOND)]);
+    assert_eq!(hub.sources().cloned().collect::<Vec<_>>(), [Source::Partition(SECOND)]);
     put(&mut hub, SECOND, 9, 12, "b");
     assert_eq!((drain(&mut hub), queries(&mut hub)), (vec![(0, vec![12])], vec![]));
 }
 
 #[test]
-fn a_rule_reroutes_a_watch_that_a_split_has_moved_to_all_partitions() {
+fn a_rule_reroutes_a_watch_that_a_split_has_moved_to_several_partitions() {
     let mut hub = open(Hub::new);
-    watch(&mut hub, Source::ONLY, "a", "c");
+    watch(&mut hub, &Source::ONLY, "a", "c");
     split(&mut hub, 9);
     let state = State { revision: Revision(12), ..State::FRESH };
     hub.reroute(&|_| true, &state);
@@ -189,7 +229,7 @@ fn the_last_step_of_a_sealed_partition_ends_at_its_last_change_or_its_floor() {
 #[test]
 fn no_query_is_sent_while_no_stream_waits() {
     let mut hub = hub();
-    watch(&mut hub, Source::Partition(FIRST), "a", "");
+    watch(&mut hub, &Source::Partition(FIRST), "a", "");
     put(&mut hub, FIRST, 9, 10, "a");
     assert_eq!(queries(&mut hub), [], "a watch of one partition asks nobody");
 }
@@ -197,7 +237,7 @@ fn no_query_is_sent_while_no_stream_waits() {
 #[test]
 fn changes_of_unwatched_keys_can_wait() {
     let mut hub = hub();
-    watch(&mut hub, Source::All, "b", "d");
+    watch(&mut hub, &Source::All, "b", "d");
     complete_queries(&mut hub, 9);
     put(&mut hub, FIRST, 9, 10, "a");
     assert_eq!(queries(&mut hub), []);
@@ -210,7 +250,7 @@ fn changes_of_unwatched_keys_can_wait() {
 #[test]
 fn progress_of_one_partition_reaches_the_current_revision_of_the_store() {
     let mut hub = hub();
-    watch(&mut hub, Source::Partition(FIRST), "a", "");
+    watch(&mut hub, &Source::Partition(FIRST), "a", "");
     hub.progress(STREAM, Revision(9));
     let sent = queries(&mut hub);
     assert_eq!(sent.iter().map(groups).collect::<Vec<_>>(), [[FIRST]], "nobody else is asked");
@@ -225,7 +265,7 @@ fn an_idle_watch_receives_the_current_revision_of_the_store() {
     let mut hub = hub();
     let state = State { revision: Revision(9), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: "a".into(), progress_notify: true, ..Create::default() };
-    hub.create_in(Source::Partition(FIRST), STREAM, &create, &state, state.revision);
+    hub.create_in(&Source::Partition(FIRST), STREAM, &create, &state, state.revision);
     assert_eq!(queries(&mut hub), []);
     hub.tick(hub.next_deadline().expect("the time for the next notice"));
     assert_eq!(drain(&mut hub), []);
@@ -236,13 +276,13 @@ fn an_idle_watch_receives_the_current_revision_of_the_store() {
 #[test]
 fn the_result_of_a_query_from_before_the_watch_is_ignored() {
     let mut hub = hub();
-    watch(&mut hub, Source::All, "a", "c");
+    watch(&mut hub, &Source::All, "a", "c");
     let sent = queries(&mut hub);
     hub.cancel(STREAM, 0, Revision(9));
     // Now nobody watches: revision 10 is written, and not passed on.
     let state = State { revision: Revision(10), compacted: Revision(3), ..State::FRESH };
     let create = Create { key: "a".into(), range_end: "c".into(), start: Revision(10), ..Create::default() };
-    hub.create_in(Source::All, STREAM, &create, &state, state.revision);
+    hub.create_in(&Source::All, STREAM, &create, &state, state.revision);
     assert_eq!(drain(&mut hub), []);
     hub.complete_query(&sent[0], Some(Revision(9)), NOW);
     complete_queries(&mut hub, 10);
@@ -252,8 +292,8 @@ fn the_result_of_a_query_from_before_the_watch_is_ignored() {
 #[test]
 fn progress_waits_a_bounded_time_for_all_watches_to_reach_one_revision() {
     let mut hub = hub();
-    watch(&mut hub, Source::Partition(FIRST), "a", "");
-    watch(&mut hub, Source::Partition(SECOND), "b", "");
+    watch(&mut hub, &Source::Partition(FIRST), "a", "");
+    watch(&mut hub, &Source::Partition(SECOND), "b", "");
     hub.progress(STREAM, Revision(9));
     let sent = queries(&mut hub);
     put(&mut hub, FIRST, 9, 12, "a");
@@ -275,8 +315,8 @@ fn progress_waits_a_bounded_time_for_all_watches_to_reach_one_revision() {
 #[test]
 fn a_late_result_of_an_older_query_does_not_lower_progress() {
     let mut hub = hub();
-    watch(&mut hub, Source::Partition(FIRST), "a", "");
-    watch(&mut hub, Source::All, "a", "c");
+    watch(&mut hub, &Source::Partition(FIRST), "a", "");
+    watch(&mut hub, &Source::All, "a", "c");
     hub.progress(STREAM, Revision(9));
     let older = queries(&mut hub);
     hub.cancel(STREAM, 1, Revision(9));

@@ -28,7 +28,12 @@ fn partition_of(key: &[u8]) -> GroupId {
 fn source_of(key: &[u8], range_end: &[u8]) -> Source {
     let is_inside =
         range_end.is_empty() || (range_end.len() == 1 && key.first().map(|first| first + 1) == Some(range_end[0]));
-    if is_inside && !key.is_empty() { Source::Partition(partition_of(key)) } else { Source::All }
+    match (key, range_end) {
+        (b"a", b"c") => Source::Several([1, 2].map(GroupId).into()),
+        (b"b", b"\0") => Source::Several([2, 3].map(GroupId).into()),
+        _ if is_inside && !key.is_empty() => Source::Partition(partition_of(key)),
+        _ => Source::All,
+    }
 }
 
 /// A partition: what is decided there, and the store that applies it later.
@@ -60,11 +65,8 @@ pub(crate) struct Partitions {
 }
 
 impl Partitions {
-    fn state(&self, source: Source) -> State {
-        let stores = self.partitions.iter().filter(|partition| match source {
-            Source::Partition(group) => partition.group == group,
-            Source::All => true,
-        });
+    fn state(&self, source: &Source) -> State {
+        let stores = self.partitions.iter().filter(|partition| source.contains(partition.group));
         let states: Vec<_> = stores.map(|partition| partition.machine.state()).collect();
         let revision = states.iter().map(|state| state.revision).max().unwrap();
         let compacted = states.iter().map(|state| state.compacted).max().unwrap();
@@ -75,14 +77,14 @@ impl Partitions {
 impl Store for Partitions {
     fn create(&self, hub: &mut Hub, stream: StreamId, create: &Create) {
         let source = source_of(&create.key, &create.range_end);
-        let state = self.state(source);
-        // A watch over all partitions starts at the oracle's revision, which no single store knows.
-        let now = if source == Source::All { self.clock } else { state.revision };
-        hub.create_in(source, stream, create, &state, now);
+        let state = self.state(&source);
+        // A watch over several partitions starts at the oracle's revision, which no single store knows.
+        let now = if source.is_merged() { self.clock } else { state.revision };
+        hub.create_in(&source, stream, create, &state, now);
     }
 
     fn applied(&self) -> Revision {
-        self.state(Source::All).revision
+        self.state(&Source::All).revision
     }
 
     fn decided(&self) -> Revision {
@@ -90,10 +92,7 @@ impl Store for Partitions {
     }
 
     fn page(&self, read: &PageRead) -> Result<EventPage, Revision> {
-        let stores = self.partitions.iter().filter(|partition| match read.source {
-            Source::Partition(group) => partition.group == group,
-            Source::All => true,
-        });
+        let stores = self.partitions.iter().filter(|partition| read.source.contains(partition.group));
         read.read_joined(stores.map(|partition| partition.engine.view()).collect()).unwrap()
     }
 }
@@ -202,8 +201,7 @@ impl World<Partitions> {
 
     /// What no watch needs is not passed on.
     fn publish(&mut self, batch: Batch) {
-        let is_wanted = |source| source == Source::All || source == Source::Partition(batch.group);
-        if self.hub.sources().any(is_wanted) {
+        if self.hub.sources().any(|source| source.contains(batch.group)) {
             self.store.mail.push_back(batch);
         }
     }

@@ -1,7 +1,7 @@
 //! A hub over one partition that is split again and again; every step is drawn from a seed. One store holds the history
 //! of all keys. Each live partition is a cursor into it, which lags, and which its targets inherit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,9 +31,12 @@ impl KeyMap for Map {
     }
 
     fn source_of(&self, span: &Span, _: Revision) -> Source {
-        let mut homes = KEYS.iter().zip(self.homes).filter(|(key, _)| span.contains(key.as_bytes()));
-        let (_, first) = homes.next().unwrap();
-        if homes.all(|(_, home)| home == first) { Source::Partition(first) } else { Source::All }
+        let homes = KEYS.iter().zip(self.homes).filter(|(key, _)| span.contains(key.as_bytes()));
+        match Vec::from_iter(homes.map(|(_, home)| home).collect::<BTreeSet<_>>())[..] {
+            [only] => Source::Partition(only),
+            _ if KEYS.iter().all(|key| span.contains(key.as_bytes())) => Source::All,
+            ref homes => Source::Several(homes.into()),
+        }
     }
 }
 
@@ -56,7 +59,7 @@ impl Store for Splits {
         }
         let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
         let source = self.map.source_of(&Span::new(&key, &create.range_end), create.start);
-        hub.create_in(source, stream, create, &State { revision: state.revision, ..State::FRESH }, state.revision);
+        hub.create_in(&source, stream, create, &State { revision: state.revision, ..State::FRESH }, state.revision);
         for interest in hub.take_interests() {
             if let Interest::Added { watcher, .. } = interest {
                 hub.supplied_after(watcher, state.revision);
@@ -73,9 +76,9 @@ impl Store for Splits {
     }
 
     fn page(&self, read: &PageRead) -> Result<EventPage, Revision> {
-        match read.source {
-            Source::Partition(partition) if !self.cursors.contains_key(&partition) => Ok(read.postponed()),
-            Source::Partition(_) | Source::All => read.read_joined(vec![self.engine.view()]).unwrap(),
+        match read.source.has_retired(&Vec::from_iter(self.cursors.keys().copied())) {
+            true => Ok(read.postponed()),
+            false => read.read_joined(vec![self.engine.view()]).unwrap(),
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Change, EventBudget, EventPage, EventQuery, Reject};
-use watch_hub::{PageRead, Source};
+use watch_hub::PageRead;
 
 use super::member::{Feed, Fetch};
 use super::message::{History, Part, Request, Response, size_of_change};
@@ -68,10 +68,8 @@ pub async fn fetch(host: &impl Host, fetch: Fetch) -> Fetched {
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response.
 pub async fn page(host: &impl Host, read: &PageRead) -> Result<Page, CallError> {
-    let partitions = host.feed(|feed| match read.source {
-        Source::Partition(partition) if !feed.partitions.contains(&partition) => None,
-        Source::Partition(_) | Source::All => Some(feed.partitions_of(read.source)),
-    });
+    let partitions =
+        host.feed(|feed| (!read.source.has_retired(&feed.partitions)).then(|| read.source.groups(&feed.partitions)));
     let Some(partitions) = partitions else { return Ok(Ok(read.postponed())) };
     match history(host, &partitions, &read.query, read.until, read.budget).await {
         Err(CallError::Holder(HolderError::Rejected(Reject::Moved))) => Ok(Ok(read.postponed())),

@@ -18,8 +18,8 @@ use watch_hub::{Hub, Interest, Source, Step};
 use super::calls::Fetched;
 use super::message::{Cursor, NO_CURSOR, Part, Request};
 use super::subscriptions::{Subscriber, SubscriptionId, Subscriptions};
+use crate::protocol::KnownGrants;
 use crate::remote::{Call, Locator, Service};
-use crate::revision_oracle::KnownGrants;
 
 /// The backoff after all holders of a partition have failed.
 const BACKOFF: Duration = Duration::from_millis(200);
@@ -116,22 +116,13 @@ impl Feed {
         }
     }
 
-    /// The partitions of a source.
-    #[must_use]
-    pub fn partitions_of(&self, source: Source) -> Vec<GroupId> {
-        match source {
-            Source::Partition(partition) => vec![partition],
-            Source::All => self.partitions.clone(),
-        }
-    }
-
     /// Subscribes to the keys of a waiting request. Every change that a later linearizable read does not show will be
     /// in a step, or in a gap.
     pub fn subscribe(&mut self, source: Source, span: Span) -> SubscriptionId {
         self.last_number += 1;
         let id = SubscriptionId(self.last_number);
+        self.follow(&source);
         self.subscriptions.insert(Subscriber::Request(id), source, span);
-        self.follow(source);
         id
     }
 
@@ -145,8 +136,8 @@ impl Feed {
         for interest in hub.take_interests() {
             match interest {
                 Interest::Added { watcher, source, span, created_at } => {
+                    self.follow(&source);
                     self.subscriptions.insert(Subscriber::Watch(number, watcher), source, span);
-                    self.follow(source);
                     // Only a holder knows the compaction floor, so a watch that starts in the past always calls one.
                     if !planted(Defect::FeedKeepsRecent) {
                         hub.supplied_after(watcher, self.newest.max(created_at));
@@ -166,7 +157,7 @@ impl Feed {
             self.subscriptions.insert(Subscriber::Watch(number, watcher), source, span);
         }
         for source in hub.sources() {
-            for partition in self.partitions_of(source) {
+            for partition in source.groups(&self.partitions) {
                 let (cursor, received) =
                     (&mut self.followed.entry(partition).or_default().cursor, hub.received(source, partition));
                 if cursor.after == NO_CURSOR || (received != NO_CURSOR && received < cursor.after) {
@@ -179,7 +170,7 @@ impl Feed {
     /// Follows the keys under a prefix in all partitions, since a new rule may place them in any.
     pub fn reroute(&mut self, prefix: &[u8]) {
         if self.subscriptions.reroute(prefix) {
-            self.follow(Source::All);
+            self.follow(&Source::All);
         }
     }
 
@@ -204,8 +195,8 @@ impl Feed {
         settlement
     }
 
-    /// Settles the partitions that have had no grant since they were drained, without a call. The host calls this before
-    /// [`Feed::plan`], and passes the steps to its hubs like those of [`Feed::receive`].
+    /// Settles the partitions that have had no grant since they were drained, without a call. The host calls this
+    /// before [`Feed::plan`], and passes the steps to its hubs like those of [`Feed::receive`].
     pub fn pass_idle(&mut self) -> Vec<Step> {
         let idle_since = std::cell::LazyCell::new(|| self.grants.idle_since(&self.partitions));
         let mut steps = Vec::new();
@@ -264,9 +255,9 @@ impl Feed {
         steps
     }
 
-    fn follow(&mut self, source: Source) {
+    fn follow(&mut self, source: &Source) {
         if self.followed.len() < self.partitions.len() {
-            for partition in self.partitions_of(source) {
+            for partition in source.groups(&self.partitions) {
                 self.followed.entry(partition).or_default();
             }
         }
@@ -275,8 +266,8 @@ impl Feed {
     fn maybe_shrink(&mut self, now: Instant) {
         if now >= self.shrink_at {
             self.shrink_at = now + SHRINK_INTERVAL;
-            if let Some(sources) = self.subscriptions.shrink().filter(|sources| !sources.contains(&Source::All)) {
-                self.followed.retain(|partition, _| sources.contains(&Source::Partition(*partition)));
+            if let Some(sources) = self.subscriptions.shrink() {
+                self.followed.retain(|partition, _| sources.iter().any(|source| source.contains(*partition)));
             }
         }
     }

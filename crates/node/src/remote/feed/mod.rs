@@ -10,8 +10,8 @@
 //!  hubs, waiting requests ◄──── steps ──── Feed  ◄─ for each partition: changes after A up to B ─ at most a second
 //! ```
 //!
-//! All cursors are on the serving member, so any other holder can serve the next fetch. Those of idle partitions advance
-//! by the grants of the revision oracle, without a call.
+//! All cursors are on the serving member, so any other holder can serve the next fetch. Those of idle partitions
+//! advance by the grants of the revision oracle, without a call.
 //!
 //! | file | contents |
 //! |---|---|

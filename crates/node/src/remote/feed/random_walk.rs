@@ -171,7 +171,7 @@ impl Walk {
         let source = self.cluster.followed.borrow().source_of(&span, start);
         let stream = StreamId(self.watches.len() as u64);
         self.hub.open(stream, self.cluster.now.get());
-        self.hub.create_in(source, stream, &create, &State { revision: now, ..State::FRESH }, now);
+        self.hub.create_in(&source, stream, &create, &State { revision: now, ..State::FRESH }, now);
         self.cluster.feed.borrow_mut().update_hub(0, &mut self.hub);
         self.watches.push(Watch { span, start, events: Vec::new(), covered: Revision(0), is_open: true, read: None });
     }

@@ -75,7 +75,7 @@ impl Subscriptions {
     }
 
     pub(super) fn sources(&self) -> BTreeSet<Source> {
-        self.all.values().map(|(source, _)| *source).collect()
+        self.all.values().map(|(source, _)| source.clone()).collect()
     }
 
     pub(super) fn set_source(&mut self, subscriber: Subscriber, source: Source) {
@@ -85,7 +85,7 @@ impl Subscriptions {
     /// Finds new sources for the subscriptions to a partition that is not among the `live` ones, which are sorted.
     pub(super) fn leave_retired(&mut self, live: &[GroupId], source_of: impl Fn(&Span) -> Source) {
         for (source, span) in self.all.values_mut() {
-            if matches!(source, Source::Partition(partition) if live.binary_search(partition).is_err()) {
+            if source.has_retired(live) {
                 *source = source_of(span);
             }
         }

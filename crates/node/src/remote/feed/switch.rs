@@ -24,6 +24,7 @@ impl KeyMap for Routing {
     fn source_of(&self, span: &Span, start: Revision) -> Source {
         match self.reach_of(span, start) {
             Reach::One(partition) => Source::Partition(partition.group()),
+            Reach::Several(partitions) => Source::Several(partitions.iter().copied().map(PartitionId::group).collect()),
             Reach::All => Source::All,
         }
     }
@@ -41,7 +42,7 @@ impl Feed {
         let followed = std::mem::take(&mut self.followed);
         self.newest = followed.values().map(|followed| followed.cursor.after).fold(self.newest.max(known), Ord::max);
         // No subscription needs the earlier changes of a partition that is not followed: a later watch reads history up
-        // to `newest`. Starting without a cursor would be a gap for the watches that move to all partitions.
+        // to `newest`. Starting without a cursor would be a gap for a watch that a rule has moved there.
         let mut cursors = BTreeMap::new();
         for partition in &self.partitions {
             let after = followed.get(partition).map_or(self.newest, |followed| followed.cursor.after);
@@ -54,7 +55,8 @@ impl Feed {
             }
         }
         self.subscriptions.leave_retired(&self.partitions, |span| map.source_of(span, Revision(0)));
-        let needed: Vec<_> = self.subscriptions.sources().into_iter().flat_map(|of| self.partitions_of(of)).collect();
+        let needed: Vec<_> =
+            self.subscriptions.sources().into_iter().flat_map(|of| of.groups(&self.partitions)).collect();
         for partition in needed {
             let settle_at = followed.get(&partition).map(|followed| followed.cursor.settle_at).unwrap_or_default();
             self.followed.insert(partition, Followed::at(cursors[&partition], settle_at));

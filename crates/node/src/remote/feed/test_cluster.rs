@@ -18,8 +18,8 @@ use watch_hub::{Hub, KeyMap, Source};
 use super::message::Response;
 use super::{Feed, Fetch, Fetched, Holder, Host, Next, Poll, Replicas};
 use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
+use crate::protocol::KnownGrants;
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
-use crate::revision_oracle::KnownGrants;
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 pub(super) const HOLDERS: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
@@ -57,9 +57,12 @@ impl KeyMap for Map {
     }
 
     fn source_of(&self, span: &Span, _: Revision) -> Source {
-        let mut homes = KEYS.into_iter().filter(|key| span.contains(key.as_bytes())).map(|key| self.home_of(key));
-        let first = homes.next().unwrap();
-        if homes.all(|home| home == first) { Source::Partition(first) } else { Source::All }
+        let homes = KEYS.into_iter().filter(|key| span.contains(key.as_bytes())).map(|key| self.home_of(key));
+        match Vec::from_iter(homes.collect::<BTreeSet<_>>())[..] {
+            [only] => Source::Partition(only),
+            ref homes if homes == self.live() => Source::All,
+            ref homes => Source::Several(homes.into()),
+        }
     }
 }
 

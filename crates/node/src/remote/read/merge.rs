@@ -1,14 +1,17 @@
 //! Merges the pages of one range from several holders.
 //!
 //! Invariant: pairs come in key order, all from one revision, and at most one page per holder is in memory. The next
-//! page of a holder is requested only when its first key is the next key of the merge.
+//! page of a holder is requested only when its first key is the next key of the merge. If the range has a limit, that
+//! also holds for the first page of a partition whose lower bound is inside the range.
 
 use std::collections::VecDeque;
 
 use base::GroupId;
 use bytes::Bytes;
-use mvcc::partial::{Assembler, Found, Query};
-use mvcc::{KeyValue, RangeRequest, RangeResult, stored_bytes};
+use futures_util::future::try_join;
+use mvcc::partial::{Assembler, Found, Page, Query};
+use mvcc::{KeyValue, RangeRequest, RangeResult, RangeStream, stored_bytes};
+use placement::PartitionId;
 
 use super::host::{Error, Host};
 use super::message::{At, Body, Request};
@@ -67,9 +70,28 @@ impl Merge {
         page_bytes: usize,
     ) -> Result<Self, Error<H::Error>> {
         assert!(matches!(at, At::Exactly(_)) || partitions.len() == 1, "{partitions:?} are read {at:?}");
-        let query = Query::Page { range: range.clone(), counts: known_count.is_none(), bytes_max: page_bytes };
-        let covered = scatter(host, &partitions, &Request { at, query: Some(query) }).await?;
-        let mut merge = Self { range: range.clone(), header: Header::of(&covered), count: 0, sources: Vec::new() };
+        let (first, sources) = defer(host, partitions, range);
+        let page = |range| Query::Page { range, counts: known_count.is_none(), bytes_max: page_bytes };
+        let request = Request { at, query: Some(page(range.clone())) };
+        let count_deferred = async {
+            let deferred: Vec<_> = sources.iter().flat_map(|source| source.partitions.clone()).collect();
+            if deferred.is_empty() || known_count.is_some() {
+                return Ok(Vec::new());
+            }
+            let query = Some(page(RangeRequest { count_only: true, ..range.clone() }));
+            let counted = Box::pin(scatter(host, &deferred, &Request { at, query })).await?;
+            counted
+                .into_responses()
+                .into_iter()
+                .map(|response| Ok((page_of(response.body)?.count, response.partitions)))
+                .collect()
+        };
+        let (covered, counts) = try_join(scatter(host, &first, &request), count_deferred).await?;
+        let mut merge = Self { range: range.clone(), header: Header::of(&covered), count: 0, sources };
+        for (count, partitions) in counts {
+            merge.count = merge.count.saturating_add(count);
+            merge.sources.retain(|source| count > 0 || !partitions.contains(&source.partitions[0]));
+        }
         for response in covered.into_responses() {
             let count = merge.add(&range.key, response.partitions, response.body)?;
             merge.count = merge.count.saturating_add(count);
@@ -127,7 +149,7 @@ impl Merge {
 
     /// Adds the page that was requested from key `from` on, and returns its count.
     fn add<E>(&mut self, from: &Bytes, partitions: Vec<GroupId>, body: Body) -> Result<u64, Error<E>> {
-        let Body::Found(_, Found::Page(page)) = body else { return Err(Error::Mismatched("kind")) };
+        let page = page_of(body)?;
         // A page that does not advance would be requested for ever.
         if page.next.as_ref().is_some_and(|next| next <= from) {
             return Err(Error::Mismatched("next key"));
@@ -135,4 +157,24 @@ impl Merge {
         self.sources.push(Source { partitions, kvs: page.kvs.into(), next: page.next });
         Ok(page.count)
     }
+}
+
+/// Divides the partitions into those that are read at once, and those that a limited range may not reach.
+fn defer(host: &impl Host, mut partitions: Vec<GroupId>, range: &RangeRequest) -> (Vec<GroupId>, Vec<Source>) {
+    let mut deferred = Vec::new();
+    if partitions.len() > 1 && range.limit > 0 && !range.count_only && RangeStream::supports(range) {
+        let routing = host.routing();
+        partitions.retain(|group| {
+            let partition = u16::try_from(group.0).ok().map(PartitionId);
+            let next = partition.and_then(|it| routing.map().later_start(it, &range.key, &range.range_end)).cloned();
+            let is_first = next.is_none();
+            deferred.extend((!is_first).then(|| Source { partitions: vec![*group], kvs: VecDeque::new(), next }));
+            is_first
+        });
+    }
+    (partitions, deferred)
+}
+
+fn page_of<E>(body: Body) -> Result<Page, Error<E>> {
+    if let Body::Found(_, Found::Page(page)) = body { Ok(page) } else { Err(Error::Mismatched("kind")) }
 }

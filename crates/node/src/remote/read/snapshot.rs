@@ -87,7 +87,7 @@ impl Snapshot {
     /// Chooses a revision that is as recent as the read requires.
     pub async fn open<H: Host>(host: &H, subject: Subject<'_>, recency: Recency) -> Result<Self, Error<H::Error>> {
         let routing = host.routing();
-        let partitions = routing.groups(subject.reach(&routing));
+        let partitions = routing.groups(&subject.reach(&routing));
         // The ranges of a transaction need their revision first. Without compares, that would take a call of its own.
         let is_one_call = partitions.len() == 1 && !matches!(subject, Subject::Txn(txn) if txn.compares.is_empty());
         let mut at = level::choose(host, &partitions, recency, is_one_call).await?;
@@ -111,7 +111,7 @@ impl Snapshot {
         request: &RangeRequest,
         bytes_max: usize,
     ) -> Result<RangeResponse, Error<H::Error>> {
-        let counts = (Subject::Range(request).reach(&self.routing) == Reach::All).then(|| host.list_counts());
+        let counts = (self.partitions.len() > 1).then(|| host.list_counts());
         let known_count = match &counts {
             Some(counts) => self.count_from_earlier_page(host, counts, request).await?,
             None => None,
@@ -158,15 +158,18 @@ impl Snapshot {
         }
     }
 
-    /// The count of a page of a list over all partitions, if this member has served an earlier page. Holders then count
-    /// only the keys between the two pages.
+    /// The count of a page of a list over several partitions, if this member has served an earlier page. Holders then
+    /// count only the keys between the two pages.
     async fn count_from_earlier_page<H: Host>(
         &self,
         host: &H,
         counts: &ListCounts,
         request: &RangeRequest,
     ) -> Result<Option<u64>, Error<H::Error>> {
-        let Some((key, count)) = counts.known(request) else { return Ok(None) };
+        let has_keys_from = |key: &[u8]| {
+            self.routing.groups(&self.routing.reach(key, &request.range_end, request.revision)) == self.partitions
+        };
+        let Some((key, count)) = counts.known(request).filter(|(key, _)| has_keys_from(key)) else { return Ok(None) };
         if key == request.key {
             return Ok(Some(count));
         }
@@ -201,7 +204,10 @@ impl Snapshot {
         {
             return Ok(false);
         }
-        host.acknowledge(&self.partitions, header.revision);
+        // Reads of other partitions need not reach the revision of some.
+        let is_of_all = self.partitions.len() == self.routing.map().partitions().len();
+        let size = if is_of_all { self.partitions.len() } else { 1 };
+        self.partitions.chunks(size).for_each(|partitions| host.acknowledge(partitions, header.revision));
         Ok(true)
     }
 
@@ -212,7 +218,7 @@ impl Snapshot {
         }
         self.attempts += 1;
         self.routing = host.routing();
-        self.partitions = self.routing.groups(subject.reach(&self.routing));
+        self.partitions = self.routing.groups(&subject.reach(&self.routing));
         self.at = At::Exactly(level::current(host, &self.partitions).await?);
         Ok(())
     }

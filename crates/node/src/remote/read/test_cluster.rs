@@ -9,8 +9,8 @@ use std::time::Duration;
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, Query};
-use mvcc::{Command, Compact, Joined, ListCounts, ReadError};
-use placement::{Reach, Table};
+use mvcc::{AddedRules, Command, Compact, Joined, ListCounts, ReadError};
+use placement::{Division, PartitionId, PartitionMap, PartitionSplit, Reach, Table};
 use txn::Span;
 
 use super::{AuthVersion, Error, Host, serve};
@@ -69,7 +69,7 @@ impl Cluster {
             holders.dedup();
             (group, holders)
         };
-        let table: Table = routing.groups(Reach::All).into_iter().map(row).collect();
+        let table: Table = routing.partitions().into_iter().map(row).collect();
         base.freshness
             .replace((1..=MEMBERS).map(NodeId).map(|id| (id, Freshness::holding(8, table.held_by(id)))).collect());
         Self {
@@ -93,6 +93,15 @@ impl Cluster {
         }
     }
 
+    /// Makes the partitions of an empty cluster key ranges.
+    pub(super) fn ordered(self) -> Self {
+        let division = Division::Bounds(["1", "1/2", "2-", "3/", "3/0", "4/3", "5"].map(Bytes::from).into());
+        let split = PartitionSplit { source: PartitionId(0), targets: (1..=8).map(PartitionId).collect(), division };
+        let routing = Routing::new(&PartitionMap::default(), &[split], &AddedRules::default()).unwrap();
+        self.routing.replace(Arc::new(routing));
+        self
+    }
+
     pub(super) fn member(&self, id: u64) -> Member<'_> {
         let mut locator = Locator::new(NodeId(id));
         locator.update(self.holders.clone());
@@ -100,7 +109,7 @@ impl Cluster {
     }
 
     /// Applies a command in these partitions, at the next revision.
-    pub(super) fn write(&self, reach: Reach, command: &Command) -> Revision {
+    pub(super) fn write(&self, reach: &Reach, command: &Command) -> Revision {
         let payload = self.stamped(&command.encode());
         for group in self.routing().groups(reach) {
             self.execute(group, &payload);
@@ -109,7 +118,7 @@ impl Cluster {
     }
 
     pub(super) fn compact(&self, revision: Revision) {
-        self.write(Reach::All, &Command::Compact(Compact { revision }));
+        self.write(&Reach::All, &Command::Compact(Compact { revision }));
     }
 
     /// All partitions as one store, at the oracle's revision.

@@ -51,7 +51,7 @@ fn stream(member: &Member<'_>, request: &RangeRequest) -> Result<Stream, Failed>
 fn put(cluster: &Cluster, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Revision {
     let put = Put { key: key.into(), value: value.into(), ..Put::default() };
     let reach = cluster.routing.borrow().reach(&put.key, b"", Revision(0));
-    cluster.write(reach, &Command::Put(put))
+    cluster.write(&reach, &Command::Put(put))
 }
 
 fn span(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> RangeRequest {
@@ -109,7 +109,7 @@ impl Generator<'_> {
             0 => self.0.compact(Revision(1 + self.0.revision.get().0 / 3)),
             1..5 => {
                 let delete = DeleteRange { key: self.key(), ..DeleteRange::default() };
-                self.0.write(Reach::All, &Command::DeleteRange(delete));
+                self.0.write(&Reach::All, &Command::DeleteRange(delete));
             }
             _ => _ = put(self.0, self.key(), self.value()),
         }
@@ -204,7 +204,7 @@ fn is_limited_sort(op: &Op) -> bool {
 }
 
 fn check_seed(seed: u64) -> Result<(), String> {
-    let cluster = &Cluster::new(seed);
+    let cluster = &if seed % 4 < 2 { Cluster::new(seed) } else { Cluster::new(seed).ordered() };
     let generator = Generator(cluster);
     cluster.page_bytes.set(generator.pick(&[0, 60, 200, 600, PAGE_BYTES_MAX]));
     cluster.failure_percent.set(generator.pick(&[0, 20]));
@@ -295,6 +295,19 @@ fn pages_are_bounded_and_a_limit_fetches_no_more_than_it_needs() {
     read(&cluster.member(1), &RangeRequest { limit: 1, ..everything() }, STRONG).unwrap();
     let replies = cluster.replies.take();
     assert!(replies.len() <= 3 && replies.iter().all(|bytes| *bytes < 101_000), "{replies:?}");
+}
+
+#[test]
+fn a_limit_reads_no_values_of_the_ranges_that_it_does_not_reach() {
+    let cluster = Cluster::new(1).ordered();
+    for number in 0..60 {
+        put(&cluster, format!("{}/{}", number / 10, number % 10), vec![b'v'; 1000]);
+    }
+    cluster.page_bytes.set(usize::MAX);
+    let result = read(&cluster.member(1), &RangeRequest { limit: 11, ..span("0", "6") }, STRONG).unwrap().result;
+    assert_eq!((result.kvs.len(), result.count, result.more), (11, 60, true));
+    // One more pair shows that there are more.
+    assert_eq!(cluster.replies.take().iter().sum::<usize>() / 1000, 12);
 }
 
 #[test]

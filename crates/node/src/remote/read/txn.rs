@@ -45,7 +45,7 @@ pub(super) async fn run<H: Host>(
         let (at, page_bytes) = (At::Exactly(header.revision), host.page_bytes() / batch.len());
         let mut opening = Vec::new();
         for range in batch {
-            let partitions = routing.groups(routing.reach(&range.key, &range.range_end, range.revision));
+            let partitions = routing.groups(&routing.reach(&range.key, &range.range_end, range.revision));
             opening.push(Merge::open(host, partitions, at, range, None, page_bytes));
         }
         for merge in join_all(opening).await {

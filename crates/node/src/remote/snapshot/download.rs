@@ -12,7 +12,7 @@ use base::{Fault, GroupId, Instant, Revision};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mvcc::{CURRENT_ROWS, KeySummary, LEASE_ROWS, Reject, SavedKeys, State, View};
-use placement::{Partitioning, Reach};
+use placement::Partitioning;
 
 use super::holder;
 use super::host::Host;
@@ -125,7 +125,7 @@ impl Merge {
         // Only alarms precede the keys.
         let alarms = cluster.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(&[CURRENT_ROWS])));
         let received = alarms.collect::<Result<_, _>>().map_err(Error::Fault)?;
-        let partitions = backup::routing(&*cluster, founded).map_err(Error::Fault)?.groups(Reach::All);
+        let partitions = backup::routing(&*cluster, founded).map_err(Error::Fault)?.partitions();
         let (cursors, summary) = Default::default();
         let mut merge = Self { id, revision, founded: founded.clone(), window, cluster, cursors, received, summary };
         merge.fetch(host, None, partitions, Bytes::new(), host.page_bytes()).await?;

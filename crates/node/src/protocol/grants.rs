@@ -11,20 +11,20 @@ use std::collections::BTreeMap;
 use base::planted::{Defect, planted};
 use base::{GroupId, Index, Revision};
 
-use crate::protocol::LISTED_MAX;
+use super::oracle_message::LISTED_MAX;
 
 /// Stands for every partition, in a grant whose request named none.
-pub(super) const UNNAMED: GroupId = GroupId::META;
+pub(crate) const UNNAMED: GroupId = GroupId::META;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) struct Grants {
+pub(crate) struct Grants {
     last: BTreeMap<GroupId, Revision>,
     /// The highest of those revisions.
     newest: Revision,
 }
 
 impl Grants {
-    pub(super) fn record(&mut self, group: GroupId, revision: Revision) {
+    pub(crate) fn record(&mut self, group: GroupId, revision: Revision) {
         let last = self.last.entry(group).or_default();
         *last = revision.max(*last);
         self.newest = self.newest.max(revision);
@@ -33,12 +33,12 @@ impl Grants {
         }
     }
 
-    pub(super) const fn newest(&self) -> Revision {
+    pub(crate) const fn newest(&self) -> Revision {
         self.newest
     }
 
     /// The entries that a copy lacks whose newest revision is `since`.
-    pub(super) fn above(&self, since: Revision) -> Vec<(GroupId, Revision)> {
+    pub(crate) fn above(&self, since: Revision) -> Vec<(GroupId, Revision)> {
         if since >= self.newest {
             return Vec::new();
         }
@@ -46,7 +46,7 @@ impl Grants {
     }
 
     /// The highest revision that a partition may have been granted.
-    pub(super) fn last_of(&self, group: GroupId) -> Revision {
+    pub(crate) fn last_of(&self, group: GroupId) -> Revision {
         let unnamed = self.last.get(&UNNAMED).filter(|_| !planted(Defect::UnnamedGrantIgnored));
         self.last.get(&group).max(unnamed).copied().unwrap_or_default()
     }
@@ -55,7 +55,7 @@ impl Grants {
 /// What the oracle has reported to one node.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct KnownGrants {
-    pub(super) grants: Grants,
+    pub(crate) grants: Grants,
     /// The newest epoch.
     epoch: Index,
     /// The first revision that was reported in that epoch. Earlier epochs have issued none above it.
