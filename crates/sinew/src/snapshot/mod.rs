@@ -107,7 +107,7 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
     let config = serve::config_of(&arguments.serve_flags)?;
     let rules = arguments.partitions.rules().map_err(Failure::Usage)?;
     let data_dir = config.data_dir.clone();
-    let copy = copy_of_pipe(&arguments.input.file, &data_dir).await?;
+    let copy = task::until_signal(copy_of_pipe(&arguments.input.file, &data_dir)).await?;
     let file = copy.as_ref().map_or(&*arguments.input.file, Part::path).to_owned();
     let options = input_options(arguments.input);
     let input = task::run(Leaves::Nothing, move |progress| Input::open(&file, &options, progress).map_err(failure));

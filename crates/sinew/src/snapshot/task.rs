@@ -59,6 +59,16 @@ pub(super) async fn run<T: Send + 'static>(
     outcome.unwrap_or(Err(Failure::Exit(EXIT_INTERRUPTED)))
 }
 
+/// Runs `work` until a signal arrives. The handlers are installed first, so it may create files that it removes when it
+/// is dropped.
+pub(super) async fn until_signal<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        () = signals::stop() => Err(Failure::Exit(EXIT_INTERRUPTED)),
+        result = work => result,
+    }
+}
+
 struct Observer {
     bar: ProgressBar,
     /// The step and the position that the bar has.
