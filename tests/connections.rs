@@ -4,9 +4,11 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 
+use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, StatusRequest, WatchCreateRequest,
+    WatchRequest,
 };
 use api::v3lockpb::lock_client::LockClient;
 use api::v3lockpb::{LockRequest, UnlockRequest};
@@ -15,7 +17,7 @@ use prost::Message;
 use tokio::task::JoinSet;
 use tonic::Request;
 
-use crate::client::{Client, prefix_request, put_request};
+use crate::client::{prefix_request, put_request};
 use crate::cluster::Cluster;
 use crate::{TIMEOUT, eventually, run};
 
@@ -23,8 +25,10 @@ use crate::{TIMEOUT, eventually, run};
 const RENEWALS: usize = 20_000;
 /// Taken back at once.
 const CANCELLED: u32 = 400;
-/// Who wait for one lock.
+/// The clients that wait for a lock.
 const WAITING: usize = 5_000;
+/// Each new waiter reads its whole queue. With a single lock, those reads would time out on a busy machine.
+const LOCKS: usize = 50;
 
 /// Nobody may wait for ever.
 async fn soon<T>(what: &str, awaited: impl Future<Output = T>) -> T {
@@ -191,17 +195,25 @@ fn lock_waiters_leave_capacity_for_the_holder() {
         // The server's request timeout grows with this flag, and a busy machine needs long for 500 calls at once.
         let cluster = Cluster::start_with(1, &["--election-timeout", "20000"]).await;
         let (client, observer) = (cluster.client(0), cluster.client(0));
-        let lock = |client: &Client| {
-            let request = LockRequest { name: "busy".into(), lease: 0 };
-            let mut locks = LockClient::new(client.channel());
-            async move { locks.lock(request).await.expect("the lock").into_inner().key }
+        let lock = |number: usize| {
+            let (mut leases, mut locks) = (LeaseClient::new(client.channel()), LockClient::new(client.channel()));
+            async move {
+                // Without a lease of its own, a waiter would expire after a minute.
+                let lease = leases.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 }).await.expect("a lease");
+                let request =
+                    LockRequest { name: format!("busy/{}", number % LOCKS).into(), lease: lease.into_inner().id };
+                locks.lock(request).await.expect("the lock").into_inner().key
+            }
         };
-        let first = lock(&client).await;
+        let first = lock(0).await;
+        for number in 1..LOCKS {
+            lock(number).await;
+        }
         let mut waiting = JoinSet::new();
-        // Not all at once: how long a busy machine takes for them is not the question.
+        // Not all at once, because the test is not about how long a busy machine takes for them.
         while waiting.len() < WAITING {
-            (0..WAITING / 10).for_each(|_| drop(waiting.spawn(lock(&client))));
-            let expected = 1 + waiting.len() as i64;
+            (0..WAITING / 10).for_each(|number| drop(waiting.spawn(lock(number))));
+            let expected = (LOCKS + waiting.len()) as i64;
             eventually("all wait", || async {
                 let queue = RangeRequest { count_only: true, ..prefix_request("busy/") };
                 let count = observer.range(queue).await.map_err(|status| status.to_string())?.count;
