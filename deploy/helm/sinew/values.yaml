@@ -43,8 +43,9 @@ tls:
 joinTokenSecret: ""
 # Let only the nodes of this release connect to the peer port.
 networkPolicy: true
-# Let rolling updates wait until all pods are ready. Recommended, but it installs a cluster-scoped
-# ValidatingAdmissionPolicy, which not every user may create.
+# Let rolling updates wait until all pods are ready. Recommended unless Kubernetes has the feature gate
+# MaxUnavailableStatefulSet, which is on by default from 1.37. It installs a cluster-scoped ValidatingAdmissionPolicy,
+# which not every user may create.
 updateGuard: false
 
 zones:
