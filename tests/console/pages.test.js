@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { card, click, open, PAGES, suite } from "./support/browser.js";
 import { assertUsable, lists, shows } from "./support/checks.js";
 import { eventually } from "./support/cluster.js";
-import { lockWait } from "./support/synthetic.js";
+import { lockWait, storedPrefix } from "./support/synthetic.js";
 import { populate, startLoad } from "./support/workload.js";
 
 const { cluster, check } = suite(async (cluster) => {
@@ -24,6 +24,20 @@ check("the charts, hot prefixes and clients show the load", async (tab) => {
   await shows(card(tab, "Prefixes"), /^\/orders\/\S+\s+[1-9].*^\/config\//ms);
   await click(tab, "Clients");
   await shows(card(tab, "Busiest clients"), /127\.0\.0\.1\s+[1-9]/);
+});
+
+check("sampled sizes are rounded and marked as estimates, and exact ones are not", async (tab) => {
+  let estimated = true;
+  await tab.route("**/api/top*", (route) => route.fulfill({ json: storedPrefix(estimated) }));
+  await open(tab, "prefixes");
+  await shows(tab.locator(".figures"), /Stored keys\s+33,017\s+Stored data\s+~801 KiB/);
+  await lists(card(tab, "Prefixes"), "Keys", ["~30,000"]);
+  await lists(card(tab, "Prefixes"), "Size", ["~703 KiB"]);
+  estimated = false;
+  await open(tab, "prefixes");
+  await shows(tab.locator(".figures"), /Stored data\s+804 KiB/);
+  await lists(card(tab, "Prefixes"), "Keys", ["29,876"]);
+  await lists(card(tab, "Prefixes"), "Size", ["700 KiB"]);
 });
 
 check("a lock shows its holder and waiter, and a key links to its lease", async (tab) => {

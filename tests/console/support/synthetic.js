@@ -82,6 +82,22 @@ export function lockWait() {
   };
 }
 
+/** @type {(estimated: boolean) => Top} An idle member with one large prefix. */
+export function storedPrefix(estimated) {
+  const idle = { reads_per_second: 0, writes_per_second: 0 };
+  return {
+    ...idle,
+    member: idOf(0),
+    connections: 0,
+    stored_keys: 33_017,
+    stored_bytes: 823_456,
+    estimated,
+    prefixes: [{ ...idle, prefix: btoa("users/"), written_bytes_per_second: 0, keys: 29_876, bytes: 717_024 }],
+    largest: [],
+    clients: [],
+  };
+}
+
 /** @type {(index: number, partitions: Partition[]) => Member} */
 function member(index, partitions) {
   const id = idOf(index);
