@@ -1,10 +1,11 @@
-//! Members that crash during a growth, miss it, or join after it.
+//! Members that crash during a growth or a merge, miss it, or join after it.
 
 use std::collections::BTreeMap;
 
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest};
 
+use crate::automatic::{partition, partition_of, wait_for_removal};
 use crate::client::{Client, prefix_request, put_request};
 use crate::cluster::{Cluster, has_partitions, is_reference};
 use crate::judge::Judge;
@@ -55,13 +56,8 @@ async fn grow(cluster: &Cluster, at: usize, count: &str) {
     partition_grow(cluster, at, &["--to", count]).await;
 }
 
-/// Repeats the command until it succeeds. A new cluster refuses it until it has raised its version.
 async fn partition_grow(cluster: &Cluster, at: usize, flags: &[&str]) {
-    eventually("sinew partition grow", || async {
-        let ran = cluster.command(at, &[&["partition", "grow"], flags].concat()).await;
-        if ran.code == Some(0) { Ok(()) } else { Err(format!("{ran:?}")) }
-    })
-    .await;
+    partition(cluster, at, &[&["grow"], flags].concat()).await;
 }
 
 /// Waits until a member has logged `line` at least `count` times.
@@ -112,6 +108,49 @@ fn a_growth_survives_the_crash_of_any_member_in_each_phase() {
             assert_contents(&cluster, &expected).await;
         }
         judge.verdict().await;
+        assert_lease_ends(&cluster, expected).await;
+    });
+}
+
+/// The third member also misses a merge and the removal of its sources.
+#[test]
+fn a_merge_survives_the_crash_of_any_member_in_each_phase() {
+    if is_skipped() {
+        return;
+    }
+    run(async {
+        let mut prng = seed(303);
+        let mut cluster = Cluster::start(3).await;
+        let expected = populate(&cluster.client(0)).await;
+        let bounds = ["kept2", "kept3", "kept4", "kept5", "kept6"];
+        for bound in bounds {
+            partition(&cluster, 0, &["split", "--at", bound]).await;
+        }
+        let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
+        for (phase, bound) in PHASES.into_iter().zip(bounds) {
+            let victim = prng.below(3) as usize;
+            let pair = [partition_of(&cluster, victim, "a").await, partition_of(&cluster, victim, bound).await];
+            let before = cluster.output(victim).matches(phase).count();
+            partition(&cluster, victim, &["merge", &pair[0], &pair[1], "--no-wait"]).await;
+            logged(&cluster, victim, phase, before + 1).await;
+            cluster.kill(victim);
+            cluster.restart(victim);
+            eventually("the merge finishes", || async {
+                // This resumes a merge that has stopped.
+                let ran = cluster.command(victim, &["partition", "merge", &pair[0], &pair[1]]).await;
+                let is_merged =
+                    partition_of(&cluster, victim, "a").await == partition_of(&cluster, victim, bound).await;
+                if is_merged { Ok(()) } else { Err(format!("{ran:?}")) }
+            })
+            .await;
+            assert_contents(&cluster, &expected).await;
+        }
+        judge.verdict().await;
+        cluster.kill(2);
+        let pair = [partition_of(&cluster, 0, "a").await, partition_of(&cluster, 0, bounds[3]).await];
+        partition(&cluster, 0, &["merge", &pair[0], &pair[1]]).await;
+        wait_for_removal(&cluster).await;
+        cluster.restart(2);
         assert_lease_ends(&cluster, expected).await;
     });
 }

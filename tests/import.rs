@@ -14,9 +14,10 @@ use api::sinew::v1::{ListPartitionsRequest, LocateRequest};
 use tonic::{Code, Status};
 
 use crate::auth::{sign_in, sign_in_with, with};
+use crate::automatic::partition;
 use crate::client::{Client, get_request, prefix_request, put_op, put_request, revision, with_metadata};
-use crate::cluster::{Cluster, is_reference};
-use crate::import_source::{PREFIX, Source, sorted, standby};
+use crate::cluster::{Cluster, has_partitions, is_reference};
+use crate::import_source::{PREFIX, Source, sorted, standby, standby_of};
 use crate::metrics::metrics;
 use crate::remote_watches::events_through;
 use crate::snapshot::sinew;
@@ -183,6 +184,31 @@ fn a_standby_with_one_partition_imports_and_continues() {
 #[test]
 fn a_standby_with_several_partitions_imports_and_continues() {
     check_import(&["--partitions=4"]);
+}
+
+#[test]
+fn a_standby_keeps_the_ranges_of_its_snapshot_and_merges_them_only_after_the_import() {
+    if is_reference() || has_partitions() {
+        return;
+    }
+    run(async {
+        let empty = Cluster::start(1).await;
+        for bound in ["--at=d04", "--at=d02"] {
+            partition(&empty, 0, &["split", bound]).await;
+        }
+        let (cluster, mut source) = (standby_of(empty, 1, &[]).await, Source::new(3));
+        source.skip(cluster.client(0).import_status().await.cursor - 1);
+        cluster.client(0).import_changes(&source.random(40)).await;
+        check_reads(&cluster, &source).await;
+        let refused = cluster.command(0, &["partition", "merge", "1", "2"]).await;
+        assert!(refused.err.contains("standby"), "{refused:?}");
+        cluster.client(0).finish_import(source.revision).await;
+        partition(&cluster, 0, &["merge", "1", "2"]).await;
+        assert_eq!(
+            cluster.client(0).range(prefix_request(PREFIX)).await.expect("a range").kvs,
+            source.at(source.revision)
+        );
+    });
 }
 
 #[test]

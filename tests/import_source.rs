@@ -21,13 +21,17 @@ const DIRECTORIES: u64 = 16;
 
 /// Starts a standby from the snapshot of an empty store. `layout` has flags that both `restore` and `serve` accept.
 pub(crate) async fn standby(size: usize, layout: &[&str]) -> Cluster {
+    standby_of(Cluster::start_with(1, &["--partitions=1"]).await, size, layout).await
+}
+
+/// The same from a snapshot of a cluster without keys.
+pub(crate) async fn standby_of(empty: Cluster, size: usize, layout: &[&str]) -> Cluster {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("empty.snap").to_str().expect("a path in UTF-8").to_owned();
     let done = |words: &[&str]| {
         let ended = sinew(words);
         assert!(ended.status.success(), "{words:?}: {}", ended.output);
     };
-    let empty = Cluster::start_with(1, &["--partitions=1"]).await;
     done(&["snapshot", "save", &file, "--endpoints", &empty.nodes[0].endpoint()]);
     let mut cluster = Cluster::prepare(size, layout);
     for at in 0..size {

@@ -14,6 +14,7 @@ mod auth_credentials;
 mod auth_leases;
 mod auth_matrix;
 mod auth_tokens;
+mod automatic;
 mod background;
 mod backup;
 mod bad_input;

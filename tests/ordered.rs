@@ -4,6 +4,7 @@ use api::etcdserverpb::{DeleteRangeRequest, RangeRequest, WatchCreateRequest};
 
 use crate::client::Client;
 use crate::cluster::{Cluster, is_reference};
+use crate::metrics::metrics;
 use crate::remote_watches::events_through;
 use crate::watch::{Stream, from, put, revisions};
 use crate::{eventually, run};
@@ -84,6 +85,31 @@ fn requests_involve_only_the_ranges_that_they_overlap() {
                 );
             }
         }
+        // Whichever node is called, one partition serves the range, and one replica applies the delete.
+        let totals = async |name, label| {
+            let mut sum = 0.0;
+            for at in 0..3 {
+                sum += metrics(&cluster, at).await.values(name, label).iter().sum::<f64>();
+            }
+            sum
+        };
+        let counts = async || {
+            (
+                totals("sinew_remote_calls_total", "\"read\"").await,
+                totals("sinew_txn_total", "").await,
+                totals("sinew_commands_applied_total", "").await,
+            )
+        };
+        let before = counts().await;
+        for client in cluster.clients().iter().cycle().take(30) {
+            list(client, "k/", "k0", 50).await;
+            let delete = DeleteRangeRequest { key: "c/".into(), range_end: "c0".into(), prev_kv: false };
+            client.kv().delete_range(delete).await.expect("a delete");
+        }
+        let after = counts().await;
+        let (calls, transactions, entries) = (after.0 - before.0, after.1 - before.1, after.2 - before.2);
+        assert!(calls <= 36.0 && transactions == 0.0 && entries < 60.0, "{calls}, {transactions}, {entries}");
+
         written.push(put(&cluster.client(0), "z", "v").await);
         assert_eq!(revisions(&events_through(&mut early, written[KEYS.len()]).await), written);
 

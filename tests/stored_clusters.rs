@@ -170,6 +170,7 @@ fn a_managed_cluster_of_release_0_3_opens_whole() {
             let written = put(&cluster.client(3), &format!("{SPREAD}{number}"), "new").await;
             assert!(written > 29, "revision {written}");
         }
+        crate::automatic::wait_for_removal(&cluster).await;
         check_restart(&mut cluster).await;
         check_history(&cluster.client(3)).await;
         check_leases(&cluster, &[LEASE]).await;

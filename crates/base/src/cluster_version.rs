@@ -59,7 +59,7 @@ impl ClusterVersion {
     pub const DRAINED_PARTITIONS: Self = Self(4);
     /// The holder of a partition passes the only read barrier of a linearizable read.
     pub const DIRECT_READS: Self = Self(4);
-    /// A partition can be split at a key.
+    /// Partitions can be split at keys and merged, also by the planner, and retired groups are removed.
     pub const KEY_RANGES: Self = Self(4);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(4);

@@ -15,7 +15,7 @@ macro_rules! defects {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
         /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers, V remote
-        /// calls, F the feeds of remote watches, E moves of replicas, I imports, G splits of partitions.
+        /// calls, F the feeds of remote watches, E moves of replicas, I imports, G splits and merges of partitions.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -373,6 +373,18 @@ defects! {
     NotesNotInherited = "G9",
     /// A sealed source advances watches.
     SealedAdvancesWatches = "G10",
+    /// The target of a merge is opened as soon as one source is complete.
+    MergedFromOneSource = "G11",
+    /// Both sources of a merge number the events of a revision from zero.
+    MergedEventsCollide = "G12",
+    /// The target of a merge gets the lower compaction floor of its sources.
+    MergedAtLowerFloor = "G13",
+    /// A lease that is noted only for the upper source of a merge is not noted for its target.
+    UpperNotesNotInherited = "G14",
+    /// The target of a merge continues from the higher of its sources' watch cursors.
+    MergedFromHigherCursor = "G15",
+    /// A retired group is removed although it has the record of a transaction.
+    RemovedWithRecords = "G16",
 }
 
 // Thread-local, so that concurrent tests do not affect each other. A simulation runs on one thread.

@@ -64,7 +64,8 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     let header = response.header.unwrap_or_default();
     let revision = header.revision;
     let branch = if response.succeeded { "success" } else { "failure" };
-    let partitions = partitions_of(&client, touched.keys).await?;
+    let locations = client.locate(touched.keys).await?.locations;
+    let partitions: BTreeSet<u32> = locations.iter().map(|location| location.partition).collect();
     // A read, or a single-partition request that changes nothing, returns the revision of another transaction.
     let may_span = partitions.len() > 1 || touched.has_ranges;
     let may_be_own = writes && may_span && revision > before;
@@ -97,7 +98,10 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
                 });
                 writeln!(streams.out, "{json}")?;
             } else {
-                write!(streams.out, "{}", describe_local(branch, took, revision, &partitions, may_span && !writes))?;
+                let is_ordered = locations.iter().all(|location| location.rule.is_empty());
+                let read = if is_ordered { "the partitions that it overlaps" } else { "all partitions" };
+                let read = (may_span && !writes).then_some(read);
+                write!(streams.out, "{}", describe_local(branch, took, revision, &partitions, read))?;
             }
         }
     }
@@ -117,11 +121,6 @@ async fn committed_at(client: &Client, revision: i64) -> Result<Option<Transacti
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-async fn partitions_of(client: &Client, keys: Vec<Bytes>) -> Result<BTreeSet<u32>, Failure> {
-    let located = client.locate(keys).await?.locations;
-    Ok(located.into_iter().map(|location| location.partition).collect())
 }
 
 /// The keys that a transaction accesses, in both branches.
@@ -155,19 +154,20 @@ fn ms(micros: u64) -> String {
     format!("{:.1} ms", micros as f64 / 1000.0)
 }
 
-/// Describes a transaction without a record of a cross-partition commit.
+/// Describes a transaction without a record of a cross-partition commit. `read` names the partitions that a read-only
+/// one may have spanned.
 fn describe_local(
     branch: &str,
     took: Duration,
     revision: i64,
     partitions: &BTreeSet<u32>,
-    reads_across: bool,
+    read: Option<&str>,
 ) -> String {
     let took = ms(micros(took));
     let what = match *partitions.iter().collect::<Vec<_>>() {
         [] => "the transaction has no keys".to_owned(),
         [0] => "the cluster has one partition, so no cross-partition commit was needed".to_owned(),
-        _ if reads_across => "read-only: all partitions were read at one revision, without locks".to_owned(),
+        _ if let Some(read) = read => format!("read-only: {read} were read at one revision, without locks"),
         [partition] => format!("all keys are in partition {partition}, so no cross-partition commit was needed"),
         _ => "the transaction spanned several partitions, but no member reports its timings".to_owned(),
     };
@@ -262,7 +262,7 @@ mod tests {
                 Duration::from_millis(2),
                 9,
                 &partitions.iter().copied().collect(),
-                partitions.len() > 1,
+                (partitions.len() > 1).then_some("all partitions"),
             )
         };
         assert!(

@@ -4,32 +4,37 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use api::sinew::v1::{KeyRange, ListPartitionsResponse, LocateResponse, Partition, ReplicaMove};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{Args, Subcommand};
 use connect::{Client, Failure, Format, Settings};
 use placement::Rule;
 use serde_json::{Value, json};
 
 use crate::kv::bytes_of;
-use crate::nodes::{Listing, grow, recover};
+use crate::nodes::{Listing, auto, grow, recover};
 use crate::quote::quoted;
 use crate::streams::Streams;
 
+/// Longer bounds are complete only in JSON.
+const BOUND_SHOWN_BYTES_MAX: usize = 80;
+
 /// Arguments of `partition`.
 #[derive(Debug, Args)]
-#[command(after_help = "By default, keys that share their first path component, such as users/7 and
-users/8, are stored in the same partition. They can be written together without a
-cross-partition transaction. A rule changes the grouping for a prefix:
-use `sinew serve --partition-rule` for a new cluster, or `rule add` for a
-running one. `grow` and `split` add partitions while clients keep working.
-`split --at` divides them into ranges of keys, which need no rule.
+#[command(after_help = "To scale out, run `auto` once, and add nodes. The cluster then keeps its keys in
+ranges, which it splits, merges and moves by itself. `split --at` and `merge` do
+the same by hand.
+
+`grow`, `split --rule` and `rule` hash keys instead. Keys that share their first
+path component, such as users/7 and users/8, then stay in the same partition,
+unless a rule changes the grouping for their prefix.
 
 Examples:
+  sinew partition auto
   sinew partition list
   sinew partition show users/7 /registry/pods/default/web
-  sinew partition rule add events/=keys
-  sinew partition grow --to 8
   sinew partition split --at /registry/pods/
-  sinew partition split --rule /registry/pods/=3 --into 8")]
+  sinew partition merge 3 4
+  sinew partition rule add events/=keys")]
 pub struct PartitionArgs {
     #[command(subcommand)]
     subcommand: PartitionCommand,
@@ -45,13 +50,17 @@ enum PartitionCommand {
         #[arg(required = true)]
         keys: Vec<OsString>,
     },
+    /// Split and merge partitions automatically, by their size and load
+    Auto(auto::AutoArgs),
     /// Manage the rules that determine which keys are stored together
     #[command(subcommand)]
     Rule(RuleCommand),
-    /// Add partitions to a running cluster
+    /// Hash the keys of a running cluster over more partitions
     Grow(grow::GrowArgs),
     /// Divide a partition at a key, or spread one directory over new partitions
     Split(grow::SplitArgs),
+    /// Join two adjacent ranges of keys
+    Merge(grow::MergeArgs),
     /// Recover a partition that has lost its majority; this can lose acknowledged writes
     Recover(recover::RecoverArgs),
 }
@@ -82,7 +91,10 @@ pub(crate) async fn run(
     let client = Client::new(settings);
     match &arguments.subcommand {
         PartitionCommand::List => {
-            let (listed, listing) = tokio::try_join!(client.partitions(), Listing::fetch_if_supported(&client))?;
+            let (mut listed, listing) = tokio::try_join!(client.partitions(), Listing::fetch_if_supported(&client))?;
+            if listed.ordered {
+                listed.partitions.sort_by_key(|partition| partition.range.as_ref().map(|range| range.start.clone()));
+            }
             if is_json {
                 writeln!(streams.out, "{}", list_json(&listed, listing.as_ref()))?
             } else {
@@ -108,6 +120,8 @@ pub(crate) async fn run(
         }
         PartitionCommand::Grow(arguments) => grow::grow(arguments, settings, streams).await?,
         PartitionCommand::Split(arguments) => grow::split(arguments, settings, streams).await?,
+        PartitionCommand::Merge(arguments) => grow::merge(arguments, settings, streams).await?,
+        PartitionCommand::Auto(arguments) => auto::run(arguments, settings, streams).await?,
         PartitionCommand::Recover(arguments) => recover::run(arguments, settings, streams).await?,
         PartitionCommand::Show { keys } => {
             let located = client.locate(keys.iter().map(|key| bytes_of(key).into()).collect()).await?;
@@ -155,6 +169,10 @@ fn list(listed: &ListPartitionsResponse, listing: Option<&Listing>) -> String {
 }
 
 fn describe_range(KeyRange { start, end }: &KeyRange) -> String {
+    let quoted = |key: &[u8]| match key.split_at_checked(BOUND_SHOWN_BYTES_MAX) {
+        Some((shown, [_, ..])) => format!("{}...", quoted(shown)),
+        _ => quoted(key),
+    };
     match (start.is_empty(), end.is_empty()) {
         (true, true) => "any key".to_owned(),
         (true, false) => format!("below {}", quoted(end)),
@@ -167,7 +185,7 @@ fn describe_range(KeyRange { start, end }: &KeyRange) -> String {
 fn with_range(mut json: Value, range: Option<&KeyRange>) -> Value {
     if let Some(KeyRange { start, end }) = range {
         let bound = |key: &[u8]| (!key.is_empty()).then(|| String::from_utf8_lossy(key).into_owned());
-        json["range"] = json!({ "start": bound(start), "end": bound(end) });
+        json["range"] = json!({ "start": bound(start), "end": bound(end), "start_base64": BASE64_STANDARD.encode(start), "end_base64": BASE64_STANDARD.encode(end) });
     }
     json
 }
@@ -242,6 +260,7 @@ fn show(keys: &[OsString], located: &LocateResponse) -> String {
     for (key, place) in keys.iter().zip(&located.locations) {
         let beside = match (&place.range, &place.directory[..]) {
             (Some(range), _) => describe_range(range),
+            (None, []) if place.rule.is_empty() => "in a range of keys".to_owned(),
             (None, []) => "by itself".to_owned(),
             (None, directory) => format!("with all of {}", directory.escape_ascii()),
         };

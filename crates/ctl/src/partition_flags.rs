@@ -1,18 +1,21 @@
 //! The flags that set the partitioning of a new cluster (`--partitions`, `--partition-rule`) and the commit protocol of
 //! cross-partition transactions (`--commit-protocol`).
 
+use std::str::FromStr;
+
 use base::Revision;
 use clap::Args;
-use placement::{PartitionCount, PartitionMap, Partitioning, Rule};
+use placement::{Auto, PartitionCount, PartitionMap, Partitioning, Rule};
 use txn::CommitProtocol;
 
 /// The partitioning flags of `serve`, `demo` and `snapshot restore`.
 #[derive(Debug, Clone, Args, Default)]
 pub struct PartitionFlags {
-    /// Number of partitions (shards) that the keys are divided into: 1, 2, 4, ... 256. Must be the same on all members
-    /// of a new cluster; `sinew partition grow` adds more later [default: 1, or the cluster's existing number]
-    #[arg(long, value_name = "NUMBER", help_heading = "Cluster")]
-    pub partitions: Option<PartitionCount>,
+    /// Partitions (shards) of a new cluster; must be the same on all members. With `auto`, ranges of keys are split
+    /// and merged as needed, as after `sinew partition auto`; later starts ignore it. With a number (1, 2, 4, ... 256),
+    /// keys are hashed [default: 1, or what the cluster or snapshot has]
+    #[arg(long, value_name = "auto|NUMBER", help_heading = "Cluster")]
+    partitions: Option<Partitions>,
     /// Set how the keys under PREFIX are assigned to partitions. Keys that share their first N path components are
     /// stored together. For example, with /registry/=2, all keys under /registry/pods/ are in one partition. To spread
     /// the keys over all partitions, use the word `keys` instead of a number. An empty prefix matches all keys. By
@@ -24,22 +27,55 @@ pub struct PartitionFlags {
     pub commit_protocol: CommitProtocol,
 }
 
+/// The value of `--partitions`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Partitions {
+    Auto,
+    Hashed(PartitionCount),
+}
+
+impl FromStr for Partitions {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "auto" => Ok(Self::Auto),
+            _ => text.parse().map(Self::Hashed).map_err(|error| format!("{error}, or auto")),
+        }
+    }
+}
+
 impl PartitionFlags {
+    /// The number of hashed partitions, if one is given.
+    #[must_use]
+    pub const fn count(&self) -> Option<PartitionCount> {
+        if let Some(Partitions::Hashed(count)) = self.partitions { Some(count) } else { None }
+    }
+
+    /// The settings of automatic splits, if the flags ask for those.
+    #[must_use]
+    pub fn auto(&self) -> Option<Auto> {
+        (self.partitions == Some(Partitions::Auto)).then(Auto::default)
+    }
+
     /// The rules that the flags specify.
     ///
     /// # Errors
-    /// One of them is not a rule.
+    /// One of them is not a rule, or the partitions are automatic.
     pub fn rules(&self) -> Result<Vec<Rule>, String> {
+        if self.auto().is_some() && !self.partition_rule.is_empty() {
+            return Err("--partition-rule hashes keys, and --partitions auto keeps them in order: omit one".to_owned());
+        }
         let rules = self.partition_rule.iter().map(|text| Rule::from_argument(text));
         rules.collect::<Result<_, _>>().map_err(|error| format!("--partition-rule: {error}"))
     }
 
-    /// The partitioning that the flags specify; `None` if neither flag is given.
+    /// The partitioning that the flags specify; `None` if they give neither a number nor a rule.
     ///
     /// # Errors
     /// The rules are invalid, or conflict.
     pub fn partitioning(&self) -> Result<Option<Partitioning>, String> {
-        if self.partitions.is_none() && self.partition_rule.is_empty() {
+        if self.count().is_none() && self.partition_rule.is_empty() {
             return Ok(None);
         }
         self.with_rules(self.rules()?).map(Some)
@@ -54,9 +90,9 @@ impl PartitionFlags {
     }
 
     fn with_rules(&self, rules: Vec<Rule>) -> Result<Partitioning, String> {
-        let map = PartitionMap::new(self.partitions.unwrap_or_default(), rules);
+        let map = PartitionMap::new(self.count().unwrap_or_default(), rules);
         let map = map.map_err(|error| format!("--partition-rule: {error}"))?;
-        Ok(Partitioning { map, start: Revision(1) })
+        Ok(Partitioning::new(map, Revision(1)))
     }
 }
 

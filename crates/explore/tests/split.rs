@@ -1,4 +1,4 @@
-//! Model checks of splits: the design holds for a partition and for group 0, and each planted defect is found.
+//! Model checks of splits and merges: the design holds for each kind of source, and each planted defect is found.
 
 use base::planted::{Defect, plant};
 use explore::split::{Situation, Source, for_defect, run, small, walk};
@@ -7,6 +7,7 @@ use explore::split::{Situation, Source, for_defect, run, small, walk};
 const WALKS: u64 = 1000;
 /// A defect must be found within this many walks.
 const DEFECT_WALKS_MAX: u64 = 20_000;
+const OF_MERGES: [Situation; 2] = [Situation::CommitInBothSources, Situation::MergedUnequalFloors];
 
 #[expect(clippy::print_stdout, reason = "test output")]
 fn exhaust(source: Source) {
@@ -56,13 +57,26 @@ fn group_0_is_split_safely_in_every_order() {
 }
 
 #[test]
+fn two_ranges_are_merged_safely_in_every_order() {
+    exhaust(Source::Pair);
+}
+
+#[test]
+fn walks_complete_a_merge() {
+    assert_eq!(missed_by_walks(Source::Pair), []);
+}
+
+#[test]
 fn walks_complete_the_split_of_a_partition() {
-    assert_eq!(missed_by_walks(Source::Partition), []);
+    assert_eq!(missed_by_walks(Source::Partition), OF_MERGES);
 }
 
 #[test]
 fn walks_complete_the_split_of_group_0() {
-    assert_eq!(missed_by_walks(Source::FirstGroup), [Situation::CommitAfterSeal, Situation::PrepareRefused]);
+    assert_eq!(
+        missed_by_walks(Source::FirstGroup),
+        [[Situation::CommitAfterSeal, Situation::PrepareRefused], OF_MERGES].concat()
+    );
 }
 
 #[test]
@@ -108,4 +122,24 @@ fn g8_reopening_of_another_attempt_is_found() {
 #[test]
 fn g9_lease_that_is_not_noted_for_the_targets_is_found() {
     must_find(Defect::NotesNotInherited, "P3:");
+}
+
+#[test]
+fn g11_merge_that_opens_with_one_source_is_found() {
+    must_find(Defect::MergedFromOneSource, "P1:");
+}
+
+#[test]
+fn g12_events_of_both_sources_that_overwrite_each_other_are_found() {
+    must_find(Defect::MergedEventsCollide, "P2:");
+}
+
+#[test]
+fn g13_merge_at_the_lower_compaction_floor_is_found() {
+    must_find(Defect::MergedAtLowerFloor, "P2:");
+}
+
+#[test]
+fn g14_lease_of_the_upper_source_that_is_not_noted_for_the_target_is_found() {
+    must_find(Defect::UpperNotesNotInherited, "P3:");
 }

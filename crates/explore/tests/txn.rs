@@ -54,6 +54,14 @@ fn small_searches_of_three_phase_commit_find_a_blind_recovery() {
 }
 
 #[test]
+fn g16_removal_of_a_group_with_a_record_is_found() {
+    plant(Some(Defect::RemovedWithRecords));
+    let found = run(&explore::txn::removal(CommitProtocol::Parallel)).counterexample;
+    plant(None);
+    assert!(found.is_some_and(|found| found.violation.starts_with("A1:")));
+}
+
+#[test]
 fn with_log_matching_locks_are_released_when_the_end_is_appended() {
     let config = early_release(CommitProtocol::Parallel);
     let report = run(&config);

@@ -95,6 +95,8 @@ pub struct Config {
     /// The replication factor of a new cluster. `None` means that every member holds every partition until a node joins
     /// through [`Self::join`]. A cluster that exists keeps its own factor.
     pub replication_factor: Option<Factor>,
+    /// Present if a new cluster splits and merges its partitions by itself. A cluster that exists keeps its setting.
+    pub auto: Option<placement::Auto>,
     /// This node's failure domain; empty if it has none.
     pub zone: String,
     /// This node's share of the replicas, relative to the other nodes.

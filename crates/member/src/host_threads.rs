@@ -67,7 +67,7 @@ fn initial_events(stores: &Stores) -> Result<Vec<Event>, Fault> {
 pub struct HostThreads<'a> {
     pub failure: &'a Arc<Failure>,
 
-    pub state: &'a MemberState,
+    pub state: &'a Arc<MemberState>,
 }
 
 impl HostThreads<'_> {
@@ -84,7 +84,7 @@ impl HostThreads<'_> {
         remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
         let Opened { stores, topology, wal, logged, groups, data } = opened;
-        let MemberState { me, config, member_list, metrics, maintenance, .. } = self.state;
+        let MemberState { me, config, member_list, metrics, maintenance, .. } = &**self.state;
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
@@ -95,8 +95,7 @@ impl HostThreads<'_> {
         let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = initial_events(&stores)?;
         member_list.reached(mvcc::cluster_version(&*stores.cluster())?);
-        let founded = stores.routing.founded();
-        let oracle_start = founded.map.has_several().then_some(founded.start);
+        let oracle_start = stores.routing.founded().oracle_start();
         let (log_jobs, log_receiver) = std_mpsc::channel();
         let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();
         let (io_jobs, io_receiver) = std_mpsc::channel();
@@ -121,14 +120,7 @@ impl HostThreads<'_> {
         let watch =
             DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
         let (received, stop) = (Arc::default(), self.failure.watch());
-        let quota = Arc::clone(&self.state.quota);
-        let usage = UsageMeter::new(
-            Arc::clone(&stores),
-            quota,
-            Arc::clone(maintenance),
-            Arc::clone(&received),
-            node_sender.clone(),
-        );
+        let usage = UsageMeter::new(Arc::clone(self.state), Arc::clone(&received), node_sender.clone());
         threads.push(self.spawn("disk", move || watch.run(usage, &stop))?);
         let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
         threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);

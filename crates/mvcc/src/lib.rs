@@ -35,7 +35,7 @@ pub mod store;
 
 pub use apply::cross_partition;
 pub use apply::import_plan::check_import;
-pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, txn_records};
+pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, has_txn_records, txn_records};
 pub use apply::offline_import::OfflineImport;
 pub use apply::txn::{check_range, read_txn};
 pub use metadata::alarm::alarms;
@@ -66,7 +66,9 @@ pub use model::outcome::{
 pub use model::reject::{Class, ReadError, Reject};
 pub use model::rule_step::RuleStep;
 pub use model::span::{Span, end_of_prefix};
-pub use model::split::{SplitOpening, SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch};
+pub use model::split::{
+    MergeProgress, MergeSide, MergeStep, SplitOpening, SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch,
+};
 pub use model::validate::Limits;
 pub use read::capped::capped;
 pub use read::hash::{StateHash, append as append_hash, hash};

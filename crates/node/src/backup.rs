@@ -1,14 +1,14 @@
 //! The cluster metadata in a snapshot file, and how a restore or a recovery uses it.
 //!
 //! Invariant: a restored cluster partitions its keys like the original unless flags override that, and starts above
-//! every revision that the original's oracle could have issued when the state was read. Splits are not carried
-//! over: a cluster that has grown is restored as if it had been founded with its partitions and rules.
+//! every revision that the original's oracle could have issued when the state was read. Ranges keep their bounds. A
+//! cluster whose splits only hash is restored as if it had been founded with its partitions and rules.
 
 use base::codec::{put_bytes, put_varint, put_varint_signed};
-use base::{DecodeError, Fault, GroupId, Reader, Revision};
+use base::{DecodeError, Fault, GroupId, NodeId, Reader, Revision, put};
 use bytes::Bytes;
 use mvcc::{AddedRule, AddedRules, Joined, KeySummary, RuleFate, Saved, Splitter, View};
-use placement::{BadRules, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule, Topology};
+use placement::{Auto, BadRules, Factor, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule, Topology};
 
 use crate::revision_oracle::end_of_window;
 use crate::routing::Routing;
@@ -20,8 +20,9 @@ pub use mvcc::BUMP_REVISION;
 pub struct Layout {
     /// What the cluster was founded with. It is kept apart: the members' flags name it, and jobs are placed by it.
     founded: PartitionMap,
-    /// The founding map plus the rules that were added at run time.
+    /// The founding map plus the rules that were added at run time, and the splits if any has bounds.
     map: PartitionMap,
+    auto: Option<Auto>,
 }
 
 impl Layout {
@@ -30,29 +31,77 @@ impl Layout {
     /// # Errors
     /// The rules conflict.
     pub fn new(founded: PartitionMap, added: impl IntoIterator<Item = Rule>) -> Result<Self, BadRules> {
-        Ok(Self { map: founded.with_added(added)?, founded })
+        Ok(Self { map: founded.with_added(added)?, founded, auto: None })
+    }
+
+    /// The layout of a cluster with automatic splits, whose first partitions are those of an ordered map.
+    #[must_use]
+    pub fn automatic(map: PartitionMap, auto: Auto) -> Self {
+        Self { founded: PartitionMap::default(), map, auto: Some(auto) }
+    }
+
+    /// The layout that continues a cluster with this map.
+    fn saved(founded: &PartitionMap, map: PartitionMap, auto: Option<Auto>) -> Result<Self, Fault> {
+        let founded = founded.clone();
+        let map = match map.splits() {
+            // Numbers are never used twice, so a new cluster begins them again where no hash depends on them.
+            [only] if map.is_ordered() => {
+                let bounds = only.division.bounds().to_vec();
+                let ordered = PartitionMap::ordered(bounds).map_err(|error| damaged("mtopology", &error))?;
+                ordered.with_added(map.rules().cloned()).map_err(|error| damaged("mtopology", &error))?
+            }
+            [_, ..] if map.splits().iter().all(|split| !split.division.is_ordered()) => {
+                return Ok(Self { auto, ..Self::flattened(&map)? });
+            }
+            _ => map,
+        };
+        Ok(Self { founded, map, auto })
     }
 
     /// The layout that replaces a map with splits: the next power of two of partitions, with the same rules.
     fn flattened(grown: &PartitionMap) -> Result<Self, Fault> {
-        let count = u16::try_from(grown.partitions().len().next_power_of_two()).unwrap_or(u16::MAX);
-        let count = PartitionCount::new(count).map_err(|error| damaged("mtopology", &error))?;
-        let layout = PartitionMap::new(count, grown.rules().cloned().collect()).and_then(|map| Self::new(map, []));
+        let layout =
+            PartitionMap::new(hashed_count(grown), grown.rules().cloned().collect()).and_then(|map| Self::new(map, []));
         layout.map_err(|error| damaged("mtopology", &error))
     }
 
-    /// The partitions and all rules. It has no splits.
+    /// A description for messages, like that of [`Partitioning::describe`].
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let partitions = match self.map.splits() {
+            [] => Partitioning::new(self.map.clone(), Revision(1)).describe(),
+            _ => format!("{} partitions, divided at keys", self.map.partitions().len()),
+        };
+        if self.auto.is_some() { format!("{partitions}, and splits and merges automatically") } else { partitions }
+    }
+
+    /// The settings of automatic splits, if they are on.
+    #[must_use]
+    pub const fn auto(&self) -> Option<Auto> {
+        self.auto
+    }
+
+    /// The first topology of a cluster with this layout; see [`Topology::first`].
+    pub fn topology(&self, founders: impl IntoIterator<Item = NodeId>, factor: Option<Factor>) -> Option<Topology> {
+        Topology::first(founders, &self.map, factor, self.auto)
+    }
+
+    /// The partitions and all rules.
     #[must_use]
     pub const fn map(&self) -> &PartitionMap {
         &self.map
     }
 
     /// This layout with another number of partitions, if one is given, and with other rules, if any are given.
+    /// Either one replaces the bounds and the automatic splits by hashing.
     ///
     /// # Errors
     /// The given rules conflict, or there is only one partition for them.
     pub fn overridden(&self, count: Option<PartitionCount>, rules: &[Rule]) -> Result<Self, BadRules> {
-        let count = count.unwrap_or_else(|| self.map.founding_count());
+        if count.is_none() && rules.is_empty() {
+            return Ok(self.clone());
+        }
+        let count = count.unwrap_or_else(|| hashed_count(&self.map));
         if count == PartitionCount::ONE || !rules.is_empty() {
             return Self::new(PartitionMap::new(count, rules.to_vec())?, []);
         }
@@ -62,7 +111,8 @@ impl Layout {
     /// What the members of a new cluster with this layout agree on, if it begins at revision `start`.
     #[must_use]
     pub fn partitioning(&self, start: Revision) -> Partitioning {
-        Partitioning { map: self.founded.clone(), start }
+        let is_divided = self.map.has_several() && !self.founded.has_several();
+        Partitioning { map: self.founded.clone(), start, is_divided }
     }
 
     /// Spreads the rows of a snapshot over the several partitions of a new cluster that begins at revision `start`.
@@ -82,7 +132,7 @@ impl Layout {
     }
 
     fn added(&self) -> impl Iterator<Item = &Rule> {
-        self.map.rules().filter(|rule| self.founded.rules().all(|founded| founded != *rule))
+        self.map.added_rules().iter()
     }
 }
 
@@ -100,11 +150,7 @@ pub struct Origin {
 impl Origin {
     /// Describes a cluster with several partitions by its store of group 0, for data at `revision`.
     fn of(cluster: &dyn View, founded: &Partitioning, window: u64, revision: Revision) -> Result<Self, Fault> {
-        let map = routing(cluster, founded)?.map().clone();
-        let layout = match map.splits() {
-            [] => Layout { founded: founded.map.clone(), map },
-            _ => Layout::flattened(&map)?,
-        };
+        let layout = Layout::saved(&founded.map, routing(cluster, founded)?.map().clone(), topology(cluster)?.auto)?;
         let mark = mvcc::mark(cluster)?.map(kernel::wire::decode_mark).transpose();
         let index = mark.map_err(|error| damaged("mmark", &error))?.unwrap_or_default().position.index;
         let issued_max =
@@ -142,6 +188,12 @@ impl Origin {
         for rule in self.layout.founded.rules().chain(self.layout.added()) {
             put_bytes(&mut out, rule.to_string().as_bytes());
         }
+        let Layout { map, auto, .. } = &self.layout;
+        if auto.is_some() || !map.splits().is_empty() {
+            // No rule is empty.
+            put_bytes(&mut out, b"");
+            put!(&mut out, map.splits().to_vec(), *auto);
+        }
         out.into()
     }
 
@@ -152,12 +204,18 @@ impl Origin {
         let count = read_text(&mut reader, "number of partitions")?;
         let founded = (0..reader.varint("number of rules")?).map(|_| read_text(&mut reader, "rule"));
         let founded = founded.collect::<Result<_, _>>()?;
-        let mut added = Vec::new();
+        let (mut added, mut splits, mut auto) = (Vec::new(), Vec::new(), None);
         while reader.remaining() > 0 {
-            added.push(read_text(&mut reader, "added rule")?);
+            match &reader.bytes("added rule")?[..] {
+                [] => (splits, auto) = (reader.read("splits")?, reader.read("automatic splits")?),
+                text => added.push(parse(text).ok_or_else(|| reader.error("added rule"))?),
+            }
         }
-        let layout = PartitionMap::new(count, founded).and_then(|founded| Layout::new(founded, added));
-        Ok(Self { revision, horizon, layout: layout.map_err(|_| reader.error("consistent partition rules"))? })
+        let layout = PartitionMap::new(count, founded).ok().and_then(|founded| {
+            let map = founded.with_splits(&splits).ok()?.with_added(added).ok()?;
+            Some(Layout { founded, map, auto })
+        });
+        Ok(Self { revision, horizon, layout: layout.ok_or_else(|| reader.error("consistent partition rules"))? })
     }
 }
 
@@ -183,7 +241,10 @@ impl Backup {
     ) -> Result<Self, Fault> {
         let cluster = mvcc::without_import(cluster)?;
         let (origin, store): (_, Box<dyn View>) = match partitions {
-            None => (Origin::single(mvcc::state(&*cluster)?.revision), cluster),
+            None => {
+                let layout = Layout { auto: topology(&*cluster)?.auto, ..Layout::default() };
+                (Origin { layout, ..Origin::single(mvcc::state(&*cluster)?.revision) }, cluster)
+            }
             Some(partitions) => {
                 let origin = Origin::of(&*cluster, founded, window, mvcc::state(&partitions)?.revision)?;
                 (origin, Box::new(Saved::new(cluster, partitions)?))
@@ -209,14 +270,26 @@ pub(crate) fn metadata(
 
 /// The routing in a store of group 0.
 pub(crate) fn routing(cluster: &dyn View, founded: &Partitioning) -> Result<Routing, Fault> {
+    Routing::of(&founded.map, &topology(cluster)?, &AddedRules::load(cluster)?)
+}
+
+fn topology(cluster: &dyn View) -> Result<Topology, Fault> {
     let topology = mvcc::topology(cluster)?.map(|(_, encoded)| Topology::decode(encoded)).transpose();
-    let splits = topology.map_err(|error| damaged("mtopology", &error))?.map(|topology| topology.splits);
-    Routing::new(&founded.map, &splits.unwrap_or_default(), &AddedRules::load(cluster)?)
+    Ok(topology.map_err(|error| damaged("mtopology", &error))?.unwrap_or_default())
+}
+
+/// The lowest number of hashed partitions that is at least that of a map.
+fn hashed_count(map: &PartitionMap) -> PartitionCount {
+    let count = u16::try_from(map.partitions().len().next_power_of_two()).ok();
+    count.and_then(|count| PartitionCount::new(count).ok()).expect("the most partitions of a map are a power of two")
 }
 
 fn read_text<T: std::str::FromStr>(reader: &mut Reader, what: &'static str) -> Result<T, DecodeError> {
-    let bytes = reader.bytes(what)?;
-    std::str::from_utf8(&bytes).ok().and_then(|text| text.parse().ok()).ok_or_else(|| reader.error(what))
+    parse(&reader.bytes(what)?).ok_or_else(|| reader.error(what))
+}
+
+fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn damaged(row: &str, error: &dyn std::error::Error) -> Fault {

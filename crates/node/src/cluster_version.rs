@@ -54,7 +54,7 @@ impl PeerVersions {
         let is_managed = turn.config.topology.is_managed;
         // Every node supports this version, whether or not it has announced that.
         let known = match turn.groups.get(GroupId::META).filter(|_| is_managed) {
-            Some(meta) => meta.version.max(ClusterVersion::TOPOLOGY),
+            Some(meta) => meta.version.max(turn.config.topology.since()),
             None => ClusterVersion::FIRST,
         };
         turn.groups.update_awake(|group| {
@@ -127,7 +127,7 @@ pub(crate) fn on_reached(turn: &mut Turn, id: GroupId, version: ClusterVersion) 
 /// which an older release cannot open. A new cluster uses it before its groups have raised their versions.
 pub(crate) fn update_supported(turn: &mut Turn) {
     let format = if turn.config.topology.is_managed || turn.placement.is_some() {
-        ClusterVersion::TOPOLOGY
+        turn.config.topology.since()
     } else if turn.config.leader_policy().is_some() {
         ClusterVersion::PARTITIONS
     } else {
@@ -173,6 +173,7 @@ impl PeerMessage {
             }
             Self::Batch(BatchMessage::Response { .. }) => ClusterVersion::TRANSACTION_BATCHES,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
+            Self::Report(report) if report.measures.is_some() => ClusterVersion::KEY_RANGES,
             Self::SnapshotChunk { to: Some(_), .. } | Self::Holder(_) | Self::Report(_) => ClusterVersion::TOPOLOGY,
         }
     }

@@ -38,6 +38,7 @@ mod elastic;
 mod forward;
 mod group;
 mod lease;
+pub mod measure;
 pub mod member;
 pub mod moves;
 mod node;

@@ -45,8 +45,8 @@ pub fn replica_change(
     held: Option<ReplicaId>,
 ) -> Option<ReplicaChange> {
     let Some(row) = topology.rows.get(&partition) else {
-        // An aborted split removes the rows of its targets.
-        return held.filter(|_| topology.role(partition) == Role::Target).map(|_| ReplicaChange::Delete);
+        // The rows of the founding partitions may not be recorded yet.
+        return held.filter(|_| topology.role(partition) != Role::Live).map(|_| ReplicaChange::Delete);
     };
     let is_founder = |replica| topology.founders(partition).is_some_and(|all| all.iter().any(|it| it.id == replica));
     let listed = row.replica_on(node);

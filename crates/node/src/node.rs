@@ -210,6 +210,7 @@ impl Node {
         if !crate::moves::is_newer(&topology, &self.turn.config.topology) {
             return;
         }
+        self.turn.hints.follow(&topology);
         (self.turn.placement, self.turn.config.topology) = (topology.table(), topology);
         self.maybe_become_partitioned();
         if let Some(partitioned) = &mut self.partitioned {

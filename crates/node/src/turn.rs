@@ -51,9 +51,14 @@ impl Turn {
         }
     }
 
-    /// Whether a split has moved the keys of a partition to others.
+    /// Whether a split or a merge has moved the keys of a partition to others.
     pub(crate) fn is_retired(&self, partition: GroupId) -> bool {
         self.config.topology.role(partition) == Role::Retired
+    }
+
+    /// See [`placement::Topology::is_removed`].
+    pub(crate) fn is_removed(&self, partition: GroupId) -> bool {
+        self.config.topology.is_removed(partition)
     }
 
     /// Whether a group is a partition of the cluster of which this node has no replica that it can rely on. A replica

@@ -3,6 +3,7 @@
 //! `input` opens a snapshot of Sinew or etcd, and `saved_keys` and `saved_users` read it. `restore` and `recover` write
 //! a new data directory through `seed_data`, and `export` writes a snapshot for etcd.
 
+mod bounds;
 mod export;
 mod from_etcd;
 mod input;

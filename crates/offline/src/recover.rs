@@ -311,7 +311,7 @@ fn write_data_dir(
         protocol: survivor.protocol,
         layout: backup.origin.layout.clone(),
         membership: Membership::initial(&[kernel::Member { replica: ReplicaId(node.0), node }]),
-        topology: None,
+        topology: backup.origin.layout.topology([node], None),
         first: FirstMembers {
             token: Some(token.unwrap_or_else(|| INITIAL_CLUSTER_TOKEN.to_owned())),
             members: me.into_iter().collect(),

@@ -14,7 +14,6 @@ use member::startup::StartError;
 use member::startup::initial_membership;
 use mvcc::State;
 use node::backup::{BUMP_REVISION, Layout};
-use placement::Topology;
 use storage::FirstMembers;
 use storage::disk::{publish, sync_name};
 
@@ -230,9 +229,7 @@ fn initial_member(config: &Config, member_list: &MemberList, layout: Layout) -> 
         node: me.id,
         name: me.name.clone(),
         protocol: config.consensus.unwrap_or(Protocol::Raft),
-        topology: config
-            .replication_factor
-            .map(|factor| Topology::founding(founders, layout.map().founding_count(), factor)),
+        topology: layout.topology(founders, config.replication_factor),
         layout,
         membership: initial_membership(member_list),
         first: FirstMembers { token, members: member_list.records() },

@@ -36,7 +36,7 @@ pub(crate) struct InitialMember {
     pub(crate) layout: Layout,
     /// The members of group 0, and of every partition that has no row in the topology.
     pub(crate) membership: Membership,
-    /// The first topology, if the cluster is founded with a replication factor.
+    /// The first topology, if the cluster is managed from the start.
     pub(crate) topology: Option<Topology>,
     pub(crate) first: FirstMembers,
     /// The log's directory, if it is outside the data directory.

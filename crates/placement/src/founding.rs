@@ -1,4 +1,4 @@
-//! The first topology of a cluster that is founded with a replication factor.
+//! The first topology of a cluster that is founded with a replication factor, with ranges, or with automatic splits.
 //!
 //! Invariant: it depends only on the set of founders, the number of partitions and the factor, and never changes
 //! between releases, because each founder computes it alone. It therefore shares no heuristic with the planner.
@@ -6,23 +6,51 @@
 use base::{GroupId, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::partition::PartitionCount;
+use crate::map::PartitionMap;
+use crate::partition::{PartitionCount, PartitionId};
 use crate::table::Table;
-use crate::topology::{Factor, Topology};
+use crate::topology::{Auto, Factor, Topology};
 
 impl Topology {
+    /// The topology of a new cluster with the partitions of `map`; `None` if the cluster begins unmanaged.
+    ///
+    /// # Panics
+    /// If there is no founder.
+    pub fn first(
+        founders: impl IntoIterator<Item = NodeId>,
+        map: &PartitionMap,
+        factor: Option<Factor>,
+        auto: Option<Auto>,
+    ) -> Option<Self> {
+        if factor.is_none() && auto.is_none() && map.splits().is_empty() {
+            return None;
+        }
+        let mut topology = Self::dealt(founders, map.partitions(), factor.unwrap_or(Factor::All));
+        (topology.factor, topology.auto) = (factor, auto);
+        topology.begin_with(map.splits());
+        Some(topology)
+    }
+
     /// The topology of a new cluster. The founders differ by at most one replica and one preferred leader. Zones and
     /// weights are not known yet; the planner corrects for them.
     ///
     /// # Panics
     /// If there is no founder.
     pub fn founding(founders: impl IntoIterator<Item = NodeId>, partitions: PartitionCount, factor: Factor) -> Self {
+        Self::dealt(founders, partitions.partitions(), factor)
+    }
+
+    fn dealt(
+        founders: impl IntoIterator<Item = NodeId>,
+        partitions: impl Iterator<Item = PartitionId>,
+        factor: Factor,
+    ) -> Self {
         let mut founders: Vec<NodeId> = founders.into_iter().collect();
         founders.sort_unstable();
         founders.dedup();
         assert!(!founders.is_empty(), "a cluster has a founder");
         let replicas = factor.count().map_or(founders.len(), |count| count.min(founders.len()));
-        let groups = partitions.partitions().map(|partition| partition.group()).filter(|group| *group != GroupId::META);
+        let groups = partitions.map(PartitionId::group).filter(|group| *group != GroupId::META);
         let table: Table = groups.enumerate().map(|(nth, group)| (group, holders(&founders, nth, replicas))).collect();
         let mut topology = Self::of_table(founders, &table, factor);
         for (partition, row) in &mut topology.rows {

@@ -26,7 +26,8 @@ pub fn lane_beside(directory: &[u8]) -> Vec<u8> {
 
 /// What stands for a key in the order of key ranges: the key itself, unless it is in a lane. Then it is the directory
 /// beside the lane, or else the lane.
-pub(crate) fn ordered_name(key: &[u8]) -> Cow<'_, [u8]> {
+#[must_use]
+pub fn ordered_name(key: &[u8]) -> Cow<'_, [u8]> {
     let Some(lane) = key.starts_with(JOBS_PREFIX).then(|| leading_parts(key, 2)).flatten() else { return key.into() };
     directory_beside(lane).map_or(Cow::Borrowed(lane), Cow::Owned)
 }

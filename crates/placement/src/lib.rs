@@ -6,7 +6,7 @@
 //! A key belongs to a *directory*, the key's prefix up to its first `/`, or up to a later one where a
 //! [`Rule`] says so. All keys of a directory are stored in one partition, so a list, a watch or a transaction inside it
 //! concerns one replicated group. A split at a key divides a partition into two ranges instead, whatever the
-//! directories.
+//! directories, and a merge joins two neighbouring ranges.
 //!
 //! - `partition`: how many partitions there are, and their numbers.
 //! - `rule`: which keys are colocated below a prefix, and `rule_set`: the rules in force.
@@ -19,12 +19,13 @@
 //! The rest of the crate decides which nodes hold a partition. That changes at run time:
 //!
 //! - `topology`: the replicated state, and `founding`: its first value.
-//! - `report`: what each node reports about itself.
+//! - `report`: what each node reports about itself, and `cut`: where its samples would divide a partition.
 //! - `layout`: where replicas and votes should be.
 //! - `planner`: the steps that get them there.
 //! - [`admin`]: the operator's changes.
 
 pub mod admin;
+mod cut;
 mod founding;
 mod lane;
 mod layout;
@@ -39,16 +40,17 @@ mod split;
 mod table;
 mod topology;
 
-pub use lane::lane_beside;
+pub use cut::Cut;
+pub use lane::{lane_beside, ordered_name};
 pub use map::{BadRules, PartitionMap, Reach};
 pub use partition::{BadPartitionCount, PARTITIONS_MAX, PartitionCount, PartitionId};
 pub use partitioning::{BadPartitioning, Partitioning};
 pub use planner::{Planner, Timing};
-pub use report::{LeaderReport, ReplicaReport, Report};
+pub use report::{LeaderReport, Measure, Measures, ReplicaReport, Report};
 pub use rule::{BadRule, Rule, Split};
 pub use split::{BadSplit, Divider, Division, KeyRange, PartitionSplit};
 pub use table::Table;
 pub use topology::{
-    Attempt, BadFactor, Factor, GRACE_PERIOD, Growth, Intent, JoinToken, NodeRecord, Recovery, Replica, Role, Row,
-    Topology, WEIGHT,
+    Attempt, Auto, BadFactor, Factor, GRACE_PERIOD, Growth, Intent, JoinToken, NodeRecord, Recovery, Replacement,
+    Replica, Role, Row, Topology, WEIGHT,
 };

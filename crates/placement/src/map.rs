@@ -130,10 +130,10 @@ impl PartitionMap {
     /// # Errors
     /// The source is not live, or the targets are too few, too many or not new.
     pub fn divider(&self, split: &PartitionSplit) -> Result<Divider, BadSplit> {
+        let is_new = |target: &&PartitionId| target.0 > 0 && !self.has(**target);
         let is_valid = self.is_live(split.source)
             && split.division.fits(split.targets.len())
-            && split.targets.is_sorted_by(|a, b| a < b)
-            && self.leaves.last() < split.targets.first()
+            && split.targets.iter().filter(is_new).collect::<BTreeSet<_>>().len() == split.targets.len()
             && self.leaves.len() - 1 + split.targets.len() <= usize::from(PARTITIONS_MAX);
         if is_valid { Ok(self.unchecked_divider(split)) } else { Err(BadSplit(split.source)) }
     }
@@ -194,17 +194,36 @@ impl PartitionMap {
         self.leaves.len() > 1
     }
 
-    /// The finished splits, oldest first.
+    /// The inner nodes of the tree; see [`crate::Topology::splits`].
     #[must_use]
     pub fn splits(&self) -> &[PartitionSplit] {
         &self.splits
     }
 
-    /// The live partitions that hold the keys that `partition` has or had, in ascending order: itself if it is live,
-    /// and none if it never was.
+    /// The live partitions that hold the keys that `partition` had in the earlier map `before`, in ascending order:
+    /// itself if it is still live, and none if it never was.
     #[must_use]
-    pub fn successors(&self, partition: PartitionId) -> Vec<PartitionId> {
-        let (mut found, mut pending) = (Vec::new(), vec![partition]);
+    pub fn successors(&self, before: &Self, partition: PartitionId) -> Vec<PartitionId> {
+        if self.has(partition) {
+            return self.leaves_below(&[partition]);
+        }
+        // Only a range leaves the tree. The split that had its bounds now has those of its successors.
+        let replacing = before.splits.iter().filter(|split| split.division.is_ordered()).find_map(|split| {
+            let position = split.targets.iter().position(|target| *target == partition)?;
+            Some(
+                self.dividers.get(&split.source)?.targets_in(&KeyRange::default().of_target(&split.division, position)),
+            )
+        });
+        self.leaves_below(replacing.unwrap_or_default())
+    }
+
+    /// Whether a partition is a leaf or an inner node of the tree.
+    fn has(&self, partition: PartitionId) -> bool {
+        self.is_live(partition) || self.dividers.contains_key(&partition)
+    }
+
+    fn leaves_below(&self, partitions: &[PartitionId]) -> Vec<PartitionId> {
+        let (mut found, mut pending) = (Vec::new(), partitions.to_vec());
         while let Some(next) = pending.pop() {
             match self.dividers.get(&next) {
                 Some(divider) => pending.extend(&divider.split.targets),
@@ -219,6 +238,12 @@ impl PartitionMap {
     /// replaces an earlier one for the same prefix.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.rules.given()
+    }
+
+    /// The rules that were added at run time; longest prefix first.
+    #[must_use]
+    pub fn added_rules(&self) -> &[Rule] {
+        &self.added
     }
 
     /// The rule for a key in the last split and all later ones.
@@ -268,8 +293,18 @@ impl PartitionMap {
     /// Whether there are several partitions, and no key is hashed.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
-        let has_only_bounds = self.splits.iter().all(|split| matches!(split.division, Division::Bounds(_)));
+        let has_only_bounds = self.splits.iter().all(|split| split.division.is_ordered());
         self.founding_count == PartitionCount::ONE && self.has_several() && has_only_bounds
+    }
+
+    /// The map of a new cluster whose only founding partition is divided at these keys, which are in ascending order.
+    ///
+    /// # Errors
+    /// The keys are out of order, or too many.
+    pub fn ordered(bounds: Vec<Bytes>) -> Result<Self, BadSplit> {
+        let targets = (1..=u16::MAX).take(bounds.len() + 1).map(PartitionId).collect();
+        let split = PartitionSplit { source: PartitionId(0), targets, division: Division::Bounds(bounds) };
+        Self::default().with_splits(if split.targets.len() > 1 { std::slice::from_ref(&split) } else { &[] })
     }
 
     /// The partitions in which one of [`Self::rules`] applies, in ascending order; `None` if it places all its keys.
@@ -284,7 +319,7 @@ impl PartitionMap {
         let applies =
             |divider: &&Divider| matches!(divider.split.division, Division::Hash(_)) && has_rule(&divider.rules);
         let sources = self.dividers.values().filter(applies).map(|divider| divider.split.source);
-        let scope: BTreeSet<_> = sources.flat_map(|source| self.successors(source)).collect();
+        let scope: BTreeSet<_> = sources.flat_map(|source| self.leaves_below(&[source])).collect();
         (scope != self.leaves).then(|| scope.into_iter().collect())
     }
 

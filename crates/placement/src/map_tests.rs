@@ -107,8 +107,8 @@ fn a_split_by_rule_keeps_the_other_keys_together() {
     }
     let used: BTreeSet<u16> = (0..50).map(|n| map.partition_of(format!("/registry/pods/{n}/x").as_bytes()).0).collect();
     assert_eq!(used, BTreeSet::from([1, 2, 3, 4]));
-    assert_eq!(map.successors(PartitionId(0)), map.partitions().collect::<Vec<_>>());
-    assert_eq!([3, 9].map(|number| map.successors(PartitionId(number))), [vec![PartitionId(3)], vec![]]);
+    assert_eq!(map.successors(&PartitionMap::default(), PartitionId(0)), map.partitions().collect::<Vec<_>>());
+    assert_eq!(map.successors(&map, PartitionId(3)), [PartitionId(3)]);
 }
 
 #[test]
@@ -353,7 +353,7 @@ proptest! {
         let before = map.with_splits(earlier).unwrap();
         let (was, is) = (before.partition_of(&key), map.partition_of(&key));
         prop_assert_eq!(is, if was == last.source { before.divider(last).unwrap().target_of(&key) } else { was });
-        prop_assert!(map.successors(was).contains(&is));
+        prop_assert!(map.successors(&before, was).contains(&is));
         if let Some(KeyRange { start, end }) = map.range_of(is) {
             prop_assert!(*start <= key && end.as_ref().is_none_or(|end| key < *end));
         }

@@ -3,8 +3,11 @@
 //! Invariant: a report replaces the previous one. The memberships in it are committed and everything else is a hint, so
 //! it may be lost, repeated or late.
 
-use base::{GroupId, Index, NodeId, ReplicaId, codec};
+use std::collections::BTreeMap;
 
+use base::{Code, DecodeError, GroupId, Index, NodeId, Reader, ReplicaId, codec, put};
+
+use crate::cut::Cut;
 use crate::topology::{NodeRecord, Replica};
 
 /// The state of one node.
@@ -26,6 +29,28 @@ pub struct Report {
     pub free_bytes: Option<u64>,
     /// Its replicas, in ascending order. That of group 0 is listed only while it is the only partition.
     pub replicas: Vec<ReplicaReport>,
+    /// Present from [`base::ClusterVersion::KEY_RANGES`] on.
+    pub measures: Option<Measures>,
+}
+
+/// What a node has measured for the decisions about splits and merges.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Measures {
+    /// The bytes of the current keys and values of each live partition that it holds. Empty without [`crate::Auto`].
+    pub data: BTreeMap<GroupId, Measure>,
+    /// The requests per second of its own clients, by partition. Empty without [`crate::Auto`].
+    pub load: BTreeMap<GroupId, Measure>,
+    /// Its replicas that are retired and have no record of a transaction.
+    pub unused: Vec<GroupId>,
+}
+
+/// The data or the load of one partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Measure {
+    /// How much there is.
+    pub amount: u64,
+    /// Where a split would divide it.
+    pub cut: Cut,
 }
 
 /// The state of one replica.
@@ -71,6 +96,30 @@ impl Report {
     }
 }
 
-codec!(struct Report { zone, is_healthy, weight, topology_version, quota_bytes, used_bytes, free_bytes, replicas });
+/// A report ends its message, so that it can end before the measures.
+impl Code for Report {
+    fn put(&self, out: &mut Vec<u8>) {
+        put!(out, self.zone, self.is_healthy, self.weight, self.topology_version);
+        put!(out, self.quota_bytes, self.used_bytes, self.free_bytes, self.replicas);
+        self.measures.iter().for_each(|measures| measures.put(out));
+    }
+
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        Ok(Self {
+            zone: reader.read("zone")?,
+            is_healthy: reader.read("health")?,
+            weight: reader.read("weight")?,
+            topology_version: reader.read("topology version")?,
+            quota_bytes: reader.read("quota")?,
+            used_bytes: reader.read("used bytes")?,
+            free_bytes: reader.read("free bytes")?,
+            replicas: reader.read("replicas")?,
+            measures: (reader.remaining() > 0).then(|| reader.read("measures")).transpose()?,
+        })
+    }
+}
+
+codec!(struct Measures { data, load, unused });
+codec!(struct Measure { amount, cut });
 codec!(struct ReplicaReport { partition, id, bytes, last, leadership });
 codec!(struct LeaderReport { membership, missing, requests });

@@ -1,4 +1,4 @@
-//! A split: one partition is replaced by several new ones, which divide its keys among them.
+//! A split: one partition is replaced by others, which divide its keys among them.
 //!
 //! Invariant: the target of a key depends only on the split, the rules and the key, and never changes between releases.
 //! Every key has a target, even one that is not routed to the source, because the source may have its old history.
@@ -19,7 +19,7 @@ use crate::rule_set::RuleSet;
 pub struct PartitionSplit {
     /// The partition that is replaced.
     pub source: PartitionId,
-    /// The new partitions, at least two, in ascending order.
+    /// The partitions that have its keys. They are in key order if it has bounds, and in ascending order otherwise.
     pub targets: Vec<PartitionId>,
     /// How the keys are divided.
     pub division: Division,
@@ -32,7 +32,8 @@ pub enum Division {
     Hash(Vec<Rule>),
     /// The directories of this rule are spread over all targets but the last, which gets all other keys.
     Prefix(Rule),
-    /// Each target but the first gets the keys from one of these on. They are in ascending order.
+    /// Each target but the first gets the keys from one of these on. They are in ascending order. When a target is
+    /// split at a key or merged with its neighbour, this list changes, so it is only as long as the live partitions.
     Bounds(Vec<Bytes>),
 }
 
@@ -81,8 +82,14 @@ impl Division {
     pub(crate) fn fits(&self, targets: usize) -> bool {
         match self {
             Self::Hash(_) | Self::Prefix(_) => targets >= 2,
-            Self::Bounds(bounds) => targets >= 2 && targets == bounds.len() + 1 && bounds.is_sorted_by(|a, b| a < b),
+            Self::Bounds(bounds) => targets == bounds.len() + 1 && bounds.is_sorted_by(|a, b| a < b),
         }
+    }
+
+    /// Whether it keeps the keys in order, instead of hashing them.
+    #[must_use]
+    pub const fn is_ordered(&self) -> bool {
+        matches!(self, Self::Bounds(_))
     }
 }
 
@@ -122,6 +129,13 @@ impl Divider {
         // The seed makes the choice independent of the hashes that led to the source.
         let hash = xxh3_64_with_seed(&name, u64::from(self.split.source.0) + 1);
         (hash % spread_over as u64) as usize
+    }
+
+    /// The targets whose bounds overlap a range, regardless of lanes.
+    pub(crate) fn targets_in(&self, KeyRange { start, end }: &KeyRange) -> &[PartitionId] {
+        let bounds = self.split.division.bounds();
+        let last = bounds.partition_point(|bound| end.as_ref().is_none_or(|end| bound < end));
+        &self.split.targets[bounds.partition_point(|bound| bound <= start).min(last)..=last]
     }
 
     /// The targets that may get keys from `key` on and below `end`. `None` is the end of all keys. The range

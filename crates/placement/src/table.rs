@@ -3,7 +3,8 @@
 //! Invariant: [`Table::fixed`] depends only on its arguments, not on the order of the members, so that all founders of
 //! a cluster compute the same table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use base::{GroupId, NodeId};
 
@@ -13,14 +14,15 @@ pub struct Table {
     holders: BTreeMap<GroupId, Vec<NodeId>>,
     /// The groups that keys are routed to, in ascending order.
     live: Vec<GroupId>,
-    retired: BTreeSet<GroupId>,
+    /// The numbers of the retired groups, in ascending order.
+    retired: Vec<Range<u64>>,
 }
 
 impl Table {
     pub(crate) fn new(
         holders: impl Iterator<Item = (GroupId, Vec<NodeId>)>,
         live: impl Iterator<Item = GroupId>,
-        retired: impl Iterator<Item = GroupId>,
+        retired: impl Iterator<Item = Range<u64>>,
     ) -> Self {
         Self { holders: holders.collect(), live: live.collect(), retired: retired.collect() }
     }
@@ -44,10 +46,10 @@ impl Table {
         self.holders.get(&partition).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a group has been split. That includes group 0 in a cluster that has grown from one partition.
+    /// Whether a group has the role [`crate::Role::Retired`].
     #[must_use]
     pub fn is_retired(&self, group: GroupId) -> bool {
-        self.retired.contains(&group)
+        self.retired.get(self.retired.partition_point(|it| it.end <= group.0)).is_some_and(|it| it.start <= group.0)
     }
 
     /// The live partitions, without retired ones and targets, in ascending order.
@@ -64,7 +66,7 @@ impl Table {
 impl FromIterator<(GroupId, Vec<NodeId>)> for Table {
     fn from_iter<T: IntoIterator<Item = (GroupId, Vec<NodeId>)>>(rows: T) -> Self {
         let holders: BTreeMap<_, _> = rows.into_iter().collect();
-        Self { live: holders.keys().copied().collect(), holders, retired: BTreeSet::new() }
+        Self { live: holders.keys().copied().collect(), holders, retired: Vec::new() }
     }
 }
 

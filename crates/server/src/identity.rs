@@ -14,7 +14,7 @@ use member::config::{ClusterState, Config, INITIAL_CLUSTER_TOKEN, TlsMode};
 use member::peer::preflight::Description;
 use member::peer::{enrolment, join};
 use member::shared::certificates::Certificates;
-use member::shared::member_list::{Member, MemberList, founders};
+use member::shared::member_list::{Founding, Member, MemberList, founders};
 use member::shared::peer_url;
 use member::startup::{StartError, has_grown, parse_partitioning};
 use placement::{Factor, Partitioning, Topology};
@@ -187,7 +187,7 @@ fn identify_from_data_dir(config: &Config, identity: &Identity) -> Result<Member
         None => {
             let peers = KnownPeers::open(disk)?;
             let is_known = |member: &Member| member.id == identity.node || peers.noted().contains_key(&member.id);
-            let listed = founders(&config.initial_cluster, &config.initial_cluster_token, None);
+            let listed = founders(&config.initial_cluster, &config.initial_cluster_token, Founding::default());
             (listed.map(|(_, members)| members.into_iter().filter(is_known).collect()).unwrap_or_default(), false)
         }
     };
@@ -206,7 +206,7 @@ fn identify_from_data_dir(config: &Config, identity: &Identity) -> Result<Member
 /// The initial members according to the flags, if the cluster of this directory was founded with exactly these.
 fn founded_by(config: &Config, identity: &Identity) -> Option<FirstMembers> {
     [&*config.initial_cluster_token, INITIAL_CLUSTER_TOKEN].into_iter().find_map(|token| {
-        let (cluster, members) = founders(&config.initial_cluster, token, None).ok()?;
+        let (cluster, members) = founders(&config.initial_cluster, token, Founding::default()).ok()?;
         let matches = cluster == identity.cluster && members.iter().any(|member| member.id == identity.node);
         let members = members.into_iter().map(Member::into).collect();
         matches.then(|| FirstMembers { token: Some(token.to_owned()), members })

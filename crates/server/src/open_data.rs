@@ -118,8 +118,10 @@ fn first_replicas(config: &Config, member: &MemberIdentity) -> Result<(Vec<Group
         return Ok((vec![GroupId::META], member.topology.clone()));
     }
     let founders = member_list.members().into_iter().map(|member| member.id);
-    let factor = config.replication_factor.filter(|_| member_list.is_founder());
-    let founding = factor.map(|factor| Topology::founding(founders, map.founding_count(), factor));
+    let founding = member_list
+        .is_founder()
+        .then(|| Topology::first(founders, map, config.replication_factor, config.auto))
+        .flatten();
     let table = founding.as_ref().and_then(Topology::table);
     Ok((store::groups_of(member_list.me().id, map, table.as_ref()), founding))
 }

@@ -16,7 +16,7 @@ use node::backup::{Layout, Origin};
 use node::revision_oracle::WINDOW;
 use node::routing::Routing;
 use node::{Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, Request, Ticket};
-use placement::{PartitionCount, PartitionId, PartitionMap};
+use placement::{PartitionCount, PartitionId, PartitionMap, Topology};
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
 use crate::machine::{encode_mark, loaded, membership, store};
@@ -44,7 +44,7 @@ pub(crate) fn check(rows: Box<dyn View>, map: &PartitionMap, expected: &dyn View
         Layout::new(founded.expect("no rules"), ["=keys".parse().expect("a rule")]).expect("one rule")
     };
     for layout in [Layout::default(), if map.has_several() { origin.layout.clone() } else { spread() }] {
-        let count = layout.map().founding_count();
+        let count = layout.map().partitions().len();
         let restored = Restored::new(&rows, &origin, layout)?;
         let found = all_keys(&restored.partitions_at(start)?)?;
         if found != keys {
@@ -61,13 +61,18 @@ pub(crate) fn check(rows: Box<dyn View>, map: &PartitionMap, expected: &dyn View
     Ok(())
 }
 
-/// Whether a cluster with the map `saved` is meant to be restored with `restored`. Splits are not carried over.
+/// Whether a cluster with the map `saved` is meant to be restored with `restored`. Only splits with bounds are
+/// carried over.
 fn is_restored_as(saved: &PartitionMap, restored: &PartitionMap) -> bool {
     if saved.splits().is_empty() {
         return saved == restored;
     }
     let rules = |map: &PartitionMap| map.rules().map(ToString::to_string).collect::<BTreeSet<_>>();
-    restored.partitions().len() == saved.partitions().len().next_power_of_two() && rules(saved) == rules(restored)
+    let bounds =
+        |map: &PartitionMap| map.splits().iter().flat_map(|it| it.division.bounds().to_vec()).collect::<Vec<_>>();
+    let count = saved.partitions().len();
+    let count = if bounds(saved).is_empty() { count.next_power_of_two() } else { count };
+    restored.partitions().len() == count && rules(saved) == rules(restored) && bounds(saved) == bounds(restored)
 }
 
 /// The rows after they were written to a file, read from it and verified. None of them may need a correction.
@@ -118,6 +123,10 @@ impl Restored {
         self.layout.map().partitions().map(PartitionId::group)
     }
 
+    fn topology(&self) -> Topology {
+        self.layout.topology([NodeId(1)], None).unwrap_or_default()
+    }
+
     fn view(&self, group: GroupId) -> Box<dyn View> {
         store(&self.engine, group).view()
     }
@@ -130,7 +139,8 @@ impl Restored {
     /// Checks that every key is in the partition that the restored rules name, and is attached to an existing lease.
     fn check_placement_and_leases(&self, keys: &RangeResult) -> Result<(), Fault> {
         let cluster = self.view(GroupId::META);
-        let routing = Routing::new(&self.layout.partitioning(Revision(1)).map, &[], &AddedRules::load(&*cluster)?)?;
+        let routing =
+            Routing::of(&self.layout.partitioning(Revision(1)).map, &self.topology(), &AddedRules::load(&*cluster)?)?;
         for pair in &keys.kvs {
             let partition = self.view(routing.map().partition_of(&pair.key).group());
             let read = mvcc::range(&*partition, &RangeRequest { key: pair.key.clone(), ..RangeRequest::default() });
@@ -208,7 +218,7 @@ impl Restored {
             apply_backlog_max: 1000,
             log_retained_bytes: u64::MAX,
             version_max: ClusterVersion::LATEST,
-            topology: Arc::default(),
+            topology: Arc::new(self.topology()),
             zone: String::new(),
             weight: placement::WEIGHT,
             partitions: self.layout.map().has_several().then_some(PartitionConfig {

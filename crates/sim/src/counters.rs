@@ -269,6 +269,14 @@ counters! {
     SplitsByRule = "splits by rule",
     /// Splits into key ranges.
     SplitsAtKeys = "splits at keys",
+    /// Merges of two ranges.
+    Merges = "merges",
+    /// Splits that the planner has chosen.
+    AutomaticSplits = "automatic splits",
+    /// Merges that the planner has chosen.
+    AutomaticMerges = "automatic merges",
+    /// Sources of splits and merges whose replicas were deleted.
+    GroupsRemoved = "retired groups removed",
     /// Attempts at a split that were aborted or cancelled.
     SplitsAborted = "splits aborted",
     /// Sealed sources that served clients again after an abort.

@@ -1,4 +1,4 @@
-//! The script of a run that gets more partitions, as plain data: the commands of the operator, and faults that strike
+//! The script of a run that gets other partitions, as plain data: the commands of the operator, and faults that strike
 //! at the steps of a split.
 //!
 //! Invariant: every subset of a script is a valid script, so a failing run can be shrunk. A goal is relative to the
@@ -28,7 +28,7 @@ const REPLICA_STEPS: &[MoveStep] = &[
 /// A target that is silent for this long outlasts the seal.
 const ABORTING_US: u64 = 7_000_000;
 
-/// A command for more partitions. The operator repeats it until the cluster has them.
+/// A command for other partitions. The operator repeats it until the cluster has them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Goal {
     /// `sinew partition grow`, to this many times the current partitions.
@@ -42,6 +42,10 @@ pub enum Goal {
     },
     /// `sinew partition split --at KEY`.
     SplitAt(&'static str),
+    /// `sinew partition merge` of the pair of neighbours at this position, modulo their number.
+    Merge(usize),
+    /// `sinew partition auto` with thresholds that split, then with thresholds that merge, and then `--off`.
+    Auto,
 }
 
 /// A step of a split, after which [`Fault::DisruptSplit`] strikes. It may also strike during the next step.
@@ -118,8 +122,11 @@ pub(crate) fn script(
     (start, end): (u64, u64),
 ) -> Vec<(u64, Fault)> {
     let mut script = Vec::new();
-    let mut at = between(prng, start, start + (end - start) / 2);
-    for goal in goals(prng, config, has_old_members) {
+    let at = between(prng, start, start + (end - start) / 2);
+    let goals = goals(prng, config, has_old_members);
+    // A long script starts each goal as soon as the last one is done.
+    let (mut at, end) = if goals.len() > 2 || goals == [Goal::Auto] { (start, start + 1) } else { (at, end) };
+    for goal in goals {
         script.extend(disruptions(prng, config.profile).into_iter().map(|fault| (at, fault)));
         script.push((at, Fault::Grow(goal)));
         at = between(prng, at, end - 1);
@@ -127,12 +134,17 @@ pub(crate) fn script(
     script
 }
 
-/// Up to three goals, which lead to at most eight partitions.
+/// A few goals, which lead to at most eight partitions.
 fn goals(prng: &mut Prng, config: &Config, has_old_members: bool) -> Vec<Goal> {
-    if !has_old_members && percent(prng, 40) {
+    if !has_old_members && percent(prng, 60) {
         let mut bounds = BOUNDS.to_vec();
-        let count = if config.is_partitioned() { 2 } else { 3 };
-        return (0..count).map(|_| Goal::SplitAt(bounds.remove(prng.below(bounds.len() as u64) as usize))).collect();
+        let mut split_at = |prng: &mut Prng| Goal::SplitAt(bounds.remove(prng.below(bounds.len() as u64) as usize));
+        let merge = |prng: &mut Prng| Goal::Merge(prng.below(6) as usize);
+        return match prng.below(3) {
+            0 => vec![Goal::Auto],
+            1 => vec![split_at(prng), split_at(prng), merge(prng), split_at(prng), merge(prng)],
+            _ => vec![split_at(prng), split_at(prng), split_at(prng), merge(prng), merge(prng)],
+        };
     }
     let split = Goal::Split { prefix: pick::<&str>(prng, DIRECTORIES), into: between(prng, 2, 3) as u16 };
     let double = Goal::Grow(2);

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, ListCounts, MemEngine, Space, State, View};
 use node::consistency::Freshness;
+use node::measure::{Meter, RequestSample};
 use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId, moves};
 use placement::Topology;
 use storage::wal::{TornTail, WalIdentity, WalOptions};
@@ -160,6 +161,8 @@ pub(crate) struct Process {
     pub(crate) incoming: BTreeMap<SnapshotId, Vec<(Bytes, Bytes)>>,
     pub(crate) watches: LocalHub,
     pub(crate) locks: LockService,
+    pub(crate) meter: Meter,
+    pub(crate) requests: RequestSample,
     pub(crate) started_at: u64,
     pub(crate) turns: u64,
     /// It has learned of its removal, and is sending its last responses.
@@ -321,7 +324,7 @@ impl Machine {
 
     /// Whether it makes remote calls and has a feed. Every machine does once it has followed a split.
     pub(crate) fn has_remote_calls(&self, config: &Config) -> bool {
-        config.remote_calls || !self.routes.borrow().splits().is_empty()
+        config.remote_calls || self.routes.borrow().routing().epoch() > 0
     }
 
     /// A group's store. Panics if the replica is absent.
@@ -422,7 +425,7 @@ impl Machine {
         let applied = stored_topology(&*self.view(GroupId::META))?;
         let topology = applied.filter(|applied| moves::is_newer(applied, &holdings.topology));
         let topology = topology.unwrap_or_else(|| Arc::clone(&holdings.topology));
-        self.routes.replace(Rc::new(Routes::after(config, &topology.splits)));
+        self.routes.replace(Rc::new(Routes::of(config, &topology)));
         self.directory.load(&*self.view(GroupId::META))?;
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: !finished };
         let (mut wal, log) = Wal::open(Arc::clone(&disk), identity(self.id, incarnation), options)?;
@@ -451,6 +454,8 @@ impl Machine {
         let process = Process {
             node,
             list_counts: Arc::default(),
+            meter: Meter::default(),
+            requests: RequestSample::default(),
             freshness,
             reader,
             wal,
@@ -488,7 +493,8 @@ impl Machine {
     fn freshness(&self, groups: &ByGroup<Running>, recovered: &BTreeMap<GroupId, Recovered>) -> Freshness {
         let routes = self.routes();
         let all = || routes.partitions();
-        let is_target = |group| routes.splits().iter().flat_map(|split| &split.targets).any(|it| it.group() == group);
+        let splits = routes.routing().map().splits();
+        let is_target = |group| splits.iter().flat_map(|split| &split.targets).any(|it| it.group() == group);
         let is_readable = |group: &GroupId| {
             self.replica_id(*group).is_some_and(|id| id.0 == self.id.0 || recovered[group].mark.membership.is_voter(id))
                 && !(is_target(*group) && groups[*group].state.state().is_unopened())

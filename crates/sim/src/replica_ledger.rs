@@ -16,7 +16,7 @@ pub(crate) struct ReplicaLedger {
     deleted: BTreeSet<(GroupId, ReplicaId)>,
     /// The newest committed membership of each group.
     committed: BTreeMap<GroupId, Arc<Membership>>,
-    /// The targets of aborted splits, which rely on no replica.
+    /// The removed groups, which rely on no replica.
     abandoned: BTreeSet<GroupId>,
 }
 

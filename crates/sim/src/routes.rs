@@ -7,16 +7,15 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use base::{Fault, GroupId, Revision};
 use mvcc::{AddedRules, Command, Span};
 use node::routing::{self, Route, Routing};
-use placement::{PartitionMap, PartitionSplit};
+use placement::{PartitionMap, Topology};
 
 use crate::config::Config;
 use crate::history::ClientRequest;
 use crate::workload::FORKS;
 
-/// The routing after some number of splits, without the rules that are added during the run.
+/// The routing after some number of splits and merges, without the rules that are added during the run.
 pub(crate) struct Routes {
     founded: PartitionMap,
-    splits: Vec<PartitionSplit>,
     routing: Routing,
     /// One more than the highest group.
     groups: u64,
@@ -25,20 +24,15 @@ pub(crate) struct Routes {
 impl Routes {
     /// The routing that the cluster is founded with.
     pub(crate) fn new(config: &Config) -> Self {
-        Self::after(config, &[])
+        Self::of(config, &Topology::default())
     }
 
-    /// The routing after these finished splits.
-    pub(crate) fn after(config: &Config, splits: &[PartitionSplit]) -> Self {
+    /// The routing of a topology.
+    pub(crate) fn of(config: &Config, topology: &Topology) -> Self {
         let founded = config.map();
-        let routing = Routing::new(&founded, splits, &AddedRules::default()).expect("the splits are valid");
+        let routing = Routing::of(&founded, topology, &AddedRules::default()).expect("the splits are valid");
         let groups = routing.partitions().last().map_or(1, |group| group.0 + 1);
-        Self { founded, splits: splits.to_vec(), routing, groups }
-    }
-
-    /// The finished splits.
-    pub(crate) fn splits(&self) -> &[PartitionSplit] {
-        &self.splits
+        Self { founded, routing, groups }
     }
 
     pub(crate) const fn routing(&self) -> &Routing {
@@ -47,7 +41,7 @@ impl Routes {
 
     /// The routing with these added rules.
     pub(crate) fn with_rules(&self, added: &AddedRules) -> Result<Routing, Fault> {
-        Routing::new(&self.founded, &self.splits, added)
+        self.routing.with_rules(&self.founded, added)
     }
 
     /// Whether the keys are in several partitions, and not in group 0.

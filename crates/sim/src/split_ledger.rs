@@ -1,13 +1,13 @@
-//! The ledger of splits: compares the targets with their source at each switch.
+//! The ledger of splits and merges: compares the targets with their sources at each switch.
 //!
-//! Invariant: when they are opened, the targets together have exactly the events, pairs and hashes of their source, and
-//! the source never gets another event. The stores are read as clients read them, without the copier's reader.
+//! Invariant: when they are opened, the targets together have exactly the events, pairs and hashes of their sources,
+//! which never get another event. The stores are read as clients read them, without the copier's reader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, Index, Revision};
 use mvcc::{Change, Joined, ReadError, SplitState, View};
-use placement::PartitionSplit;
+use placement::Replacement;
 
 use crate::import_source::{compare_histories, history};
 
@@ -54,35 +54,42 @@ impl SplitLedger {
     }
 
     /// Group 0 has applied the switch. Returns the number of events that were compared.
-    pub(crate) fn on_switch(&mut self, split: &PartitionSplit) -> Result<u64, String> {
-        let source = split.source.group();
-        let (_, sealed) = self.sealed.remove(&source).ok_or(format!("{source} is replaced, but is not sealed"))?;
-        let opened = split.targets.iter().map(|target| {
-            self.opened.remove(&target.group()).ok_or(format!("{} replaces {source} unopened", target.group()))
+    pub(crate) fn on_switch(&mut self, replacement: &Replacement) -> Result<u64, String> {
+        let sources: Vec<_> = replacement.sources.iter().map(|source| source.group()).collect();
+        let sealed = sources.iter().map(|source| {
+            self.sealed.remove(source).map(|(_, view)| view).ok_or(format!("{source} is replaced, but is not sealed"))
         });
-        let opened = opened.collect::<Result<Vec<_>, _>>()?;
-        let compared = self.compare(source, sealed, opened).unwrap_or_else(|error| Err(error.to_string()));
-        compared.map_err(|detail| format!("in the split of {source}, {detail}"))
+        let opened = replacement.targets.iter().map(|target| {
+            self.opened.remove(&target.group()).ok_or(format!("{} replaces {sources:?} unopened", target.group()))
+        });
+        let (sealed, opened) = (sealed.collect::<Result<_, _>>()?, opened.collect::<Result<_, _>>()?);
+        let compared = self.compare(&sources, sealed, opened).unwrap_or_else(|error| Err(error.to_string()));
+        compared.map_err(|detail| format!("in the replacement of {sources:?}, {detail}"))
     }
 
     fn compare(
         &mut self,
-        source: GroupId,
-        sealed: Box<dyn View>,
+        sources: &[GroupId],
+        sealed: Vec<Box<dyn View>>,
         opened: Vec<Box<dyn View>>,
     ) -> Result<Result<u64, String>, ReadError> {
-        let state = mvcc::state(&*sealed)?;
+        let (mut compacted, mut end) = (Revision(i64::MIN), Revision(0));
+        for source in &sealed {
+            let state = mvcc::state(&**source)?;
+            (compacted, end) = (compacted.max(state.compacted), end.max(state.newest()).max(state.compacted));
+        }
         for target in &opened {
             let floor = mvcc::state(&**target)?.compacted;
-            if floor != state.compacted {
-                return Ok(Err(format!("a target is compacted at {floor}, and the source at {}", state.compacted)));
+            if floor != compacted {
+                return Ok(Err(format!("a target is compacted at {floor}, and a source at {compacted}")));
             }
         }
-        let end = state.newest().max(state.compacted);
-        let (original, copy) = (Joined::new(vec![mvcc::without_split(sealed)?], end)?, Joined::new(opened, end)?);
+        let sealed = sealed.into_iter().map(mvcc::without_split).collect::<Result<_, _>>()?;
+        let (original, copy) = (Joined::new(sealed, end)?, Joined::new(opened, end)?);
         let (expected, found) = (mvcc::hash(&original, end)?, mvcc::hash(&copy, end)?);
-        let changes = history(&copy, state.compacted)?;
-        self.switched.insert(source, (state.compacted, changes.iter().map(|change| change.revision).collect()));
+        let changes = history(&copy, compacted)?;
+        let copied = || (compacted, changes.iter().map(|change| change.revision).collect());
+        self.switched.extend(sources.iter().map(|source| (*source, copied())));
         Ok(compare_histories(&copy, &original, end)?.and_then(|()| match found == expected {
             true => Ok(changes.iter().map(|change| change.events.len() as u64).sum()),
             false => Err(format!("the copy has the state {found:?}, and the source {expected:?}")),

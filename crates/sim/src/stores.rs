@@ -10,6 +10,7 @@ use std::sync::Arc;
 use base::{Fault, GroupId, NodeId, ReplicaId, Revision};
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, MemEngine, ReadError, Space, View};
 use node::routing::Routing;
+use placement::{Role, Topology};
 
 use crate::routes::Routes;
 
@@ -62,11 +63,10 @@ impl Stores {
     }
 
     /// These partitions as a member without a leader saves them.
-    pub(crate) fn salvaged(&self, groups: &[GroupId]) -> Result<Joined, Fault> {
+    pub(crate) fn salvaged(&self, groups: &[GroupId], topology: &Topology) -> Result<Joined, Fault> {
         assert!(groups.iter().all(|group| self.holds(*group)), "{} lacks one of {groups:?}", self.node);
-        let sources = self.routes().splits().iter().map(|split| split.source.group()).collect::<Vec<_>>();
-        let retired: Vec<_> =
-            sources.into_iter().filter(|group| *group != GroupId::META && self.holds(*group)).collect();
+        let is_retired = |group: &GroupId| *group != GroupId::META && topology.role(*group) == Role::Retired;
+        let retired: Vec<_> = self.held.borrow().keys().copied().filter(is_retired).collect();
         mvcc::cross_partition::salvage(&self.engine.view().into(), groups, &retired)
     }
 

@@ -281,6 +281,21 @@ fn clients_do_not_notice_that_partitions_are_split() {
     met(&counters, &[Counter::SplitEventsCompared, Counter::GrowthsCancelled]);
 }
 
+/// The runs also check that no client gets an error or an unknown outcome, and that no retired group remains.
+#[test]
+fn clients_do_not_notice_that_ranges_are_split_and_merged_by_an_operator_and_by_the_planner() {
+    let mut counters = Counters::default();
+    let manual =
+        [Goal::SplitAt("k02"), Goal::SplitAt("bank/2"), Goal::SplitAt("lock/0/8"), Goal::Merge(0), Goal::Merge(1)];
+    for (seed, goals) in [(0, &manual[..]), (3, &[Goal::Auto])] {
+        let config = config(seed, Profile::Calm, 12).with_growth();
+        let faults = goals.iter().map(|goal| PlannedFault { at: 3_000_000, fault: Fault::Grow(*goal) });
+        let plan = Plan { faults: faults.collect(), ..sim::plan(&config) };
+        counters.merge(&passes(&Config { plan: Some(plan), ..config }).counters);
+    }
+    met(&counters, &[Counter::Merges, Counter::AutomaticSplits, Counter::AutomaticMerges, Counter::GroupsRemoved]);
+}
+
 /// The first attempt is aborted, so that the copier reaches every step.
 #[test]
 fn a_split_finishes_although_its_copier_crashes_at_every_step() {

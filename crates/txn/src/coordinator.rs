@@ -151,6 +151,17 @@ impl Coordinator {
         self.send(effects);
     }
 
+    /// A group to which it has sent a message no longer exists. A group is removed only after it has been without any
+    /// record while it refused all prepares. So if it is a participant, the transaction has either finished everywhere,
+    /// where an abort changes nothing, or can never commit. Any other group is an acceptor, and counts as lost.
+    pub fn on_removed(&mut self, group: GroupId, effects: &mut Vec<Effect>) {
+        match self.phase {
+            _ if !self.txn.participants().contains(&group) => {}
+            Phase::Finishing { .. } => self.receive(group, Response::Closed(None), |_| None, effects),
+            _ => self.decided(Outcome::Aborted, true, effects),
+        }
+    }
+
     /// Resends the requests that have no response. A preempted coordinator starts a new attempt; differing backoffs let
     /// one of several succeed. A coordinator that could not learn the outcome decides it.
     pub fn repeat(&mut self, effects: &mut Vec<Effect>) {

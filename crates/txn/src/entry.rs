@@ -93,6 +93,18 @@ pub enum Message {
     Response(GroupId, TxnId, Response),
 }
 
+impl Message {
+    /// The transaction that a request is about, if it is about one.
+    #[must_use]
+    pub const fn txn(&self) -> Option<&Txn> {
+        match self {
+            Self::Propose(_, entry) => entry.txn(),
+            Self::Inquire(_, txn) => Some(txn),
+            Self::Response(..) => None,
+        }
+    }
+}
+
 /// Where a message goes. It may be this node itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum To {

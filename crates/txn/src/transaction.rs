@@ -72,13 +72,14 @@ impl CommitProtocol {
     pub const ALL: [Self; 3] = [Self::Parallel, Self::TwoPhase, Self::ThreePhase];
 
     /// The groups that keep the decision records. `partitions` are those of the cluster; with fewer than three of them
-    /// three-phase commit has nothing to gain, and is two-phase commit.
+    /// three-phase commit has nothing to gain, and is two-phase commit. So it is for a single participant, which also
+    /// leaves every transaction a quorum of acceptors that cannot be [removed](crate::Coordinator::on_removed).
     fn acceptors(self, participants: &[GroupId], partitions: &[GroupId]) -> Groups {
         let others = partitions.iter().filter(|group| !participants.contains(group));
         let three = participants.iter().chain(others).copied().take(ACCEPTORS);
         match self {
             Self::Parallel => Groups::new(),
-            Self::ThreePhase if three.clone().count() == ACCEPTORS => three.collect(),
+            Self::ThreePhase if participants.len() > 1 && three.clone().count() == ACCEPTORS => three.collect(),
             Self::TwoPhase | Self::ThreePhase => participants[..1].into(),
         }
     }

@@ -30,6 +30,7 @@ impl Source {
     /// The source of at least one partition.
     pub(crate) fn of(mut groups: Vec<GroupId>) -> Self {
         groups.sort_unstable();
+        groups.dedup();
         if let [only] = groups[..] { Self::Partition(only) } else { Self::Several(groups.into()) }
     }
 
@@ -186,12 +187,6 @@ impl Feeds {
             let merge = Merge::new(self.recent_bytes_max, self.next_query).resumed(current, cursors.clone());
             Feed::new(current, Some(merge))
         });
-    }
-
-    /// Keeps a feed with its watches under another source, which no feed has.
-    pub(crate) fn rename(&mut self, from: &Source, to: Source) {
-        let feed = self.feeds.remove(from).expect("a feed stays as long as its watches");
-        assert!(self.feeds.insert(to, feed).is_none(), "the successors of {from:?} already have a feed");
     }
 
     /// Another watch of the source is matched with its changes: some of them may be in flight already.

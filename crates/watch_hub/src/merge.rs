@@ -53,11 +53,40 @@ impl Merge {
         Self { reached, settled: Some(settled), ..self }
     }
 
-    /// Lets the successors of each partition continue where it has ended. Its buffered changes stay.
-    pub(crate) fn inherit(&mut self, successors: impl Fn(GroupId) -> Vec<GroupId>) {
-        for (partition, reached) in std::mem::take(&mut self.reached) {
-            self.reached.extend(successors(partition).into_iter().map(|successor| (successor, reached)));
+    /// Lets each new partition continue where the slowest of those that it replaces has ended. `successors` has an
+    /// entry for every old partition. The buffered changes stay, unless they will be received again.
+    pub(crate) fn inherit(&mut self, successors: &BTreeMap<GroupId, Vec<GroupId>>) {
+        let before = std::mem::take(&mut self.reached);
+        for (partition, successors) in successors {
+            let reached = before.get(partition).copied().unwrap_or_default();
+            for successor in successors {
+                self.reached.entry(*successor).and_modify(|other| *other = reached.min(*other)).or_insert(reached);
+            }
         }
+        for (revision, changes) in &mut self.waiting {
+            changes.retain(|(partition, change)| {
+                let successors = successors.get(partition).map_or(&[][..], Vec::as_slice);
+                let repeating = successors.iter().filter(|successor| self.reached[*successor] < *revision).count();
+                // The change may belong to a successor that repeats it, or to one that does not.
+                if repeating > 0 && repeating < successors.len() || successors.is_empty() {
+                    self.gap_to = self.gap_to.max(*revision);
+                }
+                self.bytes -= if repeating > 0 { steps::bytes(change) } else { 0 };
+                repeating == 0
+            });
+        }
+        self.waiting.retain(|_, changes| !changes.is_empty());
+    }
+
+    /// Settles what has been received from all of these partitions, without a query. Returns that revision, and the
+    /// result of [`Self::settle`].
+    pub(crate) fn release_received(
+        &mut self,
+        partitions: &[GroupId],
+    ) -> Option<(Revision, Revision, Vec<Arc<Change>>)> {
+        let through = self.settled.and(partitions.iter().map(|partition| self.reached(*partition)).min())?;
+        let (known_from, changes) = self.settle(self.first_query, through, Order::ByPartition)?;
+        Some((through, known_from, changes))
     }
 
     /// A partition's store went from revision `before` to `after`.

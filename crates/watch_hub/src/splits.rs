@@ -1,10 +1,11 @@
-//! Moves watches from partitions that have been split to the targets, which have their history.
+//! Moves watches from partitions that have been split or merged to the targets, which have their history.
 //!
 //! Invariant: a watch continues at its cursor. One that has been sent everything reads no history, so it is not
 //! cancelled even if its cursor is below the compaction floor.
 //!
-//! A watch whose keys are in several targets gets a merge buffer that starts where their steps do. One that already has
-//! a buffer keeps it, and follows all targets.
+//! The steps of a merged partition start at the lower cursor of its sources, so a watch skips what it has been sent. A
+//! watch whose keys are in several partitions gets a merge buffer that starts where their steps do. Only the buffer of
+//! all partitions stays.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +18,11 @@ use super::feed::Source;
 use super::hub::Hub;
 use super::watcher::Mode;
 
-/// The partitions of the keys after one or more splits.
+/// The partitions of the keys after one or more splits or merges.
 pub trait KeyMap {
+    /// The partitions that were live before.
+    fn predecessors(&self) -> Vec<GroupId>;
+
     /// The live partitions that hold the keys that a partition had: itself, if it is live.
     fn successors(&self, partition: GroupId) -> Vec<GroupId>;
 
@@ -47,21 +51,18 @@ impl Hub {
     pub fn switch(&mut self, map: &impl KeyMap, cursors: &BTreeMap<GroupId, Revision>) -> Vec<(WatcherId, Source)> {
         assert!(self.interests.is_some(), "a hub that follows a split must report interests");
         self.feeds.become_partitioned();
-        self.feeds.merges().for_each(|(_, merge, _)| merge.inherit(|partition| map.successors(partition)));
+        for (_, merge, _) in self.feeds.merges().filter(|(source, ..)| **source == Source::All) {
+            merge.inherit(&map.predecessors().into_iter().map(|it| (it, map.successors(it))).collect());
+        }
         let live: Vec<_> = cursors.keys().copied().collect();
         let successors = |source: &Source| source.groups(&[]).into_iter().flat_map(|it| map.successors(it)).collect();
         let retired = self.feeds.sources().filter(|source| source.has_retired(&live));
         let retired: BTreeMap<_, _> = retired.map(|source| (source.clone(), Source::of(successors(source)))).collect();
-        for (from, to) in retired.iter().filter(|(from, _)| from.is_merged()) {
-            self.feeds.rename(from, to.clone());
-        }
+        retired.keys().for_each(|source| self.release_received(source));
         let mut moved = Vec::new();
         for watcher in self.watchers.keys().copied().collect::<Vec<_>>() {
             let Some((from, successors)) = retired.get_key_value(&self.watchers[&watcher].source) else { continue };
-            let to = match from.is_merged() {
-                true => successors.clone(),
-                false => self.move_to_targets(watcher, map, successors, cursors),
-            };
+            let to = self.move_to_targets(watcher, map, successors, cursors);
             let state = self.watchers.get_mut(&watcher).expect("a watcher that moves exists");
             state.source = to.clone();
             if let Some(on) = self.streams.get_mut(&state.stream) {
@@ -73,6 +74,15 @@ impl Hub {
             moved.push((watcher, to));
         }
         moved
+    }
+
+    /// Matches the watches of a source with what its merge buffer has received from all its partitions, so that they
+    /// need not read that from history.
+    fn release_received(&mut self, source: &Source) {
+        let merge = self.feeds.merges().find(|(other, ..)| *other == source).map(|(_, merge, _)| merge);
+        if let Some((through, known_from, changes)) = merge.and_then(|it| it.release_received(&source.groups(&[]))) {
+            self.advance(source, known_from, through, Some(&changes));
+        }
     }
 
     /// Moves a watcher from the feed of a retired partition to that of the successors with its keys, and returns their
@@ -93,7 +103,7 @@ impl Hub {
         if matches!(state.mode, Mode::Current(_)) {
             self.put_behind(watcher, next);
         }
-        let cursor = to.groups(&[]).first().and_then(|target| cursors.get(target)).copied().unwrap_or_default();
+        let cursor = to.groups(&[]).iter().filter_map(|target| cursors.get(target)).copied().max().unwrap_or_default();
         let state = self.watchers.get_mut(&watcher).expect("a watcher that moves exists");
         state.history_until = state.history_until.max(received).max(cursor);
         self.feeds.leave(&state.source);

@@ -2383,6 +2383,9 @@ pub struct PartitionGrowth {
     /// Whether it has failed too often, and waits for the operator to repeat the request or to cancel it.
     #[prost(bool, tag = "10")]
     pub stopped: bool,
+    /// If it is a merge: the partition with which the source is merged. Otherwise 0.
+    #[prost(uint32, tag = "11")]
+    pub merged_with: u32,
 }
 /// The cluster-wide placement settings.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2402,6 +2405,25 @@ pub struct PlacementSettings {
     /// How long a node may be silent before its replicas are rebuilt elsewhere, in milliseconds.
     #[prost(uint64, tag = "5")]
     pub grace_period_ms: u64,
+    /// Present, with all its fields, if the cluster splits and merges partitions by itself.
+    #[prost(message, optional, tag = "6")]
+    pub auto: ::core::option::Option<AutoSettings>,
+}
+/// The thresholds of automatic splits and merges. Sizes are those of the current keys and values.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AutoSettings {
+    /// A larger partition is split.
+    #[prost(uint64, optional, tag = "1")]
+    pub split_bytes: ::core::option::Option<u64>,
+    /// A partition with fewer requests per second is not split for its load.
+    #[prost(uint64, optional, tag = "2")]
+    pub split_rate: ::core::option::Option<u64>,
+    /// A cluster with less data is not split only to give every node a share.
+    #[prost(uint64, optional, tag = "3")]
+    pub spread_bytes: ::core::option::Option<u64>,
+    /// How long two neighbours must be small and idle before they are merged, in milliseconds.
+    #[prost(uint64, optional, tag = "4")]
+    pub merge_after_ms: ::core::option::Option<u64>,
 }
 /// A member of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2773,7 +2795,7 @@ pub struct RecoverPartitionResponse {
     #[prost(uint64, repeated, tag = "9")]
     pub discarded: ::prost::alloc::vec::Vec<u64>,
 }
-/// Requests more partitions.
+/// Requests other partitions.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GrowRequest {
     /// PREFIX=PARTS or PREFIX=keys. They may only divide directories.
@@ -2786,7 +2808,7 @@ pub struct GrowRequest {
     #[prost(bool, tag = "6")]
     pub dry_run: bool,
     /// What to do.
-    #[prost(oneof = "grow_request::Action", tags = "1, 2, 3, 7")]
+    #[prost(oneof = "grow_request::Action", tags = "1, 2, 3, 7, 8, 9, 10")]
     pub action: ::core::option::Option<grow_request::Action>,
 }
 /// Nested message and enum types in `GrowRequest`.
@@ -2806,7 +2828,26 @@ pub mod grow_request {
         /// Divides the partition that holds this key into one for its keys below it, and one for the others.
         #[prost(bytes, tag = "7")]
         At(::prost::bytes::Bytes),
+        /// Replaces two adjacent ranges by one.
+        #[prost(message, tag = "8")]
+        Merge(super::MergePartitions),
+        /// Splits and merges automatically from now on. Absent fields keep their values, or get their defaults.
+        #[prost(message, tag = "9")]
+        Auto(super::AutoSettings),
+        /// Ends automatic splits and merges, and drops the one in progress.
+        #[prost(message, tag = "10")]
+        AutoOff(super::CancelGrowth),
     }
+}
+/// Two partitions, in any order.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MergePartitions {
+    /// One number.
+    #[prost(uint32, tag = "1")]
+    pub one: u32,
+    /// The other.
+    #[prost(uint32, tag = "2")]
+    pub other: u32,
 }
 /// Cancels a growth.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2823,7 +2864,7 @@ pub struct GrowResponse {
     /// The number of partitions at the end.
     #[prost(uint32, tag = "3")]
     pub goal: u32,
-    /// The splits that remain, in order. There are none if the growth has finished or is cancelled.
+    /// The splits that remain, in order, or the two sources of a merge. There are none if the request has been fulfilled.
     #[prost(message, repeated, tag = "4")]
     pub splits: ::prost::alloc::vec::Vec<PlannedSplit>,
     /// The settings with the request.
@@ -2855,7 +2896,7 @@ pub struct AdviseResponse {
     /// What is wrong, as a sentence for the operator.
     #[prost(string, tag = "1")]
     pub finding: ::prost::alloc::string::String,
-    /// The command that helps.
+    /// The command that helps; empty if the finding says what does.
     #[prost(string, tag = "2")]
     pub command: ::prost::alloc::string::String,
 }
@@ -3114,7 +3155,7 @@ pub mod nodes_client {
                 .insert(GrpcMethod::new("sinew.v1.Nodes", "RecoverPartition"));
             self.inner.unary(req, path, codec).await
         }
-        /// Starts, resumes or cancels a growth to more partitions. Repeating a request is safe.
+        /// Starts, resumes or cancels a split or a merge of partitions, or automates them. Repeating a request is safe.
         pub async fn grow(
             &mut self,
             request: impl tonic::IntoRequest<super::GrowRequest>,
@@ -3223,7 +3264,7 @@ pub mod nodes_server {
             tonic::Response<super::RecoverPartitionResponse>,
             tonic::Status,
         >;
-        /// Starts, resumes or cancels a growth to more partitions. Repeating a request is safe.
+        /// Starts, resumes or cancels a split or a merge of partitions, or automates them. Repeating a request is safe.
         async fn grow(
             &self,
             request: tonic::Request<super::GrowRequest>,

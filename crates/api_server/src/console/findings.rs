@@ -109,11 +109,15 @@ impl Findings<'_> {
             self.add(Severity::Warning, &format!("{subject} under-replicated"));
         }
         if let Some(growth) = placement.growth.as_ref().filter(|growth| growth.failures > 0) {
-            let next = match growth.stopped {
-                true => "repeat the command to resume the growth, or run `sinew partition grow --cancel`",
-                false => "it is being retried",
+            let (what, kind, verb) = match growth.merged_with {
+                0 => (format!("split of partition {}", growth.source), "growth", "grow"),
+                other => (format!("merge of partitions {} and {other}", growth.source), "merge", "merge"),
             };
-            let text = format!("The split of partition {} has failed ({}); {next}", growth.source, growth.last_error);
+            let next = match growth.stopped {
+                true => format!("repeat the command to resume the {kind}, or run `sinew partition {verb} --cancel`"),
+                false => "it is being retried".to_owned(),
+            };
+            let text = format!("The {what} has failed ({}); {next}", growth.last_error);
             self.add(Severity::Warning, &text);
         }
         if !placement.waiting.is_empty() {

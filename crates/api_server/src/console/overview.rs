@@ -6,10 +6,11 @@
 use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
 use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX};
+use placement::PartitionId;
 use serde_json::{Value, json};
 
 use super::findings;
-use super::json::id;
+use super::json::{base64, id};
 use super::load::Load;
 use super::survey::Survey;
 use crate::grpc::node_list;
@@ -44,6 +45,7 @@ pub(super) fn describe(survey: &Survey, is_root: bool) -> Value {
         "replication_factor": settings.replication_factor,
         "load": survey.members.values().filter_map(|member| member.load).reduce(Load::plus).map(Load::describe),
         "growth": placement.growth.as_ref().map(growth),
+        "auto": settings.auto.map(auto),
     });
     // The macro would copy these lists.
     overview["nodes"] = placement.nodes.iter().map(|node| view.node(node)).collect();
@@ -91,8 +93,12 @@ impl View<'_> {
             let is_voter = partition.voters.contains(node);
             json!({ "node": id(*node), "voter": is_voter, "lag_entries": lag, "lagging": is_lagging })
         };
+        // Bounds are parts of keys.
+        let number = u16::try_from(partition.number).ok().filter(|_| self.is_root);
+        let range = number.and_then(|number| self.survey.map.range_of(PartitionId(number)));
         let mut described = json!({
             "number": partition.number,
+            "range": range.map(|it| json!({ "key": base64(&it.start), "end": it.end.as_deref().map(base64) })),
             "health": partition.health().as_str_name().to_ascii_lowercase(),
             "leader": id(partition.leader),
             "bytes": self.is_root.then_some(partition.bytes),
@@ -130,12 +136,22 @@ fn replica_move(planned: &pb::ReplicaMove) -> Value {
     })
 }
 
+fn auto(auto: pb::AutoSettings) -> Value {
+    json!({
+        "split_bytes": auto.split_bytes(),
+        "split_rate": auto.split_rate(),
+        "spread_bytes": auto.spread_bytes(),
+        "merge_after_ms": auto.merge_after_ms(),
+    })
+}
+
 fn growth(growth: &pb::PartitionGrowth) -> Value {
     json!({
         "goal": growth.goal,
         "splits_done": growth.splits_done,
         "splits_left": growth.splits_left,
         "source": growth.source,
+        "merged_with": (growth.merged_with != 0).then_some(growth.merged_with),
         "running": growth.running,
         "bytes_done": growth.bytes_done,
         "bytes_left": growth.bytes_left,

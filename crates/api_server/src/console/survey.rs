@@ -19,7 +19,7 @@ use member::metrics::calls::kv::KvCalls;
 use member::request::{NodeClient, OnLearner, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
 use member::shared::node_status::learns;
 use member::state::MemberState;
-use placement::Report;
+use placement::{PartitionMap, Report};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::Request;
@@ -44,6 +44,8 @@ pub(super) struct Survey {
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) reports: Reports,
     pub(super) placement: ListNodesResponse,
+    /// The partitions of `placement`, with their bounds.
+    pub(super) map: PartitionMap,
     /// Whether the serving member could not confirm its state with a quorum.
     pub(super) is_stale: bool,
     pub(super) read_failure: Option<String>,
@@ -155,7 +157,9 @@ impl Surveyor {
         }
         let cluster = self.editor.cluster(reports);
         let placement = self.list.describe(&cluster);
+        let routing = self.state.stores.routing.get();
         Survey {
+            map: routing.map().with_splits(&cluster.topology.splits).unwrap_or_else(|_| routing.map().clone()),
             finished: Instant::now(),
             unix_ms: clock::unix_ms(),
             members,

@@ -152,7 +152,8 @@ pub(crate) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesRespon
     let partition = |pb::PartitionPlacement { number, voters, learners, leader, health, moves, .. }| {
         pb::PartitionPlacement { number, voters, learners, leader, health, moves, ..Default::default() }
     };
-    let settings = |pb::PlacementSettings { managed, replication_factor, .. }| pb::PlacementSettings {
+    let settings = |pb::PlacementSettings { managed, replication_factor, auto, .. }| pb::PlacementSettings {
+        auto,
         managed,
         replication_factor,
         ..Default::default()
@@ -175,7 +176,7 @@ fn describe_growth(cluster: &Cluster, growth: &Growth) -> pb::PartitionGrowth {
     pb::PartitionGrowth {
         goal: growth.goal.into(),
         splits_done: growth.finished.into(),
-        splits_left: growth.pending.len() as u32,
+        splits_left: if growth.is_merge() { 0 } else { growth.pending.len() as u32 },
         source: growth.pending.first().map_or(0, |source| source.0.into()),
         running: growth.attempt.is_some(),
         bytes_done: progress.copied_bytes,
@@ -183,6 +184,7 @@ fn describe_growth(cluster: &Cluster, growth: &Growth) -> pb::PartitionGrowth {
         failures: growth.failures,
         last_error: growth.last_error.clone(),
         stopped: growth.is_stopped(),
+        merged_with: growth.sources().get(1).map_or(0, |upper| upper.0.into()),
     }
 }
 
@@ -197,6 +199,12 @@ pub(super) fn settings(topology: &Topology) -> pb::PlacementSettings {
         replication_factor_chosen: topology.factor.is_some(),
         paused: topology.is_paused,
         grace_period_ms: u64::try_from(topology.grace_period.as_millis()).unwrap_or(u64::MAX),
+        auto: topology.auto.map(|auto| pb::AutoSettings {
+            split_bytes: Some(auto.split_bytes),
+            split_rate: Some(auto.split_rate),
+            spread_bytes: Some(auto.spread_bytes),
+            merge_after_ms: auto.merge_after.as_millis().try_into().ok(),
+        }),
     }
 }
 

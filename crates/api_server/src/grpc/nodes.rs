@@ -1,5 +1,5 @@
 //! The `sinew.v1.Nodes` service: lists, drains and removes nodes, issues join tokens, changes placement settings, and
-//! adds partitions.
+//! splits and merges partitions.
 //!
 //! Invariant: a dry run makes the same decision on the same input as the change itself, and proposes nothing.
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 use member::access::join_token;
 use member::clock::unix_ms;
 use member::errors::{self, Error};
@@ -231,10 +231,8 @@ impl pb::nodes_server::Nodes for NodesService {
         let (context, is_dry_run) = (self.authorizer.context(&request), request.get_ref().dry_run);
         let change = Change { context, action: growth.action(), is_dry_run };
         self.editor.catch_up().await?;
-        if matches!(growth, GrowthRequest::SplitAt { .. }) {
-            self.editor.require_version(ClusterVersion::KEY_RANGES).await?;
-        }
-        let is_cancellation = matches!(growth, GrowthRequest::Cancel);
+        self.editor.require_version(growth.since()).await?;
+        let is_cancellation = growth.is_cancellation();
         if self.state.stores.is_importing() && !is_cancellation {
             let advice = "the cluster is a standby: finish its import with `sinew migrate --finish` first";
             return Err(Error::precondition(format!("sinew: cannot {}: {advice}", change.action)).into());

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
 use member::access::caller::FromMember;
-use member::errors::Error;
+use member::errors::{self, Error};
 use member::peer::legacy;
-use member::request::{Partitioned, Peers, RequestPath, run_to_completion};
+use member::request::{Authorizer, Partitioned, Peers, RequestPath, run_to_completion};
 use member::state::MemberState;
 use member::store::StoreError;
+use mvcc::Need;
 use placement::{BadRule, KeyRange, PartitionId, PartitionMap};
 use tonic::{Request, Response, Status};
 
@@ -20,6 +21,7 @@ use super::transactions::Transactions;
 #[derive(Clone)]
 pub(crate) struct PartitionsService {
     state: Arc<MemberState>,
+    authorizer: Arc<Authorizer>,
     transactions: Arc<Transactions>,
     partitioned: Arc<Partitioned>,
     peers: Arc<Peers>,
@@ -29,10 +31,16 @@ impl PartitionsService {
     pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             state: Arc::clone(&path.state),
+            authorizer: Arc::clone(&path.authorizer),
             transactions: Arc::new(Transactions::new(path)),
             partitioned: Arc::clone(&path.partitioned),
             peers: Arc::clone(&path.peers),
         }
+    }
+
+    /// Whether only bounds place the keys, or will at the first split.
+    fn is_ordered(&self, map: &PartitionMap) -> bool {
+        map.is_ordered() || map.partitions().len() == 1 && self.state.topology.get().auto.is_some()
     }
 
     /// What this member's replica of a partition shows, if it has one.
@@ -96,7 +104,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
             member_id: self.state.me.0,
             rules: routing.map().rules().map(ToString::to_string).collect(),
             partial_rules: partial_rules(routing.map()),
-            ordered: routing.map().is_ordered(),
+            ordered: self.is_ordered(routing.map()),
             partitions,
             clock: leader(GroupId::META).0,
         }))
@@ -104,14 +112,17 @@ impl pb::partitions_server::Partitions for PartitionsService {
 
     async fn locate(&self, request: Request<pb::LocateRequest>) -> Result<Response<pb::LocateResponse>, Status> {
         let routing = self.state.stores.routing.get();
-        let map = routing.map();
+        let (map, context) = (routing.map(), self.authorizer.context(&request));
+        // Bounds are parts of keys that other users may not read.
+        let (is_ordered, is_root) = (self.is_ordered(map), self.authorizer.check(&context, &[Need::Root]).is_ok());
         let locate = |key: &bytes::Bytes| {
-            let (partition, (rule, directory)) = (map.partition_of(key), map.placement_of(key).unzip());
+            let (partition, (rule, directory)) =
+                (map.partition_of(key), map.placement_of(key).filter(|_| !is_ordered).unzip());
             pb::Location {
                 partition: partition.0.into(),
                 rule: rule.map(ToString::to_string).unwrap_or_default(),
                 directory: directory.flatten().map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
-                range: range_of(map, partition),
+                range: range_of(map, partition).filter(|_| is_root),
             }
         };
         let locations = request.into_inner().keys.iter().map(locate).collect();
@@ -121,6 +132,8 @@ impl pb::partitions_server::Partitions for PartitionsService {
     async fn add_rule(&self, request: Request<pb::AddRuleRequest>) -> Result<Response<pb::AddRuleResponse>, Status> {
         let text = request.into_inner().rule;
         let rule = text.parse().map_err(|error: BadRule| Status::invalid_argument(format!("sinew: {error}")))?;
+        let refused = |refusal| errors::placement_refused("add a rule", &refusal);
+        self.state.topology.get().check_hashing().map_err(refused)?;
         // The rule would abort the split in progress.
         if self.state.topology.get().growth.is_some() {
             let advice = "wait until the growth has finished, or drop it with `sinew partition grow --cancel`";

@@ -1,4 +1,4 @@
-//! `sinew partition grow` and `split`: more partitions for a running cluster.
+//! `sinew partition grow`, `split` and `merge`: other partitions for a running cluster.
 //!
 //! Invariant: the warning is printed before anything changes, and nothing prompts. The cluster finishes a growth by
 //! itself, so the command may be interrupted and repeated.
@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::sinew::v1::grow_request::Action;
-use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, PlannedSplit};
+use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, MergePartitions, PlannedSplit};
 use clap::{Args, value_parser};
 use connect::client::Kind;
 use connect::{Client, Failure, Format, Settings};
@@ -61,11 +61,11 @@ partitions that it overlaps.
 With --rule, the keys under the prefix must be in one partition. It is replaced by
 N partitions over which they are hashed, and one for its other keys.
 
-Clients keep working meanwhile. With several partitions, revisions have gaps, and
-only a snapshot leads back to fewer.
+Clients keep working meanwhile. With several partitions, revisions have gaps.
+Ranges can be merged again, but only a snapshot undoes hashing.
 
-The command does not prompt. Ctrl-C stops the waiting, not the split;
-`sinew partition grow --cancel` does that.
+The command does not prompt. Ctrl-C stops the waiting, not the split; --cancel
+does that.
 
 Examples:
   sinew partition split --at /registry/pods/ --dry-run
@@ -76,14 +76,45 @@ pub(crate) struct SplitArgs {
     #[arg(long, value_name = "KEY", conflicts_with_all = ["rule", "into"])]
     at: Option<OsString>,
     /// The directory and how to divide it: PREFIX=PARTS or PREFIX=keys
-    #[arg(long, value_name = "RULE", value_parser = Rule::from_argument, required_unless_present = "at")]
+    #[arg(long, value_name = "RULE", value_parser = Rule::from_argument, required_unless_present_any = ["at", "cancel"])]
     rule: Option<Rule>,
     /// Number of partitions for the keys under the prefix
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(2..=i64::from(PARTITIONS_MAX - 1)))]
-    #[arg(required_unless_present = "at")]
+    #[arg(required_unless_present_any = ["at", "cancel"])]
     into: Option<u32>,
+    /// Cancel the split in progress
+    #[arg(long, conflicts_with_all = ["at", "rule", "into", "replication_factor"])]
+    cancel: bool,
     #[command(flatten)]
     flags: GrowthFlags,
+}
+
+/// Arguments of `partition merge`.
+#[derive(Debug, Args)]
+#[command(after_help = "Both partitions are copied into a new one, with their history, while clients keep
+working. They must be adjacent ranges; `sinew partition list` shows their bounds.
+The cluster keeps at least two partitions.
+
+The command does not prompt. Ctrl-C stops the waiting, not the merge; --cancel
+does that.
+
+Examples:
+  sinew partition merge 3 4 --dry-run
+  sinew partition merge 3 4
+  sinew partition merge --cancel")]
+pub(crate) struct MergeArgs {
+    /// The numbers of two adjacent partitions
+    #[arg(value_name = "PARTITION", num_args = 2, action = clap::ArgAction::Set, required_unless_present = "cancel")]
+    partitions: Vec<u32>,
+    /// Cancel the merge in progress
+    #[arg(long, conflicts_with = "partitions")]
+    cancel: bool,
+    /// Check the request and show the plan, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Return as soon as the request is recorded, without waiting for the new partition
+    #[arg(long)]
+    no_wait: bool,
 }
 
 #[derive(Debug, Args, Clone, Copy)]
@@ -114,10 +145,23 @@ pub(crate) async fn split(
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let action = match arguments.into {
+        _ if arguments.cancel => return cancel(arguments.flags.dry_run, settings, streams).await,
         Some(into) => Action::Into(into),
         None => Action::At(arguments.at.as_ref().map(bytes_of).unwrap_or_default().into()),
     };
     request(action, arguments.rule.as_slice(), arguments.flags, settings, streams).await
+}
+
+/// Runs `partition merge`.
+pub(crate) async fn merge(
+    arguments: &MergeArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let MergeArgs { dry_run, no_wait, .. } = *arguments;
+    let [one, other] = arguments.partitions[..] else { return cancel(dry_run, settings, streams).await };
+    let flags = GrowthFlags { replication_factor: None, dry_run, no_wait };
+    request(Action::Merge(MergePartitions { one, other }), &[], flags, settings, streams).await
 }
 
 async fn request(
@@ -127,7 +171,7 @@ async fn request(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let client = Client::new(settings);
+    let (client, is_ordered) = (Client::new(settings), matches!(action, Action::At(_) | Action::Merge(_)));
     let request = GrowRequest {
         action: Some(action),
         rules: rules.iter().map(ToString::to_string).collect(),
@@ -136,7 +180,7 @@ async fn request(
     };
     let before = Listing::fetch(&client).await.map_err(advise)?;
     let mut plan = client.administer(Kind::Read, request.clone()).await.map_err(advise)?;
-    if !plan.splits.is_empty() {
+    if !plan.splits.is_empty() && (plan.partitions == 1 || !is_ordered) {
         writeln!(streams.err, "{}", warning(&plan))?;
         if plan.hashes_ranges {
             writeln!(
@@ -148,13 +192,17 @@ async fn request(
             writeln!(streams.err, "{}", describe_rule(&client, rule).await)?;
         }
     }
+    if !plan.splits.is_empty() && before.settings().auto.is_some() {
+        writeln!(streams.err, "warning: automatic splits and merges are on, and may undo this")?;
+    }
     if !flags.dry_run {
         // The request can be repeated, like a read, so another member may be tried if its outcome is unknown.
         plan = client.administer(Kind::Read, GrowRequest { dry_run: false, ..request }).await?;
     }
     let stage = Stage::of(flags.dry_run, flags.no_wait && !plan.splits.is_empty());
     if stage == Stage::Finished && !plan.splits.is_empty() {
-        wait(Goal::Grown(plan.goal), plan.version, &before, settings, streams.err).await?;
+        let goal = if is_ordered { Goal::Replaced(plan.splits[0].partition) } else { Goal::Grown(plan.goal) };
+        wait(goal, plan.version, &before, settings, streams.err).await?;
     }
     if settings.style.format != Format::Json {
         return Ok(write!(streams.out, "{}", describe(&plan, &before.settings().replication_factor, stage))?);
@@ -223,6 +271,19 @@ fn describe(plan: &GrowResponse, old_factor: &str, stage: Stage) -> String {
         }
         return format!("{note}the cluster already has {result}\n");
     };
+    if let [lower @ PlannedSplit { targets: 1, .. }, upper] = plan.splits[..] {
+        let (pair, size) =
+            (format!("partitions {} and {}", lower.partition, upper.partition), lower.bytes + upper.bytes);
+        return match stage {
+            Stage::Checked => format!(
+                "{pair} can be merged, which leaves {result}\ndry run, nothing was changed: each node needs up to {} \
+                 more during the merge\n",
+                bytes(size)
+            ),
+            Stage::Recorded => format!("{pair} are being merged; `sinew status` shows the progress\n"),
+            Stage::Finished => format!("{pair} have been merged, and the cluster has {result}\n"),
+        };
+    }
     match stage {
         Stage::Checked => {
             let line = |it: &PlannedSplit| {

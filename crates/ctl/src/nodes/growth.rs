@@ -14,7 +14,12 @@ pub(super) fn fraction(growth: &PartitionGrowth) -> f64 {
 
 /// What the growth is doing; `None` if it has stopped.
 pub(super) fn progress(growth: &PartitionGrowth) -> Option<String> {
-    let PartitionGrowth { goal, source, .. } = growth;
+    let PartitionGrowth { goal, source, merged_with, .. } = growth;
+    if *merged_with != 0 {
+        let copied =
+            format!("{} of {}", bytes(growth.bytes_done), bytes(growth.bytes_done.saturating_add(growth.bytes_left)));
+        return (!growth.stopped).then(|| format!("merging partitions {source} and {merged_with}: {copied}"));
+    }
     let step = match (growth.running, growth.bytes_done.saturating_add(growth.bytes_left)) {
         (false, _) => format!("partition {source} is next"),
         (true, 0) => format!("copying partition {source}"),
@@ -27,6 +32,16 @@ pub(super) fn progress(growth: &PartitionGrowth) -> Option<String> {
 /// Why the last attempt has failed, and what to do if the growth has stopped.
 pub(super) fn failure(growth: &PartitionGrowth) -> Option<String> {
     let (PartitionGrowth { goal, source, failures, .. }, reason) = (growth, printable(&growth.last_error));
+    if growth.merged_with != 0 {
+        let merge = format!("the merge of partitions {source} and {}", growth.merged_with);
+        return (*failures > 0).then(|| match growth.stopped {
+            true => format!(
+                "{merge} has stopped after {failures} attempts: {reason}; repeat its command to resume it, or run \
+                 `sinew partition merge --cancel`"
+            ),
+            false => format!("an attempt at {merge} has failed and is repeated: {reason}"),
+        });
+    }
     if growth.stopped {
         return Some(format!(
             "the growth to {goal} partitions has stopped after {failures} attempts to split partition {source}: \
@@ -37,7 +52,7 @@ pub(super) fn failure(growth: &PartitionGrowth) -> Option<String> {
 }
 
 pub(crate) fn json(growth: &PartitionGrowth) -> Value {
-    json!({
+    let mut json = json!({
         "to": growth.goal,
         "splits_done": growth.splits_done,
         "splits_left": growth.splits_left,
@@ -48,7 +63,11 @@ pub(crate) fn json(growth: &PartitionGrowth) -> Value {
         "failures": growth.failures,
         "last_error": (!growth.last_error.is_empty()).then_some(&growth.last_error),
         "stopped": growth.stopped,
-    })
+    });
+    if growth.merged_with != 0 {
+        json["merged_with"] = json!(growth.merged_with);
+    }
+    json
 }
 
 const fn splits(growth: &PartitionGrowth) -> u32 {

@@ -253,20 +253,33 @@ fn describe_partitions(numbers: &[u32]) -> String {
 pub(super) fn describe_settings(settings: &PlacementSettings) -> String {
     let provisional = if settings.replication_factor_chosen { "" } else { " (until a node joins with --join)" };
     format!(
-        "replication factor {}{provisional}, grace period {}{}",
+        "replication factor {}{provisional}, grace period {}{}{}",
         settings.replication_factor,
         duration(Duration::from_millis(settings.grace_period_ms)),
-        if settings.paused { ", moves are paused" } else { "" }
+        if settings.paused { ", moves are paused" } else { "" },
+        settings
+            .auto
+            .map(|auto| format!("\nautomatic partitions: {}", super::auto::describe(&auto)))
+            .unwrap_or_default()
     )
 }
 
 pub(super) fn settings_json(settings: &PlacementSettings) -> Value {
-    json!({
+    let mut json = json!({
         "managed": settings.managed,
         "replication_factor": settings.replication_factor,
         "paused": settings.paused,
         "grace_period_ms": settings.grace_period_ms,
-    })
+    });
+    if let Some(auto) = settings.auto {
+        json["auto"] = json!({
+            "split_bytes": auto.split_bytes,
+            "split_rate": auto.split_rate,
+            "spread_bytes": auto.spread_bytes,
+            "merge_after_ms": auto.merge_after_ms,
+        });
+    }
+    json
 }
 
 fn row(node: &Node) -> Vec<String> {
@@ -331,6 +344,7 @@ impl Listing {
             replication_factor_chosen: true,
             paused: false,
             grace_period_ms: 600_000,
+            auto: None,
         };
         let response = ListNodesResponse {
             settings: Some(settings),

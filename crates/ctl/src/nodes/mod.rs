@@ -3,6 +3,7 @@
 //! Invariant: a subcommand only records the operator's intent, and the cluster carries it out. Waiting changes nothing,
 //! so it can be interrupted at any time.
 
+pub(crate) mod auto;
 pub(crate) mod grow;
 pub(crate) mod growth;
 mod listing;

@@ -41,6 +41,8 @@ pub(super) enum Goal {
     Settled,
     /// The cluster has this many partitions.
     Grown(u32),
+    /// This partition has been split at a key, or merged. The cluster may replace others meanwhile.
+    Replaced(u32),
 }
 
 impl Goal {
@@ -76,13 +78,20 @@ impl Goal {
                     Err(Failure::Request(format!("the growth was cancelled at {count} of {goal} partitions")))
                 }
             },
+            Self::Replaced(number) => match &listing.response.growth {
+                _ if listing.partition(number).is_none() => Ok(true),
+                Some(growth) if growth.source == number => {
+                    growth::failure(growth).filter(|_| growth.stopped).map_or(Ok(false), |it| Err(Failure::Request(it)))
+                }
+                _ => Err(Failure::Request(format!("the change was cancelled, and partition {number} stays"))),
+            },
         }
     }
 
     fn depends_on(self, one: &ReplicaMove) -> bool {
         match self {
             Self::Drained(id) | Self::Removed(id) => one.from == id,
-            Self::Available(_) | Self::Grown(_) => false,
+            Self::Available(_) | Self::Grown(_) | Self::Replaced(_) => false,
             Self::Settled => true,
         }
     }
@@ -94,7 +103,7 @@ impl Goal {
             Self::Removed(_) => "waiting for the node to leave",
             Self::Available(_) => "waiting for the partition to elect a leader",
             Self::Settled => "waiting for the cluster to settle",
-            Self::Grown(_) => "waiting for the new partitions",
+            Self::Grown(_) | Self::Replaced(_) => "waiting for the new partitions",
         }
     }
 }
@@ -160,7 +169,9 @@ async fn poll(goal: Goal, version: u64, client: &Client, mut display: Display<'_
                     // A recovery does not depend on the planner.
                     (_, Goal::Available(_)) => None,
                     (_, Goal::Drained(_) | Goal::Removed(_) | Goal::Settled) => listing.obstacle(),
-                    (_, Goal::Grown(_)) => growth.and_then(growth::failure).or_else(|| listing.obstacle()),
+                    (_, Goal::Grown(_) | Goal::Replaced(_)) => {
+                        growth.and_then(growth::failure).or_else(|| listing.obstacle())
+                    }
                 };
                 display.show(position, &text, &obstacle.unwrap_or_default())?;
             }

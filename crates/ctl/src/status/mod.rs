@@ -289,8 +289,9 @@ impl Report {
         if let Some(listing) = self.shown_placement() {
             let (count, settings) = (listing.response.partitions.len(), listing.settings());
             let paused = if settings.paused { ", moves are paused" } else { "" };
+            let auto = if settings.auto.is_some() { ", split and merged automatically" } else { "" };
             text.push_str(&format!(
-                "Partitions      {count}, replication factor {}{paused}\n",
+                "Partitions      {count}, replication factor {}{paused}{auto}\n",
                 settings.replication_factor
             ));
         }
@@ -303,7 +304,10 @@ impl Report {
         lines("Moving", self.movements(), "nothing");
         lines("Trouble", self.problems(), "none");
         if let Some(advice) = &self.advice {
-            lines("Advice", vec![format!("{}; run:", printable(&advice.finding)), printable(&advice.command)], "");
+            match (printable(&advice.finding), printable(&advice.command)) {
+                (finding, command) if command.is_empty() => lines("Advice", vec![finding], ""),
+                (finding, command) => lines("Advice", vec![format!("{finding}; run:"), command], ""),
+            }
         }
         text.push('\n');
         text.push_str(&self.table());
@@ -427,7 +431,7 @@ async fn import_cursor(client: &Client) -> Result<Option<i64>, String> {
 /// There is none for a user without the root role, because it names keys, or from a server without the call. Any other
 /// failure affects the rest of the report too, which shows it.
 async fn advice(client: &Client) -> Option<AdviseResponse> {
-    client.call(Kind::Read, AdviseRequest {}).await.ok().filter(|advice| !advice.command.is_empty())
+    client.call(Kind::Read, AdviseRequest {}).await.ok().filter(|advice| !advice.finding.is_empty())
 }
 
 /// Explains how to authenticate if the request had no user.

@@ -1,16 +1,17 @@
 //! The stores and their clients: writes, transactions, compactions and the end of a lease.
 //!
-//! A gateway may have an outdated map for ever, so the source gets requests after the switch too. The history of the
+//! A gateway may have an outdated map for ever, so a source gets requests after the switch too. The history of the
 //! keys is recorded from the outcomes alone, and shares no code with the stores.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use base::{GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::{self, Evaluation};
 use mvcc::{
     Command, Compact, DeleteRange, Lease, LeaseExpire, LeaseGrant, LeaseInstance, LeaseStep, Op, OutcomeResult, Put,
-    Reject, SplitState, Stamped,
+    Reject, Span, SplitState, Stamped,
 };
 use txn::{CommitProtocol, Entry, Prepare, Txn, TxnId};
 
@@ -18,7 +19,7 @@ use super::store::{Store, fault};
 use super::{Budget, Config, Covered, Situation};
 use crate::shared::Shared;
 
-/// Key `n` belongs to target `n % 2`. Keys from [`FIRST_LEASED`] on are attached to the lease.
+/// Key `n` belongs to source and target `n % 2`. Keys from [`FIRST_LEASED`] on are attached to the lease.
 pub(super) const KEYS: usize = 4;
 const FIRST_LEASED: usize = 2;
 pub(super) const LEASE: LeaseId = LeaseId(7);
@@ -28,13 +29,15 @@ pub(super) const LEASE: LeaseId = LeaseId(7);
 pub(super) enum Request {
     Put(GroupId, usize),
     Delete(GroupId, usize),
-    /// A transaction that puts the key prepares in the source.
+    /// A transaction that puts the key prepares in its source. In a merge, one that puts key 1 also puts key 0.
     Prepare(usize),
     /// The oldest open transaction commits; at a later revision if another participant has voted later.
     Commit {
         is_later: bool,
     },
     Abort,
+    /// The second participant of the oldest transaction learns its outcome.
+    Finish,
     Compact,
     Sweep(GroupId),
     Expire,
@@ -42,7 +45,7 @@ pub(super) enum Request {
     RemoveLease,
 }
 
-/// A transaction that has prepared in the source.
+/// A transaction that has prepared in a source.
 #[derive(Clone, Hash)]
 struct Open {
     txn: Txn,
@@ -50,15 +53,18 @@ struct Open {
     revision: Revision,
     /// What it writes; `None` if the vote refuses it.
     branch: Option<Bytes>,
+    /// Present once the other participant has finished it.
+    outcome: Option<txn::Outcome>,
 }
 
 /// The stores of all groups, and what their clients know.
 #[derive(Clone, Hash)]
 pub(super) struct Cluster {
-    pub(super) source: GroupId,
+    /// A split has one source twice.
+    pub(super) sources: [GroupId; 2],
     pub(super) names: Shared<[Bytes; KEYS]>,
     pub(super) stores: BTreeMap<GroupId, Shared<Store>>,
-    /// The targets that have replaced the source.
+    /// The targets that have replaced the sources. A merge has one target twice.
     pub(super) successors: Option<[GroupId; 2]>,
     /// For each key: whether it exists after each revision that has changed it.
     pub(super) history: Shared<[BTreeMap<Revision, bool>; KEYS]>,
@@ -68,8 +74,8 @@ pub(super) struct Cluster {
     open: Vec<Open>,
     /// The groups that have applied the end of the lease since its notes last changed.
     ended: BTreeSet<GroupId>,
-    /// An end for the source, by the notes from before the switch.
-    outdated_end: Option<u64>,
+    /// The ends for the sources, by the notes from before the switch.
+    outdated_ends: Vec<(GroupId, u64)>,
     pub(super) covered: Covered,
 }
 
@@ -78,30 +84,32 @@ pub(super) const fn lease_of(key: usize) -> LeaseId {
 }
 
 impl Cluster {
-    /// A source with the initial keys, and the lease if it is ever used.
-    pub(super) fn new(config: &Config, source: GroupId, names: [Bytes; KEYS]) -> Result<Self, String> {
+    /// Sources with the initial keys, and with the lease if they ever use it.
+    pub(super) fn new(config: &Config, sources: [GroupId; 2], names: [Bytes; KEYS]) -> Result<Self, String> {
         let mut cluster = Self {
-            source,
+            sources,
             names: Shared::new(names),
-            stores: [GroupId::META, source].map(|group| (group, Shared::new(Store::new(group)))).into(),
+            stores: [GroupId::META, sources[0], sources[1]].map(|group| (group, Shared::new(Store::new(group)))).into(),
             successors: None,
             history: Shared::new(Default::default()),
             revision: Revision(1),
             compacted: Revision(-1),
             open: Vec::new(),
             ended: BTreeSet::new(),
-            outdated_end: None,
+            outdated_ends: Vec::new(),
             covered: Covered::default(),
         };
         cluster.apply(GroupId::META, Command::LeaseGrant(LeaseGrant { id: LEASE, ttl_s: 10 }))?;
-        if source != GroupId::META {
+        let leased = config.initial_keys.iter().chain(config.written_keys).filter(|key| **key >= FIRST_LEASED);
+        let noted: BTreeSet<_> = leased.map(|key| sources[key % 2]).collect();
+        for source in noted.into_iter().filter(|source| *source != GroupId::META) {
             let copy =
                 |cluster: &Self| cluster.lease().map(|it| LeaseInstance { id: LEASE, instance: it.highest_number() });
-            let notes = copy(&cluster).map(|lease| (lease, source)).into_iter().collect();
+            let notes = cluster.lease_instances().into_iter().map(|lease| (lease, source)).collect();
             cluster.apply(GroupId::META, Command::LeaseStep(LeaseStep::Note(notes)))?;
             cluster.apply(source, Command::LeaseStep(LeaseStep::Copy(copy(&cluster).into_iter().collect())))?;
         }
-        config.initial_keys.iter().try_for_each(|key| cluster.write(source, *key, true))?;
+        config.initial_keys.iter().try_for_each(|key| cluster.write(sources[key % 2], *key, true))?;
         Ok(cluster)
     }
 
@@ -115,12 +123,12 @@ impl Cluster {
 
     /// The group to which the current map routes a key.
     pub(super) fn owner(&self, key: usize) -> GroupId {
-        self.successors.map_or(self.source, |targets| targets[key % 2])
+        self.successors.unwrap_or(self.sources)[key % 2]
     }
 
     /// The groups to which some gateway routes a key.
     pub(super) fn routes(&self, key: usize) -> BTreeSet<GroupId> {
-        [self.source, self.owner(key)].into()
+        [self.sources[key % 2], self.owner(key)].into()
     }
 
     /// The lease as group 0 has it.
@@ -134,7 +142,7 @@ impl Cluster {
 
     /// Whether a transaction has locked a key in a group, so that other requests for it wait.
     pub(super) fn is_locked(&self, group: GroupId, key: usize) -> bool {
-        group == self.source && self.open.iter().any(|open| open.key == key)
+        group == self.sources[key % 2] && self.open.iter().any(|open| open.key == key)
     }
 
     /// Whether the lease and all transactions that have begun to end have done so.
@@ -146,8 +154,10 @@ impl Cluster {
     pub(super) fn on_switched(&mut self, targets: [GroupId; 2], lease: Option<Lease>) -> Result<(), String> {
         self.successors = Some(targets);
         self.ended.clear();
-        self.outdated_end = lease.filter(|lease| lease.is_closing).map(|lease| lease.highest_number());
-        if self.source == GroupId::META {
+        self.outdated_ends = lease.filter(|lease| lease.is_closing).into_iter().flat_map(|lease| lease.noted).collect();
+        let floors = self.sources.map(|source| self.store(source).state().compacted);
+        self.covered.add_if(floors[0] != floors[1], Situation::MergedUnequalFloors);
+        if self.sources[0] == GroupId::META {
             // The revision oracle starts.
             let reserved = mvcc::reserved_revisions(&*self.store(GroupId::META).view()).map_err(fault)?;
             self.revision = reserved.unwrap_or(Revision(1));
@@ -162,10 +172,13 @@ impl Cluster {
                 requests.push(Request::Put(group, key));
                 requests.extend(self.exists(key).then_some(Request::Delete(group, key)));
             }
-            let can_prepare = left.transactions > 0 && self.source != GroupId::META && key < FIRST_LEASED;
-            requests.extend((can_prepare && !self.is_locked(self.source, key)).then_some(Request::Prepare(key)));
+            let can_prepare = left.transactions > 0 && self.sources[0] != GroupId::META && key < FIRST_LEASED;
+            let is_free = self.keys_of_transaction(key).all(|key| !self.is_locked(self.sources[key % 2], key));
+            requests.extend((can_prepare && is_free).then_some(Request::Prepare(key)));
         }
-        if let Some(open) = self.open.first() {
+        if self.open.first().is_some_and(|open| open.outcome.is_some()) {
+            requests.push(Request::Finish);
+        } else if let Some(open) = self.open.first() {
             requests.push(Request::Abort);
             requests
                 .extend(open.branch.iter().flat_map(|_| [false, true].map(|is_later| Request::Commit { is_later })));
@@ -179,7 +192,7 @@ impl Cluster {
     }
 
     fn lease_requests(&self, left: &Budget) -> Vec<Request> {
-        let mut ends: Vec<_> = self.outdated_end.map(|number| (self.source, number)).into_iter().collect();
+        let mut ends = self.outdated_ends.clone();
         let mut requests = Vec::new();
         match self.lease() {
             Some(lease) if lease.is_closing => {
@@ -191,7 +204,7 @@ impl Cluster {
             Some(_) | None => {}
         }
         // An end locks all keys of its group.
-        ends.retain(|(group, _)| *group != self.source || self.open.is_empty());
+        ends.retain(|(group, _)| self.open.iter().all(|open| self.sources[open.key] != *group));
         requests.extend(ends.into_iter().map(|(group, number)| Request::End(group, number)));
         requests
     }
@@ -207,7 +220,7 @@ impl Cluster {
                 self.prepare(key)
             }
             Request::Commit { is_later } => self.finish(Some(is_later)),
-            Request::Abort => self.finish(None),
+            Request::Abort | Request::Finish => self.finish(None),
             Request::Compact => {
                 left.compactions -= 1;
                 self.compact()
@@ -232,7 +245,7 @@ impl Cluster {
         self.revision = if group == GroupId::META { revision.max(outcome.revision) } else { revision };
         self.covered.add_if(outcome.result == OutcomeResult::Rejected(Reject::Moved), Situation::RequestMoved);
         match outcome.result {
-            OutcomeResult::Rejected(Reject::Moved) if group == self.source => Ok(None),
+            OutcomeResult::Rejected(Reject::Moved) if self.sources.contains(&group) => Ok(None),
             OutcomeResult::Rejected(Reject::LeaseNotFound) => Ok(None),
             OutcomeResult::Rejected(reject) => Err(format!("P4: group {} rejects {command:?}: {reject}", group.0)),
             result => Ok(Some(result)),
@@ -252,38 +265,55 @@ impl Cluster {
         Ok(())
     }
 
-    fn prepare(&mut self, key: usize) -> Result<(), String> {
-        let source = self.source;
-        let whole = Command::Txn(mvcc::Txn { success: vec![Op::Put(self.put(key))], ..mvcc::Txn::default() });
-        let part = cross_partition::split(&whole, &|_, _| vec![source]).remove(&source).expect("the only part");
-        let id = TxnId { node: NodeId(1), number: self.revision.0.unsigned_abs() };
-        let txn = Txn::new(id, self.revision, [source], CommitProtocol::Parallel, &[source]).map_err(fault)?;
-        let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
-        self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
+    fn keys_of_transaction(&self, key: usize) -> RangeInclusive<usize> {
+        if self.sources[0] == self.sources[1] { key..=key } else { 0..=key }
+    }
 
-        let records = mvcc::txn_records(&*self.store(source).view()).map_err(fault)?.records;
-        let vote = records.into_iter().find(|record| record.txn.id == id).and_then(|record| record.vote);
-        let evaluation = Evaluation::decode(vote.ok_or("P4: a prepare gets no vote")?.evaluation).map_err(fault)?;
-        let branch = cross_partition::choose_branches([&evaluation]).ok().map(|chosen| chosen.encode());
+    fn prepare(&mut self, key: usize) -> Result<(), String> {
+        let (keys, sources) = (self.keys_of_transaction(key), self.sources);
+        let success = keys.clone().map(|key| Op::Put(self.put(key))).collect();
+        let source_of = |span: &Span, _| vec![sources[usize::from(!span.contains(&self.names[0]))]];
+        let parts = cross_partition::split(&Command::Txn(mvcc::Txn { success, ..mvcc::Txn::default() }), &source_of);
+        let id = TxnId { node: NodeId(1), number: self.revision.0.unsigned_abs() };
+        let groups: Vec<_> = parts.keys().copied().collect();
+        let txn = Txn::new(id, self.revision, groups.clone(), CommitProtocol::Parallel, &groups).map_err(fault)?;
+        let mut evaluations = Vec::new();
+        for (source, part) in parts {
+            let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+            self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
+            let records = mvcc::txn_records(&*self.store(source).view()).map_err(fault)?.records;
+            let vote = records.into_iter().find(|record| record.txn.id == id).and_then(|record| record.vote);
+            evaluations.push(Evaluation::decode(vote.ok_or("P4: a prepare gets no vote")?.evaluation).map_err(fault)?);
+        }
+        let branch = cross_partition::choose_branches(&evaluations).ok().map(|chosen| chosen.encode());
         self.covered.add_if(branch.is_none(), Situation::PrepareRefused);
-        self.open.push(Open { txn, key, revision: self.revision, branch });
+        let revision = self.revision;
+        self.open.extend(keys.map(|key| Open {
+            txn: txn.clone(),
+            key,
+            revision,
+            branch: branch.clone(),
+            outcome: None,
+        }));
         Ok(())
     }
 
     fn finish(&mut self, commits_later: Option<bool>) -> Result<(), String> {
-        let Open { txn, key, revision, branch } = self.open.remove(0);
-        let outcome = match commits_later.zip(branch) {
-            None => txn::Outcome::Aborted,
-            Some((is_later, branch)) => {
+        let Open { txn, key, revision, branch, outcome } = self.open.remove(0);
+        let outcome = outcome.unwrap_or_else(|| {
+            commits_later.zip(branch).map_or(txn::Outcome::Aborted, |(is_later, branch)| {
                 self.revision.0 += i64::from(is_later);
-                let revision = if is_later { self.revision } else { revision };
-                self.history[key].insert(revision, true);
-                let is_sealed = matches!(self.store(self.source).state().split, SplitState::Sealed(..));
-                self.covered.add_if(is_sealed, Situation::CommitAfterSeal);
-                txn::Outcome::Committed { revision, branch }
-            }
-        };
-        self.apply(self.source, Command::Transaction(Box::new(Entry::Finish(txn, outcome)))).map(drop)
+                txn::Outcome::Committed { revision: if is_later { self.revision } else { revision }, branch }
+            })
+        });
+        let other = self.open.first_mut().filter(|other| other.txn == txn).map(|it| it.outcome = Some(outcome.clone()));
+        if let txn::Outcome::Committed { revision, .. } = outcome {
+            self.history[key].insert(revision, true);
+            let is_sealed = matches!(self.store(self.sources[key]).state().split, SplitState::Sealed(..));
+            self.covered.add_if(is_sealed, Situation::CommitAfterSeal);
+            self.covered.add_if(other.is_some(), Situation::CommitInBothSources);
+        }
+        self.apply(self.sources[key], Command::Transaction(Box::new(Entry::Finish(txn, outcome)))).map(drop)
     }
 
     fn compact(&mut self) -> Result<(), String> {
@@ -312,16 +342,14 @@ impl Cluster {
     }
 
     fn end(&mut self, group: GroupId, number: u64) -> Result<(), String> {
-        if group == self.source {
-            self.outdated_end = None;
-        }
+        self.outdated_ends.retain(|(source, _)| *source != group);
         let command = Command::LeaseStep(LeaseStep::End(vec![LeaseInstance { id: LEASE, instance: number }]));
         // A rejected end is repeated without limit. It must leave no trace, or the search would not end.
         let mut next = self.clone();
         if next.apply(group, command)?.is_some() {
             *self = next;
             self.ended.insert(group);
-            self.covered.add_if(group != self.source, Situation::LeaseEndedInTarget);
+            self.covered.add_if(!self.sources.contains(&group), Situation::LeaseEndedInTarget);
             self.on_ended(group);
         }
         Ok(())

@@ -3,11 +3,11 @@
 //! | | invariant |
 //! |---|---|
 //! | P1 | a group that serves a read of a key returns what the history has, at any revision from the floor |
-//! | P2 | each target has exactly the events of its keys, and the compaction floor of the source |
+//! | P2 | each target has exactly the events of its keys, and the highest compaction floor of the sources |
 //! | P3 | no key outlives its lease |
-//! | P4 | no request is rejected, except by the source with `Moved`; no step of a copier is rejected or goes back |
+//! | P4 | no request is rejected, except by a source with `Moved`; no step of a copier is rejected or goes back |
 //! | P5 | no store fails or panics |
-//! | P6 | once the faults end, the split completes (walks only) |
+//! | P6 | once the faults end, the split or merge completes (walks only) |
 
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
@@ -35,7 +35,7 @@ fn check_reads(cluster: &Cluster, group: GroupId, key: usize) -> Result<(), Stri
         return Ok(());
     }
     let view = match Joined::new(vec![cluster.store(group).view()], cluster.revision) {
-        Err(ReadError::Reject(Reject::Moved)) if group == cluster.source => return Ok(()),
+        Err(ReadError::Reject(Reject::Moved)) if cluster.sources.contains(&group) => return Ok(()),
         view => view.map_err(|error| format!("P1: group {} serves no read: {error}", group.0))?,
     };
     // The past of a store that was never copied is the concern of the tests of `mvcc`.

@@ -1,4 +1,5 @@
-//! Model checker for splits: a partition, or group 0, is copied into two targets while clients use it.
+//! Model checker for splits and merges: a partition, or group 0, is copied into two targets, or two partitions into
+//! one, while clients use them.
 //!
 //! Invariant: the checked code is the code that a node runs: `node::split::Copier`, the machines of `mvcc` and the
 //! transitions of `placement::Topology`. `world` has the copiers and the topology, `clients` the requests,
@@ -20,13 +21,15 @@ pub use sets::{for_defect, small};
 pub use walk::walk;
 use world::State;
 
-/// What is split.
+/// What is split or merged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
     /// One of two partitions.
     Partition,
     /// Group 0 of a cluster with one partition.
     FirstGroup,
+    /// Two neighbouring ranges, which are merged.
+    Pair,
 }
 
 /// The bounds of a search.
@@ -67,7 +70,7 @@ struct Budget {
 }
 
 breadth::situations! {
-    /// The switch is applied, and the source is retired.
+    /// The switch is applied, and the sources are retired.
     Completed,
     /// A source has rejected a request.
     RequestMoved,
@@ -91,6 +94,10 @@ breadth::situations! {
     CopiedFromFloor,
     /// The lease has ended in a target.
     LeaseEndedInTarget,
+    /// A transaction has written in both sources of a merge.
+    CommitInBothSources,
+    /// The sources of a merge have different compaction floors at the switch.
+    MergedUnequalFloors,
 }
 
 /// The result of a search.

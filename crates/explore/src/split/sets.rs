@@ -18,6 +18,25 @@ pub fn small(source: Source) -> Vec<Config> {
         budget,
         goals,
     };
+    if source == Source::Pair {
+        let (write, transaction) = (Budget { writes: 1, ..none }, Budget { transactions: 1, ..none });
+        let late = Budget { timeouts: 1, plans: 1, ..none };
+        return vec![
+            search("write", write, &[Situation::Completed, Situation::RequestMoved]),
+            search("compaction", Budget { compactions: 1, ..none }, &[Situation::MergedUnequalFloors]),
+            Config {
+                initial_keys: &[3],
+                ..search("lease", Budget { expiries: 1, ..none }, &[Situation::LeaseEndedInTarget])
+            },
+            search("late-steps", late, &[Situation::LateStep, Situation::SwitchLost]),
+            search("abort", Budget { aborts: 1, ..none }, &[Situation::ReopenedAfterSeal]),
+            search("two-copiers", Budget { elections: 1, ..none }, &[Situation::SwitchedByOldLeader]),
+            Config {
+                written_keys: &[1],
+                ..search("transaction", transaction, &[Situation::CommitInBothSources, Situation::CommitAfterSeal])
+            },
+        ];
+    }
     let mut searches = vec![
         Config {
             page_events_max: 2,
@@ -55,12 +74,18 @@ pub fn small(source: Source) -> Vec<Config> {
 /// The search that finds a defect; `None` if only walks do.
 #[must_use]
 pub fn for_defect(defect: Defect) -> Option<Config> {
-    let name = match defect {
-        Defect::OpenedBeforeDrained | Defect::CopiedPastPrepared | Defect::SealedPrepares => "transaction",
-        Defect::SealedReads => "abort",
-        Defect::SealedEndsLeases | Defect::NotesNotInherited => "lease",
-        Defect::ImportAtAnyCursor => "late-steps",
+    let (source, name) = match defect {
+        Defect::OpenedBeforeDrained | Defect::CopiedPastPrepared | Defect::SealedPrepares => {
+            (Source::Partition, "transaction")
+        }
+        Defect::SealedReads => (Source::Partition, "abort"),
+        Defect::SealedEndsLeases | Defect::NotesNotInherited => (Source::Partition, "lease"),
+        Defect::ImportAtAnyCursor => (Source::Partition, "late-steps"),
+        Defect::MergedFromOneSource => (Source::Pair, "write"),
+        Defect::MergedEventsCollide => (Source::Pair, "transaction"),
+        Defect::MergedAtLowerFloor => (Source::Pair, "compaction"),
+        Defect::UpperNotesNotInherited => (Source::Pair, "lease"),
         _ => return None,
     };
-    small(Source::Partition).into_iter().find(|config| config.name == name)
+    small(source).into_iter().find(|config| config.name == name)
 }

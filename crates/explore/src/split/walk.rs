@@ -14,7 +14,7 @@ const STEPS_MAX: u64 = 250;
 /// The split must complete within this many steps after the faults.
 const HEALING_STEPS_MAX: usize = 3000;
 
-/// Takes random steps, and then runs the current copier without faults until the split has completed. Returns the
+/// Takes random steps, and then runs the current copiers without faults until the attempt has completed. Returns the
 /// situations that it has covered.
 ///
 /// # Errors
@@ -72,12 +72,14 @@ impl Walk {
             self.step(weight)?;
         }
         self.state.left = Budget::default();
-        let leader = self.state.current_leader();
+        let deposed: Vec<_> = self.state.deposed().collect();
         for _ in 0..HEALING_STEPS_MAX {
             if self.state.is_complete() {
                 return Ok(());
             }
-            self.step(|step| if matches!(step, Step::Decide(other) if *other != leader) { 0 } else { weight(step) })?;
+            self.step(
+                |step| if matches!(step, Step::Decide(leader) if deposed.contains(leader)) { 0 } else { weight(step) },
+            )?;
         }
         Err("P6: the split does not complete".to_owned())
     }
@@ -102,8 +104,8 @@ const fn weight(step: &Step) -> u64 {
         Step::Decide(_) | Step::Apply(_) | Step::StartAttempt => 60,
         Step::Request(Request::Sweep(_) | Request::End(..) | Request::RemoveLease) | Step::CatchUp { .. } => 12,
         Step::TimeOut(_) | Step::Request(Request::Compact) => 8,
-        Step::Elect | Step::Stall(_) | Step::Request(Request::Prepare(_)) => 4,
-        Step::Request(Request::Put(..) | Request::Commit { .. }) | Step::Plan => 3,
+        Step::Elect(_) | Step::Stall(_) | Step::Request(Request::Prepare(_)) => 4,
+        Step::Request(Request::Put(..) | Request::Commit { .. } | Request::Finish) | Step::Plan => 3,
         Step::Request(Request::Delete(..) | Request::Abort | Request::Expire) | Step::Cancel => 2,
     }
 }

@@ -1,6 +1,6 @@
 //! The state of the model: the cluster, its topology, the copiers and their proposals in flight.
 //!
-//! The last copier runs on the current leader, and sees the current source and topology. The others keep what they saw
+//! The last copier of a source runs on its leader, and sees the current source and topology. The others keep what they saw
 //! when they were deposed, until their member catches up with either.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::hash::{Hash, Hasher};
 use base::limits::SPLIT_STALL_MAX;
 use base::{GroupId, Instant, NodeId};
 use bytes::Bytes;
-use mvcc::{AddedRules, Command, OutcomeResult, SplitState, SplitStep, TopologyChange};
+use mvcc::{AddedRules, Command, MergeStep, OutcomeResult, SplitState, SplitStep, TopologyChange};
 use node::routing::Routing;
 use node::split::{Copier, Decision, Observation, Proposal, has_work};
 use placement::{Division, Factor, Growth, PartitionCount, PartitionId, PartitionMap, PartitionSplit, Table, Topology};
@@ -37,14 +37,15 @@ impl Hash for Map {
 
 impl Map {
     fn of(config: &Config, topology: Topology) -> Result<Shared<Self>, String> {
-        let routing = Routing::new(&founded(config), &topology.splits, &AddedRules::default()).map_err(fault)?;
+        let routing = Routing::of(&founded(config), &topology, &AddedRules::default()).map_err(fault)?;
         Ok(Shared::new(Self { topology, routing }))
     }
 }
 
-/// A member that leads the source, or believes so.
+/// A member that leads a source, or believes so.
 #[derive(Clone, Hash)]
 struct Leader {
+    source: GroupId,
     copier: Shared<Copier>,
     now: Instant,
     /// What it sees, if it is deposed.
@@ -79,7 +80,7 @@ pub(super) enum Step {
     TimeOut(usize),
     /// A minute passes for a copier.
     Stall(usize),
-    Elect,
+    Elect(GroupId),
     /// A deposed leader applies the log of the source, or that of group 0.
     CatchUp {
         leader: usize,
@@ -119,20 +120,26 @@ impl Model for State {
     type Step = Step;
 
     fn initial(config: &Config) -> Self {
-        let (source, mut topology) = match config.source {
-            Source::Partition => {
-                let table = Table::fixed([NODE], [GroupId(1), GroupId(2)], 1);
-                (PartitionId(1), Topology::of_table([NODE], &table, Factor::One))
-            }
-            Source::FirstGroup => (PartitionId(0), Topology::of_table([NODE], &Table::from_iter([]), Factor::One)),
-        };
         let map = founded(config);
-        topology.growth =
-            Some(Growth::new(map.founding_count().get() + 1, vec![source], 2, Division::Hash(Vec::new())));
-        let cluster = Cluster::new(config, source.group(), names(&map, source)).expect("the first writes succeed");
-        let map = Map::of(config, topology).expect("there are no splits");
+        let split = |source: PartitionId, table| {
+            let growth = Growth::new(map.founding_count().get() + 1, vec![source], 2, Division::Hash(Vec::new()));
+            ([source; 2], names(&map, source), Topology::of_table([NODE], &table, Factor::One), growth)
+        };
+        let (sources, names, mut topology, growth) = match config.source {
+            Source::Partition => split(PartitionId(1), Table::fixed([NODE], [GroupId(1), GroupId(2)], 1)),
+            Source::FirstGroup => split(PartitionId(0), Table::from_iter([])),
+            Source::Pair => {
+                let ranges = PartitionMap::ordered(vec!["m".into(), "z".into()]).expect("the bounds ascend");
+                let first = Topology::first([NODE], &ranges, Some(Factor::One), None).expect("the map has splits");
+                let pair = first.neighbours().next().expect("there are three ranges");
+                (pair, ["a", "m", "b", "n"].map(Bytes::from), first, Growth::merge(2, pair))
+            }
+        };
+        topology.growth = Some(growth);
+        let cluster = Cluster::new(config, sources.map(PartitionId::group), names).expect("the first writes succeed");
+        let map = Map::of(config, topology).expect("the splits fit the map");
         let mut state = Self { cluster, map, leaders: Vec::new(), in_flight: BTreeSet::new(), left: config.budget };
-        state.elect();
+        BTreeSet::from(state.cluster.sources).into_iter().for_each(|source| state.elect(source));
         state
     }
 
@@ -144,8 +151,9 @@ impl Model for State {
         steps.extend((topology.growth.is_some() && !is_attempting).then_some(Step::StartAttempt));
         steps.extend((is_attempting && left.plans > 0).then_some(Step::Plan));
         steps.extend((is_attempting && left.aborts > 0).then_some(Step::Cancel));
-        steps.extend((self.has_work(self.leaders.len() - 1) && left.elections > 0).then_some(Step::Elect));
         for (index, leader) in self.leaders.iter().enumerate() {
+            let can_depose = leader.outdated.is_none() && left.elections > 0 && self.has_work(index);
+            steps.extend(can_depose.then_some(Step::Elect(leader.source)));
             if self.in_flight.iter().any(|proposal| proposal.sender == Some(index)) {
                 steps.extend((left.timeouts > 0).then_some(Step::TimeOut(index)));
             } else if self.has_work(index) {
@@ -155,7 +163,7 @@ impl Model for State {
             if let Some((map, store)) = leader.outdated.as_ref().filter(|_| config.has_catch_ups) {
                 let catch_up = |is_source| Step::CatchUp { leader: index, is_source };
                 steps.extend((*map != self.map).then(|| catch_up(false)));
-                steps.extend((store != self.source()).then(|| catch_up(true)));
+                steps.extend((store != self.cluster.store(leader.source)).then(|| catch_up(true)));
             }
         }
         steps
@@ -177,8 +185,12 @@ impl Model for State {
         let Step::Apply(in_flight) = step else { return format!("{step:?}") };
         let what = match in_flight.proposal().command {
             Command::Split(step) => match *step {
-                SplitStep::Switch(switch) => format!("Switch of attempt {}", switch.attempt),
-                SplitStep::Copy(it) => format!("Copy of {} events from {:?} to {:?}", it.events.len(), it.from, it.to),
+                SplitStep::Switch(switch) | SplitStep::Replace { switch, .. } => {
+                    format!("Switch of attempt {}", switch.attempt)
+                }
+                SplitStep::Copy(it) | SplitStep::Merge(_, MergeStep::Copy(it)) => {
+                    format!("Copy of {} events from {:?} to {:?}", it.events.len(), it.from, it.to)
+                }
                 other => format!("{other:?}"),
             },
             _ => "Abort".to_owned(),
@@ -194,25 +206,23 @@ impl Model for State {
 impl State {
     /// Whether the split and all requests have finished.
     pub(super) fn is_complete(&self) -> bool {
-        self.cluster.successors.is_some() && self.source().state().is_retired() && self.cluster.is_settled()
+        let is_retired = |source: &GroupId| self.cluster.store(*source).state().is_retired();
+        self.cluster.successors.is_some() && self.cluster.sources.iter().all(is_retired) && self.cluster.is_settled()
     }
 
-    /// The copier on the current leader.
-    pub(super) const fn current_leader(&self) -> usize {
-        self.leaders.len() - 1
-    }
-
-    fn source(&self) -> &Shared<Store> {
-        self.cluster.store(self.cluster.source)
+    /// The copiers on members that no longer lead.
+    pub(super) fn deposed(&self) -> impl Iterator<Item = usize> {
+        (0..self.leaders.len()).filter(|index| self.leaders[*index].outdated.is_some())
     }
 
     fn seen_by(&self, leader: usize) -> (&Shared<Map>, &Shared<Store>) {
-        self.leaders[leader].outdated.as_ref().map_or((&self.map, self.source()), |(map, store)| (map, store))
+        let Leader { source, outdated, .. } = &self.leaders[leader];
+        outdated.as_ref().map_or((&self.map, self.cluster.store(*source)), |(map, store)| (map, store))
     }
 
     fn has_work(&self, leader: usize) -> bool {
         let (map, store) = self.seen_by(leader);
-        has_work(&map.topology, self.cluster.source, &store.state())
+        has_work(&map.topology, self.leaders[leader].source, &store.state())
     }
 
     fn take(&mut self, config: &Config, step: &Step) -> Result<(), String> {
@@ -240,31 +250,36 @@ impl State {
                 self.leaders[*leader].now = self.leaders[*leader].now + SPLIT_STALL_MAX;
                 self.decide(config, *leader);
             }
-            Step::Elect => {
+            Step::Elect(source) => {
                 self.left.elections -= 1;
-                self.elect();
+                self.elect(*source);
             }
             Step::CatchUp { leader, is_source } => {
                 let (map, store) = self.seen_by(*leader);
-                let (map, store) = if *is_source { (map, self.source()) } else { (&self.map, store) };
+                let (map, store) = if *is_source {
+                    (map, self.cluster.store(self.leaders[*leader].source))
+                } else {
+                    (&self.map, store)
+                };
                 self.leaders[*leader].outdated = Some((map.clone(), store.clone()));
             }
         }
         Ok(())
     }
 
-    fn elect(&mut self) {
-        let outdated = Some((self.map.clone(), self.source().clone()));
-        if let Some(deposed) = self.leaders.last_mut() {
+    fn elect(&mut self, source: GroupId) {
+        let outdated = Some((self.map.clone(), self.cluster.store(source).clone()));
+        if let Some(deposed) = self.leaders.iter_mut().rfind(|leader| leader.source == source) {
             deposed.outdated = outdated;
         }
         let now = Instant::default();
-        self.leaders.push(Leader { copier: Shared::new(Copier::new(self.cluster.source, now)), now, outdated: None });
+        self.leaders.push(Leader { source, copier: Shared::new(Copier::new(source, now)), now, outdated: None });
     }
 
     fn start_attempt(&mut self, config: &Config) -> Result<(), String> {
         let mut next = self.map.topology.next();
-        let attempt = next.start_attempt(&[vec![NODE], vec![NODE]]).expect("a split is pending");
+        let holders = vec![vec![NODE]; if config.source == Source::Pair { 1 } else { 2 }];
+        let attempt = next.start_attempt(&holders).expect("a growth is pending");
         let targets = attempt.split.targets.iter().map(|target| target.group());
         self.cluster.stores.extend(targets.map(|target| (target, Shared::new(Store::new(target)))));
         self.change_topology(config, &next)
@@ -321,11 +336,18 @@ impl State {
         states: (SplitState, SplitState),
         result: &OutcomeResult,
     ) {
-        let is_deposed = sender.is_some_and(|sender| sender != self.current_leader());
+        let is_deposed = self.deposed().any(|leader| Some(leader) == sender);
+        let is_ignored = match (step, result) {
+            (SplitStep::Merge(_, MergeStep::Copy(changes)), OutcomeResult::Merge(Some(own), _)) => {
+                own.cursor != changes.to
+            }
+            _ => matches!(step, SplitStep::Copy(_)) && states.0 == states.1,
+        };
         let covered = &mut self.cluster.covered;
         covered.add_if(sender.is_none(), Situation::LateStep);
-        covered.add_if(matches!(step, SplitStep::Copy(_)) && states.0 == states.1, Situation::CopyIgnored);
-        covered.add_if(matches!(step, SplitStep::Receive { floor } if floor.0 > 1), Situation::CopiedFromFloor);
+        covered.add_if(is_ignored, Situation::CopyIgnored);
+        let is_from_floor = matches!(step, SplitStep::Receive { floor } | SplitStep::Merge(_, MergeStep::Receive(floor)) if floor.0 > 1);
+        covered.add_if(is_from_floor, Situation::CopiedFromFloor);
         covered.add_if(
             matches!(states, (SplitState::Sealed(..), SplitState::Reopened { .. })),
             Situation::ReopenedAfterSeal,
@@ -344,8 +366,8 @@ impl State {
         if result == OutcomeResult::Topology(true) {
             let stored = mvcc::topology(&*self.cluster.store(group).view()).map_err(fault)?.expect("it was stored");
             self.map = Map::of(config, Topology::decode(stored.1).map_err(fault)?)?;
-            if let Some(split) = self.map.topology.splits.first().filter(|_| self.cluster.successors.is_none()) {
-                self.cluster.on_switched([0, 1].map(|position| split.targets[position].group()), lease)?;
+            if let Some(done) = self.map.topology.replacements.first().filter(|_| self.cluster.successors.is_none()) {
+                self.cluster.on_switched([0, done.targets.len() - 1].map(|at| done.targets[at].group()), lease)?;
             }
         }
         Ok(result)

@@ -84,7 +84,7 @@ impl State {
                 self.repeat(node, name)?;
             }
         }
-        for group in 0..self.groups.len() {
+        for group in self.existing().collect::<Vec<_>>() {
             let node = index_of_node(self.groups[group].ballot().node);
             let participant = &self.nodes[node].replicas[group].participant;
             let is_left = |txn: &&Txn| has_timed_out || !self.has_job(txn, false);
@@ -113,14 +113,18 @@ impl State {
             partition_state.records.values().any(|record| matches!(record.progress, Progress::Open { .. }))
         };
         let is_idle = || {
-            let replicas = self.nodes.iter().flat_map(|node| &node.replicas);
+            let replicas = self.nodes.iter().flat_map(|node| self.existing().map(|group| &node.replicas[group]));
             self.net.is_empty()
                 && self.begun == config.requests.len()
                 && self.reads.is_empty()
                 && self.nodes.iter().all(|node| node.jobs.is_empty())
                 && replicas.into_iter().all(|replica| replica.participant.waiting() == 0)
         };
-        !(0..self.groups.len()).any(|group| Some(group) != down && has_open(group)) && (down.is_some() || is_idle())
+        !self.existing().any(|group| Some(group) != down && has_open(group)) && (down.is_some() || is_idle())
+    }
+
+    fn existing(&self) -> impl Iterator<Item = usize> {
+        (0..self.groups.len()).filter(|group| !self.is_removed(*group))
     }
 
     fn in_doubt(&self) -> String {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use ::txn::{Entry as TxnEntry, Outcome, Progress, Response, Role, Store, apply};
 use base::Revision;
+use base::planted::{Defect, planted};
 
 use super::Config;
 use super::store::{Evaluation, PartitionState};
-use super::world::{Applied, Command, Situation, State, id_of};
+use super::world::{Applied, Command, Retirement, Situation, State, id_of};
 use crate::groups::{What, has_effect};
 
 impl State {
@@ -22,6 +23,8 @@ impl State {
             What::Command(command) => {
                 let partition_state = Arc::make_mut(&mut applied.partition_state);
                 match &**command {
+                    Command::Seal => partition_state.data.is_sealed = true,
+                    Command::Write(request, _) if partition_state.data.is_sealed => self.ledger.not_done(*request),
                     Command::Write(request, revision) => {
                         self.write(config, group, *request, revision.0, partition_state)?
                     }
@@ -30,6 +33,11 @@ impl State {
                     }
                 }
                 self.ledger.check(group, partition_state)?;
+                let is_drained = partition_state.records.values().all(|it| matches!(it.progress, Progress::Closed(_)));
+                let is_unused = partition_state.records.is_empty() && partition_state.decisions.is_empty();
+                if partition_state.data.is_sealed && (is_unused || is_drained && planted(Defect::RemovedWithRecords)) {
+                    self.retirement = self.retirement.max(Retirement::Unused);
+                }
             }
             What::EpochStart => {}
         }

@@ -27,7 +27,7 @@ use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{early_release, large, lock_cycle, lost_end, phantom, small, stage};
+pub use sets::{early_release, large, lock_cycle, lost_end, phantom, removal, small, stage};
 pub use walk::{WalkCoverage, walk};
 pub use world::Situation;
 

@@ -186,22 +186,36 @@ impl State {
 
     pub(super) fn deliver(&mut self, node: usize, packet: &Packet) -> Result<(), String> {
         if let Message::Response(group, id, response) = &*packet.message {
-            let jobs = self.nodes[node].jobs.iter().filter(|(_, job)| job.coordinator.txn().id == *id);
-            for name in jobs.map(|(name, _)| *name).collect::<Vec<_>>() {
-                let mut effects = Vec::new();
-                let job = self.nodes[node].jobs.get_mut(&name).expect("the job was not removed");
-                job.coordinator.receive(*group, response.clone(), judge, &mut effects);
-                self.carry_out(node, name, effects)?;
-            }
-            return Ok(());
+            return self.notify(node, *id, |it, effects| it.receive(*group, response.clone(), judge, effects));
         }
         let To::Leader(group) = packet.to else { return Ok(()) };
+        if self.is_removed(index_of(group)) {
+            let Some(txn) = packet.message.txn() else { return Ok(()) };
+            self.see(Situation::FoundRemoved);
+            return self.notify(packet.from, txn.id, |coordinator, effects| coordinator.on_removed(group, effects));
+        }
         let group = index_of(group);
         let partition_state = Arc::clone(self.partition_state(node, group));
         let participant = &mut self.nodes[node].replicas[group].participant;
         let mut effects = Vec::new();
         participant.receive(id_of(packet.from), (*packet.message).clone(), &*partition_state, &mut effects);
         self.react(node, group, effects);
+        Ok(())
+    }
+
+    /// Passes an event to each coordinator of a transaction on a node.
+    fn notify(
+        &mut self,
+        node: usize,
+        id: TxnId,
+        pass: impl Fn(&mut Coordinator, &mut Vec<Coordinating>),
+    ) -> Result<(), String> {
+        let jobs = self.nodes[node].jobs.iter().filter(|(_, job)| job.coordinator.txn().id == id);
+        for name in jobs.map(|(name, _)| *name).collect::<Vec<_>>() {
+            let mut effects = Vec::new();
+            pass(&mut self.nodes[node].jobs.get_mut(&name).expect("the job was not removed").coordinator, &mut effects);
+            self.carry_out(node, name, effects)?;
+        }
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use super::world::Budget;
 use super::{Config, Request, Situation};
 
 const NOTHING: Budget =
-    Budget { elections: 0, crashes: 0, recoveries: 0, timeouts: 0, forgets: 0, repeats: 0, duplicates: 0 };
+    Budget { elections: 0, crashes: 0, recoveries: 0, timeouts: 0, forgets: 0, repeats: 0, duplicates: 0, seals: 0 };
 
 /// Counts the keys of `reads`, and writes `writes`.
 fn part(reads: &[(u8, u8)], writes: &[u8]) -> Part {
@@ -68,6 +68,7 @@ pub fn small(protocol: CommitProtocol) -> Vec<Config> {
         return vec![
             prompt(search("recovery", vec![both(0)], Budget { recoveries: 1, ..timeout }, recovered)),
             prompt(search("forgets", vec![both(0)], Budget { forgets: 2, ..timeout }, forgotten)),
+            removal(protocol),
             prompt(search("conflict", vec![both(0), both(0)], NOTHING, &[Committed])),
             search("crash", vec![both(0)], Budget { crashes: 1, duplicates: 1, ..timeout }, &[Committed, AbortedAlone]),
         ];
@@ -77,6 +78,7 @@ pub fn small(protocol: CommitProtocol) -> Vec<Config> {
         search("timeout", vec![both(0)], Budget { timeouts: 1, ..NOTHING }, &[Committed, Aborted]),
         search("duplicates", vec![both(0)], Budget { recoveries: 1, duplicates: 1, ..NOTHING }, recovered),
         search("forgets", vec![both(0)], Budget { forgets: 2, duplicates: 1, ..NOTHING }, &[Committed, Forgotten]),
+        removal(protocol),
         search("conflict", vec![batch(0), both(1)], NOTHING, &[Committed]),
         search("reads", vec![both(0), read(0, 2), read(1, 2)], NOTHING, &[Committed, Situation::Read]),
     ]
@@ -94,6 +96,14 @@ pub fn large(protocol: CommitProtocol) -> Vec<Config> {
         early_release(protocol),
         lags(search("recovered-election", vec![both(0)], Budget { elections: 1, recoveries: 1, ..NOTHING })),
     ]
+}
+
+/// A participant is sealed and removed at any moment, while a transaction commits, is recovered and is forgotten.
+#[must_use]
+pub fn removal(protocol: CommitProtocol) -> Config {
+    let recoveries = u8::from(protocol != CommitProtocol::ThreePhase);
+    let config = base("removal", protocol, vec![both(0)], Budget { seals: 1, recoveries, forgets: 1, ..NOTHING });
+    Config { nodes: 1, responses_lag: false, goals: &[Situation::Committed, Situation::FoundRemoved], ..config }
 }
 
 /// A write takes the locks of a transaction whose end is only appended, and the leader may change at any time.
@@ -145,6 +155,7 @@ fn staged(name: &str, protocol: CommitProtocol, requests: Vec<Request>) -> Confi
         forgets: many,
         repeats: many,
         duplicates: many,
+        seals: many,
     };
     Config { logs_lag: true, revisions_lag: true, ..base(name, protocol, requests, budget) }
 }

@@ -89,8 +89,11 @@ impl Evaluation {
     }
 }
 
-/// Chooses the branch from the votes of all partitions.
+/// Chooses the branch from the votes of all partitions. An empty evaluation refuses the transaction.
 pub(super) fn judge(votes: &BTreeMap<GroupId, Vote>) -> Option<Bytes> {
+    if votes.values().any(|vote| vote.evaluation.is_empty()) {
+        return None;
+    }
     let evaluations: Vec<Evaluation> = votes.values().map(|vote| Evaluation::decode(&vote.evaluation)).collect();
     let count =
         evaluations.iter().flat_map(|evaluation| evaluation.found.values()).filter(|version| version.is_put).count();
@@ -107,6 +110,8 @@ pub(super) struct Keys {
     /// The highest revision applied.
     pub(super) last: i64,
     pub(super) versions: BTreeMap<u8, Vec<Version>>,
+    /// Whether it is being replaced by a split or a merge, and refuses all requests.
+    pub(super) is_sealed: bool,
 }
 
 impl Keys {
@@ -129,7 +134,7 @@ impl Data for Keys {
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault> {
         let part = Part::decode(operations);
         let found = part.keys().filter_map(|key| Some((key, self.below(key, i64::MAX)?))).collect();
-        Ok(Evaluation { is_odd: part.is_odd, found }.encode())
+        Ok(if self.is_sealed { Bytes::new() } else { Evaluation { is_odd: part.is_odd, found }.encode() })
     }
 
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {

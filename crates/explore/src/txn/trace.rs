@@ -40,6 +40,8 @@ pub(super) fn describe(state: &State, step: &Step) -> String {
         Step::Settle(read, group) => {
             format!("{} reports its log end to request {}", group_id(*group), state.reads[*read].request)
         }
+        Step::Seal(node) => format!("{} seals the first partition", id_of(*node)),
+        Step::Remove => "the first partition is removed".to_owned(),
         Step::Serve(read) => format!("request {} reads", state.reads[*read].request),
     }
 }

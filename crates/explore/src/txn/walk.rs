@@ -23,6 +23,7 @@ const UNBOUNDED: Budget = Budget {
     forgets: u8::MAX,
     repeats: u8::MAX,
     duplicates: u8::MAX,
+    seals: 0,
 };
 
 /// The situations that a walk covered.
@@ -68,8 +69,8 @@ fn run_walk(
     let config = config(protocol, seed % 3 == 2, &mut random);
     let mut state = State::initial(&config);
     let mut situations = 0;
-    for _ in 0..steps {
-        state.left = UNBOUNDED;
+    for step in 0..steps {
+        state.left = Budget { seals: u8::from(seed % 4 == 3 && !down && step > steps / 4), ..UNBOUNDED };
         if !state.net.is_empty() && random.below(40) == 0 {
             let lost = random.below(state.net.len() as u64) as usize;
             state.net.remove(lost);
@@ -90,7 +91,7 @@ const fn weight(step: &Step) -> u64 {
         Step::Settle(..) | Step::Serve(_) | Step::Demote(..) => 100,
         Step::Begin | Step::Deliver(_, _, false) => 60,
         Step::Repeat(..) | Step::Deliver(_, _, true) => 4,
-        Step::GiveUp(..) | Step::Forget(..) => 4,
+        Step::GiveUp(..) | Step::Forget(..) | Step::Seal(_) | Step::Remove => 4,
         Step::Recover(..) | Step::TimeOut(..) => 2,
         Step::Crash(_) => 1,
         Step::Elect(..) => 0,

@@ -25,6 +25,18 @@ use crate::shared::Shared;
 /// A new store is at this revision, so every request starts with a known revision.
 const FIRST_REVISION: i64 = 1;
 
+/// The partition that may be replaced by a split or a merge, and then removed.
+pub(super) const RETIRING: usize = 0;
+
+/// How far the removal of [`RETIRING`] has come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) enum Retirement {
+    InUse,
+    /// It has once been sealed and without records. Late requests may have added some since.
+    Unused,
+    Removed,
+}
+
 /// What is in the log of a partition.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Command {
@@ -32,6 +44,8 @@ pub(super) enum Command {
     Write(u8, Revision),
     /// A step of a transaction; only [`TxnEntry::Prepare`] has a revision.
     Txn(TxnEntry, Revision),
+    /// The partition refuses all later requests.
+    Seal,
 }
 
 impl fmt::Debug for Command {
@@ -40,6 +54,7 @@ impl fmt::Debug for Command {
             Self::Write(request, revision) => write!(f, "write {request} at {revision}"),
             Self::Txn(entry, revision) if revision.0 > 0 => write!(f, "{} at {revision}", describe_entry(entry)),
             Self::Txn(entry, _) => f.write_str(&describe_entry(entry)),
+            Self::Seal => f.write_str("seal"),
         }
     }
 }
@@ -129,6 +144,7 @@ pub(super) struct Budget {
     pub(super) forgets: u8,
     pub(super) repeats: u8,
     pub(super) duplicates: u8,
+    pub(super) seals: u8,
 }
 
 /// The state of the whole model.
@@ -147,6 +163,7 @@ pub(super) struct State {
     pub(super) ledger: Shared<Ledger>,
     /// Requests that have begun.
     pub(super) begun: usize,
+    pub(super) retirement: Retirement,
     /// What happened last.
     pub(super) situations: u32,
 }
@@ -186,6 +203,10 @@ pub(super) enum Step {
     Settle(usize, usize),
     /// A read is served.
     Serve(usize),
+    /// A leader of [`RETIRING`] seals it.
+    Seal(usize),
+    /// That partition is removed.
+    Remove,
 }
 
 situations! {
@@ -213,6 +234,8 @@ situations! {
     Void,
     /// A request got the locks of a transaction whose end was not applied yet.
     AdmittedEarly,
+    /// A coordinator has found a group removed.
+    FoundRemoved,
 }
 
 impl Model for State {
@@ -249,6 +272,7 @@ impl Model for State {
             reads: Vec::new(),
             ledger: Shared::new(Ledger::new(config.partitions)),
             begun: 0,
+            retirement: Retirement::InUse,
             situations: 0,
             groups,
         }
@@ -294,8 +318,11 @@ impl State {
         for (at, group) in self.groups.iter().enumerate() {
             steps.extend(group.next_to_decide().map(|_| Step::Decide(at)));
         }
+        steps.extend((self.retirement == Retirement::Unused).then_some(Step::Remove));
         for node in 0..self.nodes.len() {
             (0..self.groups.len()).for_each(|group| self.steps_of(node, group, &mut steps));
+            let can_seal = self.leads(node, RETIRING) && !self.partition_state(node, RETIRING).data.is_sealed;
+            steps.extend((can_seal && self.left.seals > 0).then_some(Step::Seal(node)));
             if self.left.recoveries > 0 {
                 steps.extend(self.to_recover(node).into_iter().map(|txn| Step::Recover(node, txn)));
             }
@@ -371,6 +398,11 @@ impl State {
         !self.has_log_matching || self.groups[group].leaders.iter().any(|leader| leader.log.starts_with(log))
     }
 
+    /// Whether a partition gets no more messages. Its replicas stay, and serve reads in place of its successors.
+    pub(super) fn is_removed(&self, group: usize) -> bool {
+        group == RETIRING && self.retirement == Retirement::Removed
+    }
+
     /// Whether the node believes to lead the group.
     pub(super) fn leads(&self, node: usize, group: usize) -> bool {
         self.groups[group].led_on_by(id_of(node)).is_some()
@@ -428,6 +460,11 @@ impl State {
             }
             Step::Settle(read, group) => self.reads[read].ends[group] = self.end_for(&self.reads[read], group),
             Step::Serve(read) => self.serve(config, read)?,
+            Step::Seal(node) => {
+                self.left.seals -= 1;
+                self.append(node, RETIRING, Command::Seal);
+            }
+            Step::Remove => self.retirement = Retirement::Removed,
         }
         self.keep_up(config)?;
         self.net.sort_by_cached_key(hash128);
@@ -522,7 +559,8 @@ impl State {
             let has_reached = |(ballot, end): (Ballot, usize)| replica.applied >= end || top > ballot;
             let records = self.partition_state(*node, *group).records.values().map(AsRef::as_ref);
             let open = txn::OpenWrites::of_records(Revision(read.revision), records);
-            read.ends[*group].is_some_and(has_reached) && !open.overlaps(&part.footprint().shared)
+            read.ends[*group].is_some_and(has_reached)
+                && (self.is_removed(*group) || !open.overlaps(&part.footprint().shared))
         })
     }
 

@@ -3,12 +3,12 @@
 //! The sweep only writes tombstones, and the engine compacts only as it is written to. Without this, an idle member
 //! would keep the disk space of deleted history forever.
 //!
-//! Invariant: the compactions requested for history rewrite at most [`STORED_PER_DELETED_MAX`] times what was deleted.
+//! Invariant: the compactions that it requests rewrite at most [`STORED_PER_DELETED_MAX`] times what was deleted.
 
 use base::Fault;
 use mvcc::{Batch, View};
 
-/// Less than this is not worth a compaction.
+/// Less history than this is not worth a compaction.
 const DELETED_BYTES_MIN: u64 = 16 << 20;
 const STORED_PER_DELETED_MAX: u64 = 4;
 /// The rows of one step of the sweep that are read to estimate the size of all.
@@ -35,10 +35,20 @@ impl Garbage {
         Ok(())
     }
 
+    /// The state at a start, if a retired group 0 has this size. The member may have stopped before the compaction.
+    pub(super) const fn with_retired(bytes: u64) -> Self {
+        Self { bytes, has_retired_rows: bytes > 0 }
+    }
+
+    /// Whether it has deleted rows of a retired partition since [`Self::take_if_due`].
+    pub(super) const fn has_retired_rows(&self) -> bool {
+        self.has_retired_rows
+    }
+
     /// Whether to compact an engine of `stored_bytes` now. If so, counting starts again.
     pub(super) fn take_if_due(&mut self, stored_bytes: u64) -> bool {
-        let is_due =
-            self.has_retired_rows || self.bytes >= DELETED_BYTES_MIN.max(stored_bytes / STORED_PER_DELETED_MAX);
+        let bytes_min = if std::mem::take(&mut self.has_retired_rows) { 0 } else { DELETED_BYTES_MIN };
+        let is_due = self.bytes >= bytes_min.max(stored_bytes / STORED_PER_DELETED_MAX);
         if is_due {
             *self = Self::default();
         }

@@ -8,6 +8,7 @@ use base::{Fault, GroupId, Index, Revision};
 use mvcc::Space;
 use node::Event;
 use parking_lot::{Condvar, Mutex};
+use placement::Role;
 use storage::disk::is_full;
 use storage::{LsmEngine, Pressure};
 use tokio::sync::mpsc::UnboundedSender;
@@ -146,13 +147,19 @@ pub(crate) fn run(
     (metrics, paths): &(Arc<Metrics>, DiskPaths),
 ) -> Result<(), Fault> {
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
-    let mut garbage = Garbage::default();
+    let (engine, mut ended_attempts) = (stores.engine(), 0);
+    let mut garbage = match stores.topology().role(GroupId::META) {
+        Role::Retired => Garbage::with_retired(engine.group_bytes()?.remove(&Space::FIRST).unwrap_or(0)),
+        Role::Live | Role::Target => Garbage::default(),
+    };
     // Measure before the first write, so that the quota holds for it, too.
-    let engine = stores.engine();
-    measure(maintenance, engine);
+    measure(maintenance, stores, true)?;
     metrics.disks.measure(paths);
     while maintenance.wait() {
-        let everything = std::mem::take(&mut maintenance.requests.lock().flush);
+        // A copy leaves the write buffers when its attempt ends, so that they count against the quota again.
+        let ended = stores.topology().ended_attempts();
+        let everything = std::mem::take(&mut maintenance.requests.lock().flush)
+            | (std::mem::replace(&mut ended_attempts, ended) < ended);
         let begun = Instant::now();
         if everything {
             ignore_disk_full(engine.flush_all())?;
@@ -169,7 +176,8 @@ pub(crate) fn run(
             Ok::<(), Fault>(())
         })?;
         sweep(maintenance, stores, &mut garbage)?;
-        measure(maintenance, engine);
+        let is_discarding = garbage.has_retired_rows() || maintenance.is_reclaiming_space();
+        measure(maintenance, stores, is_discarding || stores.topology().attempts > ended_attempts)?;
         metrics.disks.measure(paths);
     }
     Ok(())
@@ -201,9 +209,22 @@ fn ignore_disk_full<T: Default>(done: Result<T, Fault>) -> Result<T, Fault> {
     }
 }
 
-fn measure(maintenance: &Maintenance, engine: &LsmEngine) {
+/// Measures what counts against the quota. That is only one copy of the keys that are split or merged: neither the
+/// targets before their switch, nor the sources after it. The write buffers are not measured by group, and a retired
+/// group 0 also has leases and users, so both are left out only while they `may_have_copies`, or their deletions.
+fn measure(maintenance: &Maintenance, stores: &Stores, may_have_copies: bool) -> Result<(), Fault> {
+    let (engine, topology) = (stores.engine(), stores.topology());
     let stats = engine.stats();
-    maintenance.sizes.measured(stats.disk_bytes, stats.memtable_bytes);
+    if topology.attempts == 0 {
+        maintenance.sizes.measured(stats.disk_bytes, stats.memtable_bytes);
+        return Ok(());
+    }
+    let counts =
+        |space: &Space| topology.role(space.group()) == Role::Live || *space == Space::FIRST && !may_have_copies;
+    let live = engine.group_bytes()?.into_iter().filter(|(space, _)| counts(space));
+    let buffered_bytes = if may_have_copies { 0 } else { stats.memtable_bytes };
+    maintenance.sizes.measured(live.map(|(_, bytes)| bytes).sum(), buffered_bytes);
+    Ok(())
 }
 
 /// Schedules retries of a full compaction that ran out of disk space. The requester does not wait for them.
@@ -257,10 +278,9 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 /// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
 /// of those that are served.
 fn sweep(maintenance: &Maintenance, stores: &Stores, garbage: &mut Garbage) -> Result<(), Fault> {
-    let skips_meta = stores.routing.founded().map.has_several();
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
-    for group in stores.each().into_keys().skip(skips_meta.into()) {
+    for group in stores.each().into_keys() {
         let floor = sweep_one(maintenance, stores, group, garbage)?;
         if held.binary_search(&group).is_ok() {
             lowest = lowest.min(floor);

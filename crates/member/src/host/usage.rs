@@ -1,4 +1,4 @@
-//! Measures the disk space of each replica for the planner, and reclaims the space of deleted replicas.
+//! Measures the replicas and the clients' load for the planner, and reclaims the space of deleted replicas.
 //!
 //! The rows of a deleted replica share tables with those of others, so only a full compaction is sure to free them. It
 //! rewrites all data, and therefore waits until enough has been deleted or a series of moves has ended.
@@ -9,17 +9,16 @@ use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId};
 use mvcc::Space;
+use node::measure::Meter;
 use node::{Event, Usage};
 use parking_lot::Mutex;
-use placement::Role;
+use placement::{Measures, Role};
 use storage::FreeSpace;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{debug, info};
 
-use crate::host::maintenance::Maintenance;
 use crate::shared::disk_space::low_bytes;
-use crate::shared::quota::StorageQuota;
-use crate::store::Stores;
+use crate::state::MemberState;
 
 /// The interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +28,8 @@ const GARBAGE_DIVISOR: u64 = 4;
 /// [`BYTES_PER_QUIET_SECOND`] of tables.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 const BYTES_PER_QUIET_SECOND: u64 = 64 << 20;
+/// Less than the tables divided by this is left to the engine, or every small merge would rewrite all data.
+const QUIET_GARBAGE_DIVISOR: u64 = 32;
 /// The pause before another compaction if one has left deleted rows behind, because an old view still needed them.
 const REPEAT_PAUSE: Duration = Duration::from_secs(60);
 /// Free space is reported with this many binary digits after the first.
@@ -62,19 +63,19 @@ impl Reclamation {
         self.deleted = garbage.keys().copied().collect();
         let has_passed = |since: Option<Instant>, period| since.is_none_or(|since| now - since >= period);
         let quiet_period = QUIET_PERIOD + Duration::from_secs(total_bytes / BYTES_PER_QUIET_SECOND);
-        let is_much = garbage.values().sum::<u64>() >= total_bytes / GARBAGE_DIVISOR;
+        let is_at_least = |divisor| garbage.values().sum::<u64>() >= total_bytes / divisor;
+        let is_worthwhile = garbage.is_empty() || is_at_least(QUIET_GARBAGE_DIVISOR);
         self.is_awaited = (self.deleted_at.is_some() || !garbage.is_empty())
             && has_passed(self.compacted_at, REPEAT_PAUSE)
-            && (is_much || has_passed(self.deleted_at, quiet_period));
+            && (is_at_least(GARBAGE_DIVISOR) || is_worthwhile && has_passed(self.deleted_at, quiet_period));
         self.is_awaited
     }
 }
 
-/// Reports the member's disk usage to the node.
+/// Reports the member's usage to the node.
 pub(crate) struct UsageMeter {
-    stores: Arc<Stores>,
-    quota: Arc<StorageQuota>,
-    maintenance: Arc<Maintenance>,
+    state: Arc<MemberState>,
+    meter: Meter,
     received: Arc<ReceivedBytes>,
     node: UnboundedSender<Vec<Event>>,
     measured_at: Option<Instant>,
@@ -86,14 +87,12 @@ pub(crate) struct UsageMeter {
 
 impl UsageMeter {
     pub(crate) fn new(
-        stores: Arc<Stores>,
-        quota: Arc<StorageQuota>,
-        maintenance: Arc<Maintenance>,
+        state: Arc<MemberState>,
         received: Arc<ReceivedBytes>,
         node: UnboundedSender<Vec<Event>>,
     ) -> Self {
-        let (measured_at, reported, reclamation) = Default::default();
-        Self { stores, quota, maintenance, received, node, measured_at, reported, single_bytes: 0, reclamation }
+        let (meter, measured_at, reported, reclamation) = Default::default();
+        Self { state, meter, received, node, measured_at, reported, single_bytes: 0, reclamation }
     }
 
     /// Measures if that is due. The node is woken only if the usage has changed.
@@ -103,8 +102,9 @@ impl UsageMeter {
             return;
         }
         self.measured_at = Some(now);
-        let mut replica_bytes = match self.measure_replicas(now) {
-            Ok(replica_bytes) => replica_bytes,
+        let measured = self.measure_replicas(now).and_then(|bytes| Ok((bytes, self.measure_partitions()?)));
+        let (mut replica_bytes, measures) = match measured {
+            Ok(measured) => measured,
             // Sizes are only hints, and a read of the same table would report damage.
             Err(fault) => return debug!(%fault, "cannot measure the size of the replicas"),
         };
@@ -112,12 +112,13 @@ impl UsageMeter {
             // A snapshot replaces the rows that the replica has.
             *bytes = self.received.lock().get(group).map_or(*bytes, |received| *received.max(bytes));
         }
-        let quota_bytes = self.quota.quota_bytes.unwrap_or(0);
+        let quota_bytes = self.state.quota.quota_bytes.unwrap_or(0);
         // The disk thread logs a failure of the same call.
-        let free_bytes = FreeSpace::at(self.stores.engine().root()).ok().flatten().map(usable_bytes);
+        let free_bytes = FreeSpace::at(self.state.stores.engine().root()).ok().flatten().map(usable_bytes);
         // The alarm outlasts its threshold, and may be due to the disk of the log.
-        let free_bytes = if self.quota.is_disk_full() { Some(0) } else { free_bytes };
-        let usage = Usage { quota_bytes, used_bytes: self.quota.sizes.taken(), free_bytes, replica_bytes };
+        let free_bytes = if self.state.quota.is_disk_full() { Some(0) } else { free_bytes };
+        let usage =
+            Usage { quota_bytes, used_bytes: self.state.quota.sizes.taken(), free_bytes, replica_bytes, measures };
         if usage != self.reported {
             self.reported = usage.clone();
             // The node thread is gone only while the process stops.
@@ -125,11 +126,24 @@ impl UsageMeter {
         }
     }
 
+    fn measure_partitions(&mut self) -> Result<Measures, Fault> {
+        let (stores, requests) = (&self.state.stores, self.state.hot_prefixes.take_requests());
+        let (topology, routing) = (stores.topology(), stores.routing.get());
+        let is_wanted = |group: &GroupId| match topology.role(*group) {
+            Role::Live => topology.auto.is_some() && stores.is_complete(*group),
+            Role::Retired => true,
+            Role::Target => false,
+        };
+        let replicas = stores.each().into_iter().filter(|(group, _)| is_wanted(group));
+        let replicas = replicas.map(|(group, store)| (group, store.view())).collect();
+        self.meter.measure(crate::clock::now(), (&topology, routing.map()), replicas, requests)
+    }
+
     /// The size of each replica.
     fn measure_replicas(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
-        let (topology, is_single) = (self.stores.topology(), !self.stores.routing.has_several());
-        if is_single && topology.attempt().is_none() {
-            self.single_bytes = self.stores.stored_bytes();
+        let (topology, meta_has_keys) = (self.state.stores.topology(), self.state.stores.held() == [GroupId::META]);
+        if meta_has_keys && topology.attempt().is_none() {
+            self.single_bytes = self.state.stores.stored_bytes();
             if topology.attempts > 0 {
                 // The targets of an aborted attempt have left rows behind.
                 self.measure_tables(now)?;
@@ -140,9 +154,10 @@ impl UsageMeter {
         // Write buffers are not measured by group. During a split, they mostly hold the copy.
         let targets: Vec<GroupId> = sizes.keys().copied().filter(|it| topology.role(*it) == Role::Target).collect();
         for target in &targets {
-            *sizes.entry(*target).or_default() += self.stores.engine().stats().memtable_bytes / targets.len() as u64;
+            *sizes.entry(*target).or_default() +=
+                self.state.stores.engine().stats().memtable_bytes / targets.len() as u64;
         }
-        if is_single {
+        if meta_has_keys {
             sizes.entry(GroupId::META).and_modify(|bytes| *bytes = self.single_bytes.max(*bytes));
         }
         Ok(sizes)
@@ -150,19 +165,19 @@ impl UsageMeter {
 
     /// The size of each replica in the tables. Requests a compaction for the rest of them if one is due.
     fn measure_tables(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
-        let is_compacting = self.maintenance.is_reclaiming_space();
-        let mut rest = self.stores.engine().group_bytes()?;
+        let is_compacting = self.state.maintenance.is_reclaiming_space();
+        let mut rest = self.state.stores.engine().group_bytes()?;
         let total_bytes = rest.values().sum();
         let mut replica_bytes = BTreeMap::new();
-        for group in self.stores.each().into_keys() {
+        for group in self.state.stores.each().into_keys() {
             replica_bytes.insert(group, rest.remove(&Space::of(group)?).unwrap_or(0));
         }
         // Rows are garbage only once their deletion is durable.
-        let marked = self.stores.engine().groups();
+        let marked = self.state.stores.engine().groups();
         rest.retain(|space, _| marked.binary_search(space).is_err());
         if !is_compacting && self.reclamation.is_due(now, &rest, total_bytes) {
             info!(bytes = rest.values().sum::<u64>(), "reclaiming the disk space of deleted replicas");
-            self.maintenance.reclaim_space();
+            self.state.maintenance.reclaim_space();
         }
         Ok(replica_bytes)
     }

@@ -5,7 +5,7 @@
 
 use base::NodeId;
 use placement::admin::{Health, health};
-use placement::{Growth, Intent, NodeRecord, Topology};
+use placement::{Growth, Intent, NodeRecord, Role, Topology};
 
 use crate::metrics::{gauge, header, line};
 
@@ -32,12 +32,26 @@ pub(super) fn render(out: &mut String, topology: &Topology, is_live: impl Fn(Nod
     gauge(out, "sinew_partitions_moving", help, count(|health| health.is_moving));
     gauge(out, "sinew_moves_paused", "Whether moves are paused.", u8::from(topology.is_paused));
     let growth = topology.growth.as_ref();
-    gauge(out, "sinew_splits_finished", "Partitions that have been split.", topology.splits.len());
+    gauge(
+        out,
+        "sinew_splits_finished",
+        "Partitions that have been split.",
+        topology.epoch.saturating_sub(topology.merges),
+    );
+    gauge(out, "sinew_merges_finished", "Pairs of partitions that have been merged.", topology.merges);
+    let help = "Whether partitions are split and merged automatically.";
+    gauge(out, "sinew_partitions_automatic", help, u8::from(topology.auto.is_some()));
+    let retired = topology.rows.keys().filter(|group| topology.role(**group) == Role::Retired);
+    gauge(
+        out,
+        "sinew_groups_retired",
+        "Split or merged partitions whose replicas have yet to be removed.",
+        retired.count(),
+    );
     let help = "Partitions that have yet to be split for the growth in progress.";
-    gauge(out, "sinew_splits_pending", help, growth.map_or(0, |growth| growth.pending.len()));
-    let ended = topology.attempts.saturating_sub(topology.attempt().is_some().into());
-    let help = "Attempts to split a partition that were aborted or cancelled.";
-    gauge(out, "sinew_splits_aborted", help, ended.saturating_sub(topology.splits.len() as u64));
+    gauge(out, "sinew_splits_pending", help, growth.filter(|it| !it.is_merge()).map_or(0, |it| it.pending.len()));
+    let help = "Attempts to split or merge partitions that were aborted or cancelled.";
+    gauge(out, "sinew_splits_aborted", help, topology.ended_attempts().saturating_sub(topology.epoch.into()));
     let help = "Whether a growth has stopped after repeated failures; `sinew status` shows why.";
     gauge(out, "sinew_growth_stopped", help, u8::from(growth.is_some_and(Growth::is_stopped)));
 }

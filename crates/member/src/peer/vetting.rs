@@ -147,7 +147,7 @@ fn check_hello(shared: &Shared, hello: &Hello) -> Option<String> {
         return Some(format!(
             "cluster ID mismatch: this node belongs to cluster {:x}, the peer to {:x}; one of them runs on the data \
              directory of another cluster, or was first started with another --initial-cluster or token, or with \
-             another --replication-factor",
+             another --replication-factor, or only one of them with --partitions auto",
             cluster.0, hello.cluster.0
         ));
     }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use api::sinew::v1::{AdmitRequest, AdmitResponse};
 use base::{ClusterVersion, NodeId};
 use mvcc::{Command, MemberChange, MemberRecord, MemberStep};
-use placement::Topology;
 use placement::admin::{self, Cluster};
+use placement::{PartitionCount, Topology};
 use tracing::{info, warn};
 
 use super::topology::{Proposal, Reports};
@@ -87,7 +87,8 @@ impl Enrolment {
         let decide = |cluster: &Cluster| self.decide(cluster, request, &record);
         let (before, admitted) = self.editor.change(&Context::MEMBER, Reports::new(), decide).await?;
         info!(name = %record.name, id = %format_args!("{:x}", id.0), urls = ?record.peer_urls, "node admitted");
-        let notices = [factor_notice(&before.topology, &admitted.topology), self.address_notice(&record.peer_urls)];
+        let factor = factor_notice(&before.topology, &admitted.topology);
+        let notices = [factor, self.auto_notice(&admitted.topology), self.address_notice(&record.peer_urls)];
         let notices: Vec<String> = notices.into_iter().flatten().collect();
         for notice in &notices {
             warn!("{notice}");
@@ -181,6 +182,22 @@ impl Enrolment {
                 old.name
             )),
         }
+    }
+
+    /// Recommends automatic splits if the cluster has more nodes than its only partition can use.
+    fn auto_notice(&self, topology: &Topology) -> Option<String> {
+        let (factor, can_split) =
+            (topology.factor?.count()?, self.state.member_list.cluster_version() >= ClusterVersion::KEY_RANGES);
+        let usable = factor * self.state.stores.routing.partitions().len();
+        let is_ordered = self.state.stores.routing.founded().map.founding_count() == PartitionCount::ONE
+            && topology.splits.iter().all(|split| split.division.is_ordered());
+        (can_split && is_ordered && topology.auto.is_none() && topology.nodes.len() > usable).then(|| {
+            format!(
+                "the partitions of the cluster can use only {usable} of its {} nodes; to spread data and load over all \
+                 of them, run: sinew partition auto",
+                topology.nodes.len()
+            )
+        })
     }
 
     /// Warns if the new node is probably on another machine, and cannot connect to some member.

@@ -14,11 +14,9 @@ use tracing::{debug, info, warn};
 
 use super::ServerHost;
 use crate::errors;
+use crate::shared::disk_space::SpaceLevel;
 use crate::shared::mailbox::Completion;
-use crate::shared::quota::Reserve;
-
-/// A copy may fill this percentage of the quota. It is aborted there, before an alarm would stop the writes of clients.
-const QUOTA_PERCENT_MAX: u64 = 95;
+use crate::state::MemberState;
 
 impl Host for ServerHost<'_> {
     fn me(&self) -> NodeId {
@@ -38,15 +36,11 @@ impl Host for ServerHost<'_> {
     }
 
     fn admit(&self, target: GroupId, space_bytes: u64) -> Result<(), Reject> {
-        let quota = &self.member.state.quota;
-        let exceeds = |limit: u64| quota.sizes.taken() + space_bytes > limit / 100 * QUOTA_PERCENT_MAX;
+        let MemberState { quota, disk, topology, .. } = &*self.member.state;
         // The other members that hold the target report a lack of space by their alarms.
-        let is_alarmed =
-            || quota.is_out_of_space() && quota.is_alarmed_in(&self.member.state.topology.get(), &[target]);
-        if space_bytes > 0 && (quota.quota_bytes.is_some_and(exceeds) || is_alarmed()) {
-            return Err(Reject::NoSpace);
-        }
-        quota.admit(space_bytes, Reserve::NotNeeded)
+        let is_alarmed = || quota.is_out_of_space() && quota.is_alarmed_in(&topology.get(), &[target]);
+        let is_full = || !disk.log_has_space() || disk.space_level() != SpaceLevel::Ample;
+        if space_bytes > 0 && (is_full() || is_alarmed()) { Err(Reject::NoSpace) } else { Ok(()) }
     }
 
     /// It bypasses admission control: a copier bounds its own steps, and waiting clients must not keep a source sealed.

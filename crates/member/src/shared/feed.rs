@@ -15,7 +15,7 @@ use mvcc::Span;
 use node::remote::feed::{Feed, Settlement, SubscriptionId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
-use watch_hub::{KeyMap as _, Source};
+use watch_hub::Source;
 
 use crate::store::Stores;
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use node::measure::RequestSample;
 use parking_lot::Mutex;
 
 use crate::shared::sliding::Sliding;
@@ -132,6 +133,8 @@ pub(crate) struct ThreadHeat {
 #[derive(Debug)]
 struct Inner {
     counted: Sliding<Counted>,
+    /// The requests since the last `take_requests`.
+    requests: RequestSample,
     /// Keys with the largest values written since the last `take_largest`.
     largest: Vec<(usize, Bytes)>,
     /// The size that a value must exceed to enter `largest`.
@@ -143,7 +146,9 @@ impl ThreadHeat {
     pub(crate) fn read(&self, key: &[u8], now: Instant) {
         let prefix = prefix_of(key);
         let hash = self.hasher.hash_one(prefix);
-        self.inner.lock().counted.at(now).reads.add(prefix, hash, 0);
+        let mut inner = self.inner.lock();
+        inner.counted.at(now).reads.add(prefix, hash, 0);
+        inner.requests.count(key);
     }
 
     /// Counts a write of a key, or a delete of a range that begins with it.
@@ -152,6 +157,7 @@ impl ThreadHeat {
         let hash = self.hasher.hash_one(prefix);
         let mut inner = self.inner.lock();
         inner.counted.at(now).writes.add(prefix, hash, (key.len() + value_bytes) as u64);
+        inner.requests.count(key);
         if value_bytes > inner.largest_from {
             inner.note_large(key, value_bytes);
         }
@@ -178,7 +184,8 @@ pub struct HotPrefixes(Mutex<Vec<Arc<ThreadHeat>>>);
 impl HotPrefixes {
     /// Creates and registers the sketch of a client thread.
     pub(crate) fn for_thread(&self) -> Arc<ThreadHeat> {
-        let inner = Inner { counted: Sliding::new(Instant::now()), largest: Vec::new(), largest_from: 0 };
+        let (counted, requests) = (Sliding::new(Instant::now()), RequestSample::default());
+        let inner = Inner { counted, requests, largest: Vec::new(), largest_from: 0 };
         let heat = Arc::new(ThreadHeat { hasher: RandomState::new(), inner: Mutex::new(inner) });
         self.0.lock().push(Arc::clone(&heat));
         heat
@@ -202,6 +209,11 @@ impl HotPrefixes {
             }
         }
         (prefixes, all)
+    }
+
+    /// A sample of the requests since the last call; see [`RequestSample::take`].
+    pub(crate) fn take_requests(&self) -> Vec<(Bytes, u64)> {
+        self.0.lock().iter().flat_map(|thread| thread.inner.lock().requests.take()).collect()
     }
 
     /// Keys whose values were among the largest written since this was last asked.

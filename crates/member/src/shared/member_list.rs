@@ -76,7 +76,7 @@ impl MemberList {
     /// The member list of a new cluster, as the flags describe it.
     pub fn founding(config: &Config) -> Result<Self, String> {
         let (cluster, members) =
-            founders(&config.initial_cluster, &config.initial_cluster_token, config.replication_factor)?;
+            founders(&config.initial_cluster, &config.initial_cluster_token, Founding::of(config))?;
         let me = members.iter().find(|member| member.name == config.name);
         let me = me.ok_or_else(|| format!("--initial-cluster has no member named {:?}", config.name))?.id;
         Ok(Self::known(config, cluster, me, members, true))
@@ -272,13 +272,22 @@ impl Members {
     }
 }
 
-/// The id of the cluster founded by these members, and the members with their ids, sorted by id. A replication
-/// factor is part of the cluster ID, so that founders that would place the replicas differently refuse each other.
-pub fn founders(
-    list: &[InitialMember],
-    token: &str,
+/// The settings that are part of a new cluster's ID, so that founders that disagree on them refuse each other.
+#[derive(Clone, Copy, Default)]
+pub struct Founding {
     factor: Option<Factor>,
-) -> Result<(ClusterId, Vec<Member>), String> {
+    is_automatic: bool,
+}
+
+impl Founding {
+    /// Those of the flags.
+    pub const fn of(config: &Config) -> Self {
+        Self { factor: config.replication_factor, is_automatic: config.auto.is_some() }
+    }
+}
+
+/// The id of the cluster founded by these members, and the members with their ids, sorted by id.
+pub fn founders(list: &[InitialMember], token: &str, founding: Founding) -> Result<(ClusterId, Vec<Member>), String> {
     let mut members = BTreeMap::new();
     for initial in list {
         let id = member_id(initial, token);
@@ -288,8 +297,9 @@ pub fn founders(
         }
     }
     let ids: Vec<u8> = members.keys().flat_map(|id| id.0.to_be_bytes()).collect();
-    let factor = factor.map(|factor| factor.to_string());
-    let parts: Vec<&[u8]> = [&ids, token.as_bytes()].into_iter().chain(factor.as_deref().map(str::as_bytes)).collect();
+    let factor = founding.factor.map(|factor| factor.to_string());
+    let settings = factor.as_deref().into_iter().chain(founding.is_automatic.then_some("auto"));
+    let parts: Vec<&[u8]> = [&ids, token.as_bytes()].into_iter().chain(settings.map(str::as_bytes)).collect();
     Ok((ClusterId(stable_hash(&parts)), members.into_values().collect()))
 }
 
@@ -330,7 +340,9 @@ mod tests {
     #[test]
     fn each_replication_factor_gives_another_cluster_id() {
         let list = [InitialMember { name: "a".into(), peer_urls: vec!["http://127.0.0.1:2380".into()] }];
-        let cluster = |factor| founders(&list, "etcd-cluster", factor).expect("distinct members").0.0;
+        let id = |founding| founders(&list, "etcd-cluster", founding).expect("distinct members").0.0;
+        let cluster = |factor| id(Founding { factor, is_automatic: false });
+        assert_ne!(id(Founding { factor: None, is_automatic: true }), cluster(None));
         let ids = 0x5e12_0a6a_cbe6_505a_u64.to_be_bytes();
         assert_eq!(cluster(None), stable_hash(&[&ids, b"etcd-cluster"]));
         assert_eq!(cluster(Some(Factor::Three)), stable_hash(&[&ids, b"etcd-cluster", b"3"]));

@@ -10,7 +10,7 @@ use base::{Fault, GroupId};
 use mvcc::AddedRules;
 use node::routing::{Layout, Routing};
 use parking_lot::RwLock;
-use placement::{PartitionSplit, Partitioning, Reach, Topology};
+use placement::{Partitioning, Reach, Topology};
 
 /// The current routing table. No other lock is taken while its lock is held.
 pub struct SharedRouting {
@@ -23,9 +23,9 @@ pub struct SharedRouting {
 }
 
 impl SharedRouting {
-    pub(super) fn new(founded: Partitioning, splits: &[PartitionSplit]) -> Result<Self, Fault> {
+    pub(super) fn new(founded: Partitioning, topology: &Topology) -> Result<Self, Fault> {
         let added = AddedRules::default();
-        let routing = Routing::new(&founded.map, splits, &added)?;
+        let routing = Routing::of(&founded.map, topology, &added)?;
         let (epoch, current) = (AtomicU32::new(routing.epoch()), RwLock::new((Arc::new(routing), added)));
         Ok(Self { founded, current, epoch, newest_rule: AtomicU32::new(0) })
     }
@@ -61,14 +61,14 @@ impl SharedRouting {
         self.current.read().0.partitions()
     }
 
-    /// The number of splits that the routing reflects. This takes no lock.
+    /// See [`Routing::epoch`]. This takes no lock.
     pub fn epoch(&self) -> u32 {
         self.epoch.load(Ordering::Acquire)
     }
 
-    /// Whether a topology has splits that the routing lacks.
+    /// Whether a topology has splits or merges that the routing lacks.
     pub(crate) fn is_switched_by(&self, topology: &Topology) -> bool {
-        topology.splits.len() > self.epoch() as usize
+        topology.epoch > self.epoch()
     }
 
     /// The number of the newest rule that any store here has applied.
@@ -84,15 +84,15 @@ impl SharedRouting {
             *added = rules.clone();
             // The rules of a snapshot may arrive before its splits.
             if routing.map().has_several() {
-                *routing = Arc::new(Routing::new(&self.founded.map, routing.map().splits(), added)?);
+                *routing = Arc::new(routing.with_rules(&self.founded.map, added)?);
             }
         }
         Ok(())
     }
 
-    /// The routing table after these splits.
-    pub(super) fn after(&self, splits: &[PartitionSplit]) -> Result<Routing, Fault> {
-        Routing::new(&self.founded.map, splits, &self.current.read().1)
+    /// The routing table of a topology.
+    pub(super) fn after(&self, topology: &Topology) -> Result<Routing, Fault> {
+        Routing::of(&self.founded.map, topology, &self.current.read().1)
     }
 
     pub(super) fn install(&self, routing: Routing) {

@@ -148,7 +148,7 @@ impl Stores {
         topology: Arc<Topology>,
         complete: &[GroupId],
     ) -> Result<Self, Fault> {
-        let routing = SharedRouting::new(partitioning, &topology.splits)?;
+        let routing = SharedRouting::new(partitioning, &topology)?;
         let is_alone = !routing.has_several() && topology.attempts == 0;
         let meta = if is_alone { Arc::clone(&engine) as Arc<dyn Engine> } else { store_of(&engine, GroupId::META)? };
         let stores = complete.iter().map(|group| Ok((*group, store_of(&engine, *group)?)));
@@ -169,7 +169,7 @@ impl Stores {
     /// readable and the targets are filling. Only the thread that applies group 0 may call this.
     pub(crate) fn follow(&self, me: NodeId, topology: &Arc<Topology>) -> Result<(), Fault> {
         let switch = match self.routing.is_switched_by(topology) {
-            true => Some((self.routing.after(&topology.splits)?, self.revision()?)),
+            true => Some((self.routing.after(topology)?, self.revision()?)),
             false => None,
         };
         let meta = store_of(&self.engine, GroupId::META)?;
@@ -327,6 +327,11 @@ impl Stores {
     /// The groups with clients' keys that this member serves, in ascending order.
     pub fn held(&self) -> Vec<GroupId> {
         self.replicas.read().holdings.held().to_vec()
+    }
+
+    /// Those of [`Self::held`] that a read barrier of group 0 does not cover.
+    pub fn held_beside_meta(&self) -> Vec<GroupId> {
+        self.held().into_iter().filter(|group| *group != GroupId::META).collect()
     }
 
     /// Whether this member serves every partition.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Change, Machine, State};
-use node::remote::feed::{Feed, Holder};
+use node::remote::feed::{Feed, Holder, Rerouting};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use watch_hub::{Counts, HeldSteps, Hub, Step, sealed_step_end};
@@ -57,7 +57,7 @@ impl Publisher {
         }
     }
 
-    /// Follows one or more splits. `install` replaces the routing of the stores; it must not use the publisher or the
+    /// Follows one or more splits or merges. `install` replaces the routing of the stores; it must not use the publisher or the
     /// key waits. No watch is created and no step is published in between.
     ///
     /// # Errors
@@ -65,8 +65,8 @@ impl Publisher {
     pub(crate) fn switch<T>(&self, install: impl FnOnce() -> T) -> Result<T, Fault> {
         let Some(shared) = &self.feed else { return Ok(install()) };
         self.with_feed_enabled(shared, |feed, hubs| {
-            let installed = install();
-            feed.switch(&*shared.stores.routing.get(), shared.stores.revision()?, hubs);
+            let (before, installed, after) = (shared.stores.routing.get(), install(), shared.stores.routing.get());
+            feed.switch(&Rerouting { before: &before, after: &after }, shared.stores.revision()?, hubs);
             Ok(installed)
         })
     }

@@ -276,6 +276,9 @@ impl Command {
             Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
             Self::Topology(_) => ClusterVersion::TOPOLOGY,
             Self::Import(_) => ClusterVersion::IMPORT,
+            Self::Split(step) if matches!(**step, SplitStep::Replace { .. } | SplitStep::Merge(..)) => {
+                ClusterVersion::KEY_RANGES
+            }
             Self::Split(_) => ClusterVersion::SPLITS,
         }
     }
@@ -346,7 +349,7 @@ impl Command {
             | Self::ByUser(_)
             | Self::Stamped(_) => false,
             Self::Import(step) => !matches!(**step, Import::Changes(_) | Import::Open { .. }),
-            Self::Split(step) => matches!(**step, SplitStep::Switch(_)),
+            Self::Split(step) => step.switch().is_some(),
         }
     }
 

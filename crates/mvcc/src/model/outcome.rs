@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::model::import::ImportCursor;
 use crate::model::reject::Reject;
-use crate::model::split::SplitState;
+use crate::model::split::{MergeProgress, SplitState};
 
 /// A key with everything stored about it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -107,6 +107,8 @@ pub enum OutcomeResult {
     Import(ImportCursor),
     /// A step of a split: the state of the store after it.
     Split(SplitState),
+    /// What the target of a merge has received after a step: from the source of the step, and from the other one.
+    Merge(Option<MergeProgress>, Option<MergeProgress>),
     /// The command was rejected and changed nothing.
     Rejected(Reject),
 }

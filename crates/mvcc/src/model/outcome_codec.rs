@@ -59,6 +59,7 @@ codec!(enum OutcomeResult {
     19 => Topology(is_replaced),
     20 => Import(cursor),
     21 => Split(state),
+    22 => Merge(own, other),
 });
 codec!(struct KeyValue { key, create_revision, mod_revision, version, lease, value });
 codec!(struct PutResult { prev_kv });

@@ -75,7 +75,7 @@ pub(crate) const RESERVE: &[u8] = b"mreserve";
 pub(crate) const RESERVED_REVISIONS: &[u8] = b"mclock";
 /// The nodes and the replicas of the cluster (see `metadata::topology`).
 pub(crate) const TOPOLOGY: &[u8] = b"mtopology";
-/// The sources of finished splits (see `metadata::split`).
+/// The groups that splits and merges have retired (see `metadata::split`).
 pub(crate) const RETIRED: &[u8] = b"mretired";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
@@ -95,6 +95,8 @@ pub(crate) const IMPORT: &[u8] = b"mimport";
 pub(crate) const IMPORT_END: &[u8] = b"mimport/end";
 /// The changes that the partitions are applying.
 pub(crate) const IMPORT_RECORD: &[u8] = b"mimport/record";
+/// In the target of a merge: what it has received from each source.
+pub(crate) const IMPORT_MERGE: &[u8] = b"mimport/merge";
 /// Precedes the number of the first event in a row with events of an incomplete revision.
 const IMPORT_HELD: &[u8] = b"mimport/held";
 

@@ -78,6 +78,13 @@ impl Locator {
 
     /// Sets the holders.
     pub fn update(&mut self, holders: Holders) {
+        if let Holders::Table(table) = &holders {
+            let exists = |group: &GroupId| {
+                *group == GroupId::META || !table.is_retired(*group) || !table.holders(*group).is_empty()
+            };
+            self.hints.retain(|group, _| exists(group));
+            self.observed.retain(|group, _| exists(group));
+        }
         self.holders = holders;
     }
 

@@ -35,6 +35,11 @@ impl Confirmations {
         }
     }
 
+    /// Forgets all partitions but these, which are in ascending order.
+    pub(super) fn retain(&mut self, live: &[GroupId]) {
+        self.partitions.retain(|partition, _| live.binary_search(partition).is_ok());
+    }
+
     /// A revision that includes every write acknowledged `age_max` ago, if each partition was confirmed since then.
     pub(super) fn within(&self, now: Instant, partitions: &[GroupId], age_max: Duration) -> Option<Revision> {
         let recent = |partition| self.partitions.get(partition).filter(|known| now.since(known.requested_at) < age_max);

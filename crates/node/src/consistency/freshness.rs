@@ -170,6 +170,7 @@ impl Freshness {
             self.remove(partition);
         }
         self.partition_count = live.len();
+        self.holders.retain(live);
         let returned = self
             .acknowledged_elsewhere
             .extract_if(.., |group, _| is_retired(group))

@@ -21,6 +21,7 @@ pub(super) struct Orders {
 impl Orders {
     /// Starts the open orders of the partitions that this node leads.
     pub(super) fn carry_out(&mut self, turn: &mut Turn) {
+        self.transferred.retain(|id, _| turn.groups.get(*id).is_some());
         for (id, row) in &Arc::clone(&turn.config.topology).rows {
             let led = turn.groups.get(*id).filter(|group| group.leading().is_some());
             if let Some(order) = led.and_then(|group| moves::open_order(row, &group.replica)) {

@@ -3,7 +3,7 @@
 //! Invariant: the planner decides only while none of its decisions is in flight, so it sees the results of all of them.
 //! Its memory is lost with the leadership; a successor continues from the topology and from new reports.
 
-use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId};
+use base::{Ballot, GroupId, Index, Instant, NodeId};
 use kernel::Membership;
 use mvcc::{Command, MemberStep, TopologyChange};
 use placement::{Planner, Replica, Report, Row, Timing, Topology};
@@ -42,7 +42,7 @@ impl Planning {
     pub(super) fn advance(&mut self, turn: &mut Turn) -> Option<Vec<Replica>> {
         let (meta, topology) = (turn.groups.get(GroupId::META)?, &*turn.config.topology);
         assert!(topology.is_managed, "the planner runs under the unmanaged topology {}", topology.version);
-        if meta.version < ClusterVersion::TOPOLOGY || meta.applied < self.proposed {
+        if meta.version < topology.since() || meta.applied < self.proposed {
             return None;
         }
         let membership = settled_membership(meta)?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use base::{Ballot, GroupId, Index, Instant, NodeId, ReplicaId};
+use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, ReplicaId};
 use placement::{LeaderReport, ReplicaReport, Report};
 
 use crate::group::Group;
@@ -28,6 +28,8 @@ struct Summary {
     planner: Ballot,
     is_healthy: bool,
     replicas: Vec<ReplicaId>,
+    /// The partitions whose data is measured.
+    measured: Vec<GroupId>,
     /// The index of the membership and the missing replicas of each partition that the node leads.
     led: Vec<(GroupId, Option<Index>, Vec<NodeId>)>,
 }
@@ -72,6 +74,7 @@ impl Reporter {
             used_bytes: self.usage.used_bytes,
             free_bytes: self.usage.free_bytes,
             replicas: turn.groups.iter().filter(is_partition).map(replica).collect(),
+            measures: (turn.groups.supported() >= ClusterVersion::KEY_RANGES).then(|| self.usage.measures.clone()),
         }
     }
 }
@@ -86,6 +89,7 @@ impl Summary {
             planner,
             is_healthy: report.is_healthy,
             replicas: report.replicas.iter().map(|replica| replica.id).collect(),
+            measured: report.measures.iter().flat_map(|measures| measures.data.keys().copied()).collect(),
             led: report.replicas.iter().filter_map(led).collect(),
         }
     }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{Ballot, GroupId, Instant};
+use placement::Topology;
 
 /// How long a search continues after the last use of a hint. It exceeds the longest resend timeout of a coordinator.
 const SEARCH_DURATION: Duration = Duration::from_secs(3);
@@ -74,6 +75,11 @@ impl LeaderHints {
         let is_new = known < Some(ballot);
         self.changes += u64::from(is_new);
         is_new
+    }
+
+    /// Forgets the groups that have been removed.
+    pub(crate) fn follow(&mut self, topology: &Topology) {
+        self.hints.retain(|group, _| !topology.is_removed(*group));
     }
 
     /// Starts or extends the search.

@@ -182,6 +182,8 @@ pub struct Usage {
     pub free_bytes: Option<u64>,
     /// An estimate of the size of each replica, including the received part of a snapshot.
     pub replica_bytes: BTreeMap<GroupId, u64>,
+    /// What its [`Meter`](crate::measure::Meter) has found.
+    pub measures: placement::Measures,
 }
 
 /// An input of a node.

@@ -383,6 +383,7 @@ mod tests {
             topology_version: 7,
             quota_bytes: 90,
             used_bytes: 40,
+            measures: None,
             free_bytes: Some(50),
             replicas: vec![ReplicaReport { partition, id, bytes: 30, last, leadership: Some(leadership) }],
         };

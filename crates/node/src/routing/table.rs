@@ -3,12 +3,13 @@
 //! Invariant: no key existed under a prefix when its rule took effect. A read at an earlier revision scans every
 //! partition, and a read at a later one follows the rule. A split copies the history, so it applies to all revisions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{AddedRules, RuleFate, Span, prefix_overlaps};
-use placement::{PartitionCount, PartitionId, PartitionMap, PartitionSplit, Reach, Rule};
+use placement::{PartitionCount, PartitionId, PartitionMap, PartitionSplit, Reach, Rule, Topology};
 
 /// Maps keys to partitions.
 #[derive(Clone, Debug)]
@@ -21,10 +22,21 @@ pub struct Routing {
 }
 
 impl Routing {
-    /// The map that a cluster was founded with, after its finished splits, and with the rules that were added.
+    /// The map that a cluster was founded with, after the splits and merges of a topology, and with the rules that were
+    /// added.
     ///
     /// # Errors
     /// A split does not fit the map, or an added rule cannot be parsed or conflicts with the others.
+    pub fn of(founded: &PartitionMap, topology: &Topology, added: &AddedRules) -> Result<Self, Fault> {
+        Ok(Self { epoch: topology.epoch, ..Self::new(founded, &topology.splits, added)? })
+    }
+
+    /// This routing with other added rules. The errors are those of [`Self::of`].
+    pub fn with_rules(&self, founded: &PartitionMap, added: &AddedRules) -> Result<Self, Fault> {
+        Ok(Self { epoch: self.epoch, ..Self::new(founded, self.map.splits(), added)? })
+    }
+
+    /// Like [`Self::of`], for a cluster whose splits were made one by one.
     pub fn new(founded: &PartitionMap, splits: &[PartitionSplit], added: &AddedRules) -> Result<Self, Fault> {
         let (mut rules, mut since) = (Vec::new(), Vec::new());
         for added in added.all() {
@@ -46,7 +58,7 @@ impl Routing {
         &self.map
     }
 
-    /// The number of finished splits. Routings with the same epoch have the same partitions.
+    /// See [`Topology::epoch`].
     pub const fn epoch(&self) -> u32 {
         self.epoch
     }
@@ -76,13 +88,11 @@ impl Routing {
         self.map.partitions().map(PartitionId::group).collect()
     }
 
-    /// The live partitions that hold the keys of these partitions, which may be retired, in ascending order.
-    pub fn successors(&self, partitions: &[GroupId]) -> Vec<GroupId> {
+    /// The live partitions that hold the keys that these partitions had in an earlier routing, in ascending order.
+    pub fn successors(&self, before: &Self, partitions: &[GroupId]) -> Vec<GroupId> {
         let partitions = partitions.iter().filter_map(|group| u16::try_from(group.0).ok()).map(PartitionId);
-        let mut successors: Vec<_> =
-            partitions.flat_map(|partition| self.map.successors(partition)).map(PartitionId::group).collect();
-        successors.sort_unstable();
-        successors
+        let successors = partitions.flat_map(|partition| self.map.successors(&before.map, partition));
+        successors.map(PartitionId::group).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The partitions that may hold keys from `key` on and below `range_end`, as etcd names ranges, in the state at
@@ -118,7 +128,7 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// The number of splits that the layout reflects.
+    /// See [`Routing::epoch`].
     pub fn epoch(&self) -> u32 {
         match self {
             Self::Single => 0,

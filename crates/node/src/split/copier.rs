@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use base::limits::{SPLIT_SEALED_MAX, SPLIT_STALL_MAX};
 use base::planted::{Defect, planted};
-use base::{Fault, GroupId, Instant};
+use base::{ClusterVersion, Fault, GroupId, Instant};
 use mvcc::{
-    Command, ImportCursor, OutcomeResult, Reject, SourceReader, SplitSource, SplitState, SplitStep, SplitSwitch, State,
-    TopologyChange,
+    Command, ImportCursor, MergeProgress, MergeSide, MergeStep, OutcomeResult, Reject, SourceReader, SplitSource,
+    SplitState, SplitStep, SplitSwitch, State, TopologyChange,
 };
 use placement::{Attempt, Role, Topology};
 
@@ -20,6 +20,10 @@ use super::host::Milestone;
 use super::pace::{PAGES_MAX, Pace, Position, Round};
 use super::pages::{PageRequest, Pages, Proposal};
 use crate::routing::Routing;
+
+/// How often a source of a merge gets a new revision. Watches continue from the lower cursor of the two sources, so an
+/// idle one would make them read the other's history again.
+const STAMP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a member knows at one moment. Each part may be outdated, independently of the others.
 #[derive(Clone, Copy, Debug)]
@@ -56,14 +60,19 @@ pub fn has_work(topology: &Topology, group: GroupId, state: &State) -> bool {
 }
 
 fn attempt_on(topology: &Topology, source: GroupId) -> Option<&Attempt> {
-    topology.attempt().filter(|attempt| attempt.split.source.group() == source)
+    topology.attempt().filter(|_| position_of(topology, source).is_some())
+}
+
+/// The position of a group among the sources of the current or next attempt.
+fn position_of(topology: &Topology, source: GroupId) -> Option<usize> {
+    topology.growth.as_ref()?.sources().iter().position(|it| it.group() == source)
 }
 
 /// The step with which a source follows the decision of group 0, unless it has done so.
 fn final_step(topology: &Topology, source: GroupId, state: &State) -> Option<SplitStep> {
     match topology.role(source) {
-        // The switch itself retires group 0.
-        Role::Retired => (source != GroupId::META && !state.is_retired()).then_some(SplitStep::Retire),
+        // The switch itself retires group 0, which has no row. Any other group without one is about to be deleted.
+        Role::Retired => (topology.rows.contains_key(&source) && !state.is_retired()).then_some(SplitStep::Retire),
         Role::Live => {
             let attempt = state.split.source()?.attempt;
             topology.is_over(attempt).then_some(SplitStep::Reopen { attempt })
@@ -79,6 +88,8 @@ pub struct Copier {
     /// The attempt that it works on, or has worked on last.
     attempt: u64,
     targets: BTreeMap<GroupId, Target>,
+    /// Present if the attempt is a merge.
+    merge: Option<Merge>,
     reader: SourceReader,
     pace: Pace,
     /// The last round, and the lowest cursor once it is applied.
@@ -97,11 +108,25 @@ pub struct Copier {
     failure: Option<String>,
 }
 
+/// What the copier of one source of a merge knows about the other.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Merge {
+    side: MergeSide,
+    /// How far the target has received the other source.
+    other: Option<ImportCursor>,
+    /// Whether the target has noted that both copies have caught up.
+    are_ready: bool,
+    /// When it last proposed a transaction that only takes a revision.
+    stamped_at: Instant,
+}
+
 /// The most that a target has reported.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Target {
     Unknown,
     Receiving(ImportCursor),
+    /// It has all of this source, and waits for the other source of the merge.
+    Complete,
     Open,
 }
 
@@ -113,6 +138,7 @@ impl Copier {
             source,
             attempt: 0,
             targets: BTreeMap::new(),
+            merge: None,
             reader: SourceReader::new(0),
             pace: Pace::new(),
             round: None,
@@ -148,7 +174,11 @@ impl Copier {
         if self.attempt != attempt.number {
             let targets = attempt.split.targets.iter().map(|target| (target.group(), Target::Unknown)).collect();
             let (attempt, reader) = (attempt.number, SourceReader::new(attempt.number));
-            *self = Self { attempt, targets, reader, ..Self::new(self.source, seen.now) };
+            let side =
+                if position_of(seen.topology, self.source) == Some(0) { MergeSide::Lower } else { MergeSide::Upper };
+            let is_merge = seen.topology.growth.as_ref().is_some_and(placement::Growth::is_merge);
+            let merge = is_merge.then_some(Merge { side, other: None, are_ready: false, stamped_at: seen.now });
+            *self = Self { attempt, targets, merge, reader, ..Self::new(self.source, seen.now) };
         }
         let source = seen.state.split.source().filter(|source| source.attempt == self.attempt);
         if source.is_some() && matches!(seen.state.split, SplitState::Sealed(..)) {
@@ -160,6 +190,8 @@ impl Copier {
         match source {
             None => self.begin(seen),
             Some(source) if self.slowest() == Target::Open => self.switch(seen.topology, source),
+            // The copier of the other source opens the target, and switches.
+            Some(_) if self.slowest() == Target::Complete => Decision::Wait,
             Some(source) => self.copy(seen, attempt, source),
         }
     }
@@ -192,14 +224,18 @@ impl Copier {
         let group = proposal.group.0;
         match (&proposal.command, result) {
             (Command::Split(step), Ok(OutcomeResult::Split(state))) => self.on_state(now, proposal.group, step, state),
+            (Command::Split(step), Ok(OutcomeResult::Merge(own, other))) => {
+                self.on_merge(now, proposal.group, step, own?, other)
+            }
             (Command::Split(step), Ok(OutcomeResult::Topology(is_applied))) => self.on_switch(now, step, is_applied),
+            (Command::Txn(_), _) => None,
             (_, Ok(OutcomeResult::Topology(is_applied))) => {
                 self.failure.clone().filter(|_| is_applied).map(Milestone::Aborted)
             }
             (_, Ok(OutcomeResult::Rejected(Reject::NoSpace))) => {
                 self.failure = Some(format!(
-                    "a node of the new partition {group} has too little quota or disk space: compact the history, \
-                     raise --quota-backend-bytes or add nodes"
+                    "a node of the new partition {group} has too little disk space, or has raised the alarm NOSPACE: free \
+                     space, raise --quota-backend-bytes or add nodes"
                 ));
                 None
             }
@@ -229,6 +265,23 @@ impl Copier {
         }
     }
 
+    fn on_merge(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        step: &SplitStep,
+        own: MergeProgress,
+        other: Option<MergeProgress>,
+    ) -> Option<Milestone> {
+        let (merge, cursor) = (self.merge.as_mut()?, other.map(|other| other.cursor));
+        merge.are_ready |= own.is_ready && other.is_some_and(|other| other.is_ready);
+        if cursor > merge.other {
+            // Waiting for a larger source is no stall.
+            (merge.other, self.advanced_at) = (cursor, now);
+        }
+        self.on_target(now, group, step, if own.is_complete { Target::Complete } else { Target::Receiving(own.cursor) })
+    }
+
     /// Returns a milestone if this was the slowest target.
     fn on_target(&mut self, now: Instant, group: GroupId, step: &SplitStep, reported: Target) -> Option<Milestone> {
         let before = self.slowest();
@@ -237,21 +290,21 @@ impl Copier {
             // Nodes create replicas one at a time, so the slowest of many targets may take long to appear.
             self.advanced_at = now;
         }
-        if let SplitStep::Copy(changes) = step {
+        if let SplitStep::Copy(changes) | SplitStep::Merge(_, MergeStep::Copy(changes)) = step {
             self.events += changes.events.len() as u64;
         }
         let milestone = match (before, self.slowest()) {
             (before, after) if before == after => return None,
             (_, Target::Open) => Milestone::Opened,
             (Target::Unknown, _) => Milestone::Receiving,
-            (Target::Receiving(_) | Target::Open, Target::Unknown | Target::Receiving(_)) => Milestone::Copied,
+            (Target::Receiving(_) | Target::Complete | Target::Open, _) => Milestone::Copied,
         };
         (self.advanced_at, self.last_error) = (now, None);
         Some(milestone)
     }
 
     fn on_switch(&mut self, now: Instant, step: &SplitStep, is_applied: bool) -> Option<Milestone> {
-        let SplitStep::Switch(switch) = step else { return None };
+        let switch = step.switch()?;
         self.failed_switch = (!is_applied).then_some(switch.change.version);
         let paused_at = self.seal_proposed_at.or(self.sealed_at).unwrap_or(now);
         let (copy, pause) = (paused_at.since(self.started_at), now.since(paused_at));
@@ -290,6 +343,9 @@ impl Copier {
             Some(error) => format!("{error}; see `sinew status`"),
             None if seen.state.ahead > 0 => "a cross-partition transaction is open; see `sinew txn list`".to_owned(),
             None if !seen.has_all_rules => "a partition rule is undecided; repeating the command decides it".to_owned(),
+            None if self.merge.is_some_and(|merge| !merge.are_ready) || self.slowest() == Target::Complete => {
+                "the other partition of the merge is too slow; see `sinew status`".to_owned()
+            }
             None => "the new partitions are too slow; see `sinew status`".to_owned(),
         }
     }
@@ -308,16 +364,30 @@ impl Copier {
     }
 
     fn copy(&mut self, seen: &Observation<'_>, attempt: &Attempt, source: SplitSource) -> Decision {
+        let side = self.merge.map(|merge| merge.side);
         let Target::Receiving(ImportCursor { revision: copied, .. }) = self.slowest() else {
             let unknown = self.targets.iter().filter(|(_, target)| **target == Target::Unknown);
             let receive =
-                |(group, _): (&GroupId, _)| Proposal::step(*group, SplitStep::Receive { floor: source.floor });
+                |(group, _): (&GroupId, _)| Proposal::for_target(*group, side, MergeStep::Receive(source.floor));
             return Decision::Propose(unknown.map(receive).collect());
         };
+        let is_due =
+            |merge: &&mut Merge| self.sealed_at.is_none() && seen.now.since(merge.stamped_at) >= STAMP_INTERVAL;
+        if let Some(merge) = self.merge.as_mut().filter(is_due) {
+            merge.stamped_at = seen.now;
+            return Decision::Propose(vec![Proposal {
+                group: self.source,
+                command: Command::Txn(mvcc::Txn::default()),
+            }]);
+        }
         let (complete, newest) = (seen.state.revision, seen.state.newest());
         let round = self.round.take().filter(|(_, end)| self.slowest() >= Target::Receiving(*end));
         let (is_sealed, position) = (self.sealed_at.is_some(), Position { copied, complete, newest });
         if !is_sealed && self.pace.on_position(source.floor, position, round.map(|(round, _)| round)) {
+            if self.merge.is_some_and(|merge| !merge.are_ready) {
+                let ready = |target: &GroupId| Proposal::for_target(*target, side, MergeStep::Ready);
+                return Decision::Propose(self.targets.keys().map(ready).collect());
+            }
             self.seal_proposed_at = Some(seen.now);
             return self.propose(SplitStep::Seal { attempt: self.attempt });
         }
@@ -333,18 +403,25 @@ impl Copier {
         };
         let cursor = |(group, target): (&GroupId, &Target)| match target {
             Target::Receiving(cursor) => Some((*group, *cursor)),
-            Target::Unknown | Target::Open => None,
+            Target::Unknown | Target::Complete | Target::Open => None,
         };
         let cursors = self.targets.iter().filter_map(cursor).collect();
         let pages_max = if is_sealed { PAGES_MAX } else { self.pace.pages() };
-        Decision::Read(Box::new(PageRequest { reader: self.reader.clone(), cursors, divider, pages_max }))
+        Decision::Read(Box::new(PageRequest { reader: self.reader.clone(), cursors, divider, side, pages_max }))
     }
 
     fn switch(&self, topology: &Topology, source: SplitSource) -> Decision {
-        let Some(next) = topology.switched(self.attempt) else { return Decision::Wait };
+        let Some((next, replacement)) = topology.switched(self.attempt).zip(topology.attempted()) else {
+            return Decision::Wait;
+        };
         let (change, targets) = (change_to(&next), self.targets.keys().copied().collect());
-        let switch = SplitSwitch { change, attempt: self.attempt, source: self.source, targets, rules: source.rules };
-        Decision::Propose(vec![Proposal::step(GroupId::META, SplitStep::Switch(switch))])
+        let (lower, upper) = (replacement.sources[0].group(), replacement.sources.get(1).map(|upper| upper.group()));
+        let switch = SplitSwitch { change, attempt: self.attempt, source: lower, targets, rules: source.rules };
+        let step = match next.since() >= ClusterVersion::KEY_RANGES {
+            true => SplitStep::Replace { switch, upper, live: next.live_rows().map(|(group, _)| group).collect() },
+            false => SplitStep::Switch(switch),
+        };
+        Decision::Propose(vec![Proposal::step(GroupId::META, step)])
     }
 
     fn abort(&mut self, topology: &Topology, reason: &str) -> Decision {

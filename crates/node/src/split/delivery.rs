@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId};
 use bytes::Bytes;
-use mvcc::{Command, Outcome, OutcomeResult, SplitStep};
+use mvcc::{Command, MergeStep, Outcome, OutcomeResult, SplitStep};
 use placement::{Role, Row, Topology};
 
 use super::host::Host;
@@ -37,13 +37,14 @@ pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Re
 fn space_bytes(command: &Command) -> Option<u64> {
     let Command::Split(step) = command else { return None };
     match &**step {
-        SplitStep::Copy(changes) => Some(changes.space_bytes()),
-        SplitStep::Receive { .. } | SplitStep::Open(_) => Some(0),
+        SplitStep::Copy(changes) | SplitStep::Merge(_, MergeStep::Copy(changes)) => Some(changes.space_bytes()),
+        SplitStep::Receive { .. } | SplitStep::Open(_) | SplitStep::Merge(..) => Some(0),
         SplitStep::Begin { .. }
         | SplitStep::Seal { .. }
         | SplitStep::Reopen { .. }
         | SplitStep::Retire
-        | SplitStep::Switch(_) => None,
+        | SplitStep::Switch(_)
+        | SplitStep::Replace { .. } => None,
     }
 }
 

@@ -26,7 +26,7 @@ pub trait Host: Member {
     /// The current state of the local replica of a group, even if it is sealed or otherwise not readable for clients.
     fn replica(&self, group: GroupId) -> Option<Box<dyn View>>;
 
-    /// Checks this member's quota and disk space for a step with these [`mvcc::Command::space_bytes`].
+    /// Checks this member's disk space for a step with these [`mvcc::Command::space_bytes`].
     ///
     /// # Errors
     /// [`Reject::NoSpace`].

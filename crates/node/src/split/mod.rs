@@ -7,6 +7,8 @@
 //!                                       └── clients wait ───────┘
 //! ```
 //!
+//! Each source of a merge has a copier of its own. They meet only in the target, which reports the progress of both.
+//!
 //! It runs on the leader of the source, and reads that member's replica. The hosts call it directly: they poll
 //! [`pending`], start [`run`] for each source that it returns, and pass the calls of other members to [`serve`].
 //!

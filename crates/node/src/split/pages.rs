@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use base::limits::IMPORT_BATCH_BYTES;
 use base::{Fault, GroupId};
-use mvcc::{Command, EventBudget, ImportCursor, SourcePage, SourceReader, SplitStep, View};
+use mvcc::{Command, EventBudget, ImportCursor, MergeSide, MergeStep, SourcePage, SourceReader, SplitStep, View};
 use placement::Divider;
 
 use super::pace::Round;
@@ -24,6 +24,18 @@ impl Proposal {
     pub(super) fn step(group: GroupId, step: SplitStep) -> Self {
         Self { group, command: Command::Split(Box::new(step)) }
     }
+
+    /// A step for a target: that of a merge if the source has a side, and otherwise its equivalent in a split.
+    pub(super) fn for_target(group: GroupId, side: Option<MergeSide>, step: MergeStep) -> Self {
+        let step = match (side, step) {
+            (Some(side), step) => SplitStep::Merge(side, step),
+            (None, MergeStep::Receive(floor)) => SplitStep::Receive { floor },
+            (None, MergeStep::Copy(changes)) => SplitStep::Copy(changes),
+            (None, MergeStep::Open(opening)) => SplitStep::Open(opening),
+            (None, MergeStep::Ready) => unreachable!("the source of a split waits for no other"),
+        };
+        Self::step(group, step)
+    }
 }
 
 /// A read of the source, which may be slow.
@@ -33,6 +45,7 @@ pub struct PageRequest {
     /// The cursors of the targets that are not open yet.
     pub(super) cursors: BTreeMap<GroupId, ImportCursor>,
     pub(super) divider: Divider,
+    pub(super) side: Option<MergeSide>,
     pub(super) pages_max: usize,
 }
 
@@ -52,7 +65,7 @@ impl PageRequest {
     /// # Errors
     /// The store is corrupt.
     pub fn read(self, view: &dyn View, events_max: usize) -> Result<Pages, Fault> {
-        let Self { mut reader, mut cursors, divider, pages_max } = self;
+        let Self { mut reader, mut cursors, divider, side, pages_max } = self;
         let place = |key: &[u8]| divider.target_of(key).group();
         let budget = EventBudget { events_max, bytes_max: IMPORT_BATCH_BYTES };
         let (mut round, mut proposals) = (Round { pages: 0, has_reached_end: false }, Vec::new());
@@ -63,11 +76,11 @@ impl PageRequest {
             round = Round { pages: round.pages + 1, has_reached_end: is_last };
             for (target, changes) in changes {
                 cursors.insert(target, changes.to);
-                proposals.push(Proposal::step(target, SplitStep::Copy(changes)));
+                proposals.push(Proposal::for_target(target, side, MergeStep::Copy(changes)));
             }
             if let Some(opening) = opening {
-                proposals
-                    .extend(cursors.keys().map(|target| Proposal::step(*target, SplitStep::Open(opening.clone()))));
+                let open = |target: &GroupId| Proposal::for_target(*target, side, MergeStep::Open(opening.clone()));
+                proposals.extend(cursors.keys().map(open));
             }
         }
         Ok(Pages { reader, round, cursors, proposals })

@@ -4,7 +4,7 @@
 //! replayed to its end on a copy of its engine. A replica that was still being filled counts as absent, and so
 //! does one that a split has not completed or has retired.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -122,10 +122,11 @@ impl<'a> Replayed<'a> {
         let stored = survivors.iter().map(|survivor| stored_topology(&survivor.identity));
         let known: Vec<_> = stored.chain([topology_in(&*cluster.view(GroupId::META)?)]).collect::<Result<_, _>>()?;
         let topology = known.into_iter().flatten().max_by_key(|topology| topology.version).unwrap_or_default();
-        let (finished, attempt) = (&topology.splits[..], topology.attempt().map(|attempt| &attempt.split));
-        let targets = finished.iter().chain(attempt).flat_map(|split| split.targets.iter().copied());
+        let map = partitioning.map.with_splits(&topology.splits).map_err(|error| Fault::Refused(error.to_string()))?;
+        let (finished, attempt) = (&topology.replacements[..], topology.attempted());
+        let involved = finished.iter().chain(&attempt).flat_map(|it| it.sources.iter().chain(&it.targets).copied());
         let (mut holders, mut states) = (BTreeMap::new(), BTreeMap::new());
-        for group in partitioning.map.partitions().chain(targets).map(PartitionId::group) {
+        for group in map.partitions().chain(involved).map(PartitionId::group).collect::<BTreeSet<_>>() {
             let Some(holder) = most_advanced(group) else { continue };
             if group != GroupId::META {
                 has_data |= holder.replay(group)?;
@@ -133,7 +134,9 @@ impl<'a> Replayed<'a> {
             }
             states.insert(group, mvcc::state(&*holder.view(group)?)?);
         }
-        let selection = Survey { finished, attempt, states: &states }.select(partitioning.map.partitions());
+        let founded: &Vec<_> = &partitioning.map.partitions().collect();
+        let selection =
+            Survey { founded, finished, attempt: attempt.as_ref(), states: &states }.select(map.partitions());
         let (partitions, others) = holders.into_iter().partition(|(group, _)| selection.taken.contains(group));
         if has_data { Ok(Self { partitioning, cluster, partitions, others, selection }) } else { Err(no_data()) }
     }

@@ -1,4 +1,5 @@
-//! Finds out whether more partitions would help, and which command creates them.
+//! Finds out whether more partitions would help, and which command creates them. With automatic splits, it finds out
+//! why the planner does not create them.
 //!
 //! Invariant: the cluster would accept the command now. A small or idle cluster gets no advice about its data or load.
 
@@ -7,10 +8,12 @@ use std::fmt;
 
 use super::cluster::Cluster;
 use super::growth::live_count;
-use crate::layout::{is_serving, replica_count};
+use crate::cut::Cut;
+use crate::layout::{Excess, Obstacle, Ranges, is_serving, replica_count};
 use crate::map::PartitionMap;
 use crate::partition::{PARTITIONS_MAX, PartitionId};
 use crate::rule::{Rule, Split, leading_parts, part_count};
+use crate::topology::Factor;
 
 /// Less data than this is not worth spreading.
 const DATA_BYTES_MIN: f64 = 8.0 * 1024.0 * 1024.0;
@@ -57,6 +60,20 @@ pub enum Finding {
     Large(PartitionId, u8),
     /// This partition serves this percentage of the requests.
     Busy(PartitionId, u8),
+    /// This partition is not split, because one key or one lane of jobs has most of its data.
+    LargeKey(PartitionId),
+    /// This partition is not split, because one key or one lane of jobs gets most of its requests.
+    HotKey(PartitionId),
+    /// This partition is not split, because its requests move through its keys in order.
+    Appends(PartitionId),
+    /// This partition is not split, because the cluster has [`PARTITIONS_MAX`].
+    AtLimit(PartitionId),
+    /// A partition is not split for this reason.
+    Blocked(PartitionId, Obstacle),
+    /// Partitions are not split for the sake of this many nodes, because each holds all of them.
+    FactorAll(usize),
+    /// Partitions are not split for the sake of the nodes, because the data is less than this many bytes.
+    LittleData(u64),
 }
 
 /// A request for more partitions.
@@ -66,6 +83,14 @@ pub enum Remedy {
     Grow(u16, Option<Rule>),
     /// [`Cluster::split`] into this number.
     Split(Rule, u16),
+    /// [`Cluster::automate`] with the defaults.
+    Auto,
+    /// A replication factor of three.
+    FactorThree,
+    /// A lower minimum of data for spreading.
+    SpreadLessData,
+    /// The finding says what helps, and no single command does.
+    Other,
 }
 
 /// Keys, each with the bytes or the requests per second that it represents.
@@ -75,7 +100,39 @@ impl Cluster {
     /// Whether [`Self::advice`] could find anything. If not, the workload need not be measured.
     #[must_use]
     pub fn may_need_advice(&self, map: &PartitionMap) -> bool {
-        self.topology.growth.is_none() && (map.has_several() || self.spare_nodes(map).is_some())
+        let is_manual = self.topology.growth.is_none() && self.topology.auto.is_none();
+        is_manual && (map.has_several() || self.spare_nodes(map).is_some())
+    }
+
+    /// Why the planner does not make a split that would help, if it splits by itself.
+    #[must_use]
+    pub fn automatic_advice(&self) -> Option<Advice> {
+        let observed = self.observed();
+        let ranges = Ranges::of(&self.topology, &observed).filter(|_| self.topology.growth.is_none())?;
+        let hindrance = |(partition, excess, cut): (PartitionId, Excess, &Cut)| match (excess, cut) {
+            (_, Cut::At(_)) if ranges.count() >= PARTITIONS_MAX => Some(Finding::AtLimit(partition)),
+            (_, Cut::At(key)) => {
+                let obstacle = self.check_sources(&self.topology, &ranges.split(partition, key)?).err()?;
+                Some(Finding::Blocked(partition, obstacle))
+            }
+            (Excess::Size | Excess::Share, Cut::OneKey) => Some(Finding::LargeKey(partition)),
+            (Excess::Load, Cut::OneKey) => Some(Finding::HotKey(partition)),
+            (_, Cut::Appends) => Some(Finding::Appends(partition)),
+            (_, Cut::Unknown) => None,
+        };
+        if let Some(finding) = ranges.excesses().into_iter().find_map(hindrance) {
+            return Some(Advice { finding, remedy: Remedy::Other });
+        }
+        let (auto, nodes) = (self.topology.auto?, ranges.nodes());
+        match self.topology.factor? {
+            Factor::All if nodes > 3 => {
+                Some(Advice { finding: Finding::FactorAll(nodes), remedy: Remedy::FactorThree })
+            }
+            factor if nodes > factor.count()? * usize::from(ranges.count()) && ranges.bytes() < auto.spread_bytes => {
+                Some(Advice { finding: Finding::LittleData(auto.spread_bytes), remedy: Remedy::SpreadLessData })
+            }
+            Factor::One | Factor::Three | Factor::Five | Factor::All => None,
+        }
     }
 
     /// The most useful request for more partitions, if any would help. `map` is the cluster's current map.
@@ -103,9 +160,15 @@ impl Cluster {
             candidates.extend(large.and_then(|skew| skew.advice(map, Finding::Large)));
             candidates.extend(busy.and_then(|skew| skew.advice(map, Finding::Busy)));
         }
+        // Hashing would make ranges and watches of ordered keys more expensive, and cannot be undone.
+        let can_automate = self.reports.values().any(|report| report.measures.is_some());
+        if can_automate && (map.is_ordered() || !map.has_several()) {
+            return candidates.first().map(|advice| Advice { finding: advice.finding, remedy: Remedy::Auto });
+        }
         candidates.into_iter().find(|advice| match &advice.remedy {
             Remedy::Grow(to, rule) => self.grow(map, *to, rule.as_slice(), None).is_ok(),
             Remedy::Split(rule, into) => self.split(map, rule, *into, None).is_ok(),
+            Remedy::Auto | Remedy::FactorThree | Remedy::SpreadLessData | Remedy::Other => true,
         })
     }
 
@@ -209,6 +272,35 @@ impl fmt::Display for Finding {
             }
             Self::Large(partition, percent) => write!(out, "partition {partition} holds {percent}% of the data"),
             Self::Busy(partition, percent) => write!(out, "partition {partition} serves {percent}% of the requests"),
+            Self::LargeKey(partition) => write!(
+                out,
+                "partition {partition} is not split, because one key or lane of jobs has most of its data: divide that \
+                 among several keys or lanes"
+            ),
+            Self::HotKey(partition) => write!(
+                out,
+                "partition {partition} is not split, because one key or lane of jobs gets most of its requests: find it \
+                 with `sinew top`, and use several keys, or serializable reads"
+            ),
+            Self::Appends(partition) => write!(
+                out,
+                "partition {partition} is not split, because most of its requests append keys in order, and would go \
+                 to one of the new partitions: begin those keys with a part that varies, such as a client's name"
+            ),
+            Self::AtLimit(partition) => write!(
+                out,
+                "partition {partition} is not split, because the cluster has reached the limit of {PARTITIONS_MAX}: \
+                 let others merge with a higher --split-bytes or a shorter --merge-after in `sinew partition auto`"
+            ),
+            Self::Blocked(partition, obstacle) => write!(out, "partition {partition} is not split: {obstacle}"),
+            Self::FactorAll(nodes) => write!(
+                out,
+                "with replication factor all, each of the {nodes} nodes holds every partition, so splits would spread \
+                 neither data nor writes"
+            ),
+            Self::LittleData(bytes) => {
+                write!(out, "some nodes hold no partition, because the data is below the minimum of {bytes} bytes")
+            }
         }
     }
 }
@@ -224,6 +316,10 @@ impl fmt::Display for Remedy {
             Self::Grow(to, None) => write!(out, "sinew partition grow --to {to}"),
             Self::Grow(to, Some(rule)) => write!(out, "sinew partition grow --to {to} --rule {}", quoted(rule)),
             Self::Split(rule, into) => write!(out, "sinew partition split --rule {} --into {into}", quoted(rule)),
+            Self::Auto => out.write_str("sinew partition auto"),
+            Self::FactorThree => out.write_str("sinew node set --replication-factor 3"),
+            Self::SpreadLessData => out.write_str("sinew partition auto --spread-bytes 0"),
+            Self::Other => Ok(()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The operator's requests for more partitions, and their progress.
+//! The operator's requests for more or fewer partitions, and their progress.
 //!
 //! Invariant: repeating a request is safe. It resumes its growth, or changes nothing if that has finished.
 
@@ -13,12 +13,12 @@ use crate::map::{PartitionMap, Reach};
 use crate::partition::{PARTITIONS_MAX, PartitionId};
 use crate::rule::Rule;
 use crate::split::Division;
-use crate::topology::{Factor, Growth, Topology};
+use crate::topology::{Auto, Factor, Growth, Role, Topology};
 
 /// How far the copy of an attempt has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CopyProgress {
-    /// An estimate of the size of the source.
+    /// An estimate of the size of the sources.
     pub bytes: u64,
     /// An estimate of the part of it that the targets have.
     pub copied_bytes: u64,
@@ -34,6 +34,7 @@ impl Cluster {
         rules: &[Rule],
         factor: Option<Factor>,
     ) -> Result<Topology, Refusal> {
+        self.topology.check_hashing()?;
         let map = map.with_splits(&self.topology.splits)?;
         let is_new = |rule: &&Rule| map.rule_of(rule.prefix()) != *rule;
         let new_rules: Vec<Rule> = rules.iter().filter(is_new).cloned().collect();
@@ -68,6 +69,7 @@ impl Cluster {
         into: u16,
         factor: Option<Factor>,
     ) -> Result<Topology, Refusal> {
+        self.topology.check_hashing()?;
         let map = map.with_splits(&self.topology.splits)?;
         let (division, targets) = (Division::Prefix(rule.clone()), usize::from(into) + 1);
         if let Some(growth) = &self.topology.growth {
@@ -102,14 +104,55 @@ impl Cluster {
             _ => {}
         }
         let (map, division) = (map.with_splits(&self.topology.splits)?, Division::Bounds(vec![key.clone()]));
-        if let Some(growth) = &self.topology.growth {
-            return self.resume(growth, growth.division == division, factor);
-        }
         let source = map.partition_of(key);
         if map.range_of(source).is_some_and(|range| range.start == key) {
             return self.set(factor, None);
         }
+        if let Some(growth) = &self.topology.growth {
+            return self.resume(growth, growth.division == division, factor);
+        }
         self.start(Growth::new(goal_of(&map, 1)?, vec![source], 2, division), factor)
+    }
+
+    /// Replaces two neighbouring ranges, given in any order, by one. See [`Self::grow`] for `map`.
+    pub fn merge(&self, map: &PartitionMap, [one, other]: [PartitionId; 2]) -> Result<Topology, Refusal> {
+        let (topology, map) = (&self.topology, map.with_splits(&self.topology.splits)?);
+        let is_same = |pair: &[PartitionId]| pair == [one, other] || pair == [other, one];
+        if topology.replacements.iter().any(|replacement| is_same(&replacement.sources)) {
+            return Ok(topology.next());
+        }
+        if let Some(gone) = [one, other].into_iter().find(|partition| !map.is_live(*partition)) {
+            let is_replaced = topology.role(gone.group()) == Role::Retired;
+            return Err(if is_replaced { Refusal::Replaced(gone) } else { Refusal::NoSuchPartition(gone) });
+        }
+        let sources = topology.neighbours().find(|pair| is_same(pair)).ok_or(Refusal::NotAdjacent(one, other))?;
+        if let Some(growth) = &topology.growth {
+            return self.resume(growth, growth.is_merge() && growth.pending == sources, None);
+        }
+        match live_count(&map) - 1 {
+            0 | 1 => Err(Refusal::LastPartitions),
+            _ if !topology.has_numbers_for_merges() => Err(Obstacle::NoNumbers.into()),
+            goal => self.start(Growth::merge(goal, sources), None),
+        }
+    }
+
+    /// Lets the planner split and merge partitions by these settings. `None` ends that, and cancels what it has begun.
+    pub fn automate(&self, auto: Option<Auto>, factor: Option<Factor>) -> Result<Topology, Refusal> {
+        let mut next = self.set(factor, None)?;
+        match (auto, &self.topology.growth) {
+            (Some(_), Some(growth)) if !growth.division.is_ordered() => return Err(Refusal::Growing(growth.goal)),
+            (Some(auto), _) => {
+                auto.check()?;
+                next = self.managed(next);
+            }
+            (None, _) if next.auto.is_some() => {
+                next.abort_attempt("");
+                next.growth = None;
+            }
+            (None, _) => {}
+        }
+        next.auto = auto;
+        Ok(next)
     }
 
     /// Drops the growth, and aborts its attempt. Splits that have finished remain.
@@ -131,8 +174,8 @@ impl Cluster {
     #[must_use]
     pub fn copy_progress(&self) -> CopyProgress {
         let observed = self.observed();
-        let source = self.topology.growth.as_ref().and_then(|growth| growth.pending.first());
-        let bytes = source.map_or(0, |source| observed.bytes(source.group()));
+        let sources = self.topology.growth.iter().flat_map(Growth::sources);
+        let bytes = sources.fold(0_u64, |sum, source| sum.saturating_add(observed.bytes(source.group())));
         let targets = self.topology.attempt().into_iter().flat_map(|attempt| &attempt.split.targets);
         let copied_bytes = targets.fold(0_u64, |sum, target| sum.saturating_add(observed.bytes(target.group())));
         CopyProgress { bytes, copied_bytes: copied_bytes.min(bytes) }
@@ -141,16 +184,16 @@ impl Cluster {
     /// Why the planner cannot start the next attempt of a growth.
     pub(super) fn growth_obstacle(&self) -> Option<Obstacle> {
         let growth = self.topology.growth.as_ref().filter(|it| it.attempt.is_none() && !it.is_stopped())?;
-        self.check_sources(&self.topology, growth.pending.first().copied(), growth.targets_per_split).err()
+        self.check_sources(&self.topology, &Growth { pending: growth.sources().to_vec(), ..growth.clone() }).err()
     }
 
     fn resume(&self, growth: &Growth, is_same: bool, factor: Option<Factor>) -> Result<Topology, Refusal> {
         if !is_same {
-            return Err(Refusal::Growing(growth.goal));
+            return Err(if growth.is_merge() { Refusal::Merging } else { Refusal::Growing(growth.goal) });
         }
         let mut next = self.set(factor, None)?;
         if growth.is_stopped() {
-            self.check_sources(&next, growth.pending.iter().copied(), growth.targets_per_split)?;
+            self.check_sources(&next, growth)?;
         }
         next.growth = Some(Growth { failures: 0, ..growth.clone() });
         Ok(next)
@@ -158,28 +201,24 @@ impl Cluster {
 
     fn start(&self, growth: Growth, factor: Option<Factor>) -> Result<Topology, Refusal> {
         let mut next = self.managed(self.set(factor, None)?);
-        self.check_sources(&next, growth.pending.iter().copied(), growth.targets_per_split)?;
+        self.check_sources(&next, &growth)?;
         next.growth = Some(growth);
         Ok(next)
     }
 
-    /// Checks that each source could be split now. They are split one at a time, so their sizes do not add up.
-    fn check_sources(
-        &self,
-        topology: &Topology,
-        sources: impl IntoIterator<Item = PartitionId>,
-        targets: u16,
-    ) -> Result<(), Obstacle> {
+    /// Checks that each attempt of a growth could start now. They run one at a time, so their sizes do not add up.
+    pub(super) fn check_sources(&self, topology: &Topology, growth: &Growth) -> Result<(), Obstacle> {
         let observed = self.observed();
         let topology = self.completed(topology, &observed);
-        sources.into_iter().try_for_each(|source| place_targets(&topology, &observed, source, targets).map(drop))
+        let mut attempts = growth.pending.chunks(growth.sources().len().max(1));
+        attempts
+            .try_for_each(|sources| place_targets(&topology, &observed, sources, growth.targets_per_split).map(drop))
     }
 }
 
-/// Aborts the attempt in progress if `group` is its source or one of its targets.
+/// Aborts the attempt in progress if `group` is one of its sources or targets.
 pub(super) fn abort_if_involved(topology: &mut Topology, group: GroupId, reason: &str) {
-    let split = topology.attempt().map(|attempt| &attempt.split);
-    if split.is_some_and(|it| it.targets.iter().chain([&it.source]).any(|partition| partition.group() == group)) {
+    if topology.attempted().is_some_and(|it| it.targets.iter().chain(&it.sources).any(|it| it.group() == group)) {
         topology.abort_attempt(reason);
     }
 }

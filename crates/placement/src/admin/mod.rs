@@ -6,7 +6,7 @@
 //! - `changes`: nodes that join, drain and leave, and the settings.
 //! - `tokens`: the tokens that admit nodes.
 //! - `forecast`: the moves that a topology implies, the health of a partition, and why the planner waits.
-//! - `growth`: requests for more partitions, and `advice`: when to make one.
+//! - `growth`: requests for more or fewer partitions, and `advice`: when to make one.
 //! - `recovery`: a partition that has lost its majority.
 
 mod advice;

@@ -7,7 +7,7 @@ use base::{GroupId, NodeId};
 
 use crate::layout::Obstacle;
 use crate::map::BadRules;
-use crate::partition::PARTITIONS_MAX;
+use crate::partition::{PARTITIONS_MAX, PartitionId};
 use crate::rule::Rule;
 use crate::split::BadSplit;
 
@@ -201,6 +201,33 @@ pub enum Refusal {
          drop it with `sinew partition grow --cancel`"
     )]
     Growing(u16),
+    /// Another merge has not finished.
+    #[error("a different merge has not finished: wait for it, or drop it with `sinew partition merge --cancel`")]
+    Merging,
+    /// No partition has ever had this number.
+    #[error("the cluster has no partition {0}: see `sinew partition list`")]
+    NoSuchPartition(PartitionId),
+    /// The partition is no longer live.
+    #[error("partition {0} has been split or merged: see `sinew partition list` for those that replace it")]
+    Replaced(PartitionId),
+    /// The partitions are not neighbouring ranges.
+    #[error(
+        "partitions {0} and {1} are not adjacent: choose two ranges of which one ends where the other starts (see \
+         `sinew partition list`); hashed partitions cannot be merged"
+    )]
+    NotAdjacent(PartitionId, PartitionId),
+    /// A merge would leave one partition.
+    #[error("the cluster keeps at least two partitions: only restoring a snapshot leads back to one")]
+    LastPartitions,
+    /// Keys are not hashed while the planner chooses the partitions.
+    #[error(
+        "the cluster splits and merges its partitions by itself, and hashed keys could not be merged again: run \
+         `sinew partition auto --off` first"
+    )]
+    Automatic,
+    /// A setting of automatic splits is out of range.
+    #[error("{0}")]
+    BadAuto(&'static str),
     /// There is no growth to cancel.
     #[error("no growth is in progress")]
     NotGrowing,
@@ -240,8 +267,12 @@ impl Refusal {
             | Self::EmptyBound
             | Self::LongBound(_)
             | Self::BoundInJobs
+            | Self::BadAuto(_)
+            | Self::NotAdjacent(..)
             | Self::Rules(_) => RefusalKind::Invalid,
-            Self::UnknownNode(_) | Self::UnknownPartition(_) => RefusalKind::NotFound,
+            Self::UnknownNode(_) | Self::UnknownPartition(_) | Self::NoSuchPartition(_) | Self::Replaced(_) => {
+                RefusalKind::NotFound
+            }
             Self::BadToken => RefusalKind::Denied,
             Self::NodeExists(_)
             | Self::TooManyNodes
@@ -265,6 +296,9 @@ impl Refusal {
             | Self::RuleWithoutGrowth(_)
             | Self::AlreadySpread(_)
             | Self::Growing(_)
+            | Self::Merging
+            | Self::LastPartitions
+            | Self::Automatic
             | Self::NotGrowing
             | Self::Split(_)
             | Self::Map(_)

@@ -1,7 +1,7 @@
 //! A working copy of the targets, and the optional moves that even it out.
 //!
 //! Invariant: a move for balance lowers the sum of count² ÷ weight, or saves a copy without raising that sum. It never
-//! crowds a zone. Bytes are a limit and not a goal.
+//! crowds a zone. Bytes are a limit and not a goal, except with automatic splits: `measured` then replaces the counts.
 
 use std::cmp::Reverse;
 
@@ -63,6 +63,8 @@ pub(super) struct Partition {
     pub(super) id: GroupId,
     pub(super) bytes: u64,
     pub(super) is_retired: bool,
+    /// Its part of the cluster's data and load; see `measured`.
+    pub(super) share: f64,
     pub(super) live_voters: usize,
     pub(super) has_majority: bool,
     pub(super) target: Vec<usize>,
@@ -195,7 +197,7 @@ impl Layout {
         }
     }
 
-    fn may_move(&self, partition: usize, from: usize, to: usize) -> bool {
+    pub(super) fn may_move(&self, partition: usize, from: usize, to: usize) -> bool {
         self.nodes[to].gains && self.is_allowed(partition, from, to) && self.fits(partition, to, BALANCE)
     }
 
@@ -209,13 +211,13 @@ impl Layout {
     }
 
     /// By how much a move changes the number of copies that have yet to start.
-    fn added_copies(&self, partition: usize, from: usize, to: usize) -> i8 {
+    pub(super) fn added_copies(&self, partition: usize, from: usize, to: usize) -> i8 {
         let listed = &self.partitions[partition].listed;
         i8::from(listed.contains(&from)) - i8::from(listed.contains(&to))
     }
 
     /// Moves the largest replica that fits elsewhere from one node that is nearly full. Returns whether it did.
-    fn shed(&mut self) -> bool {
+    pub(super) fn shed(&mut self) -> bool {
         let is_full = |node: &Node| node.has_full_disk() || !node.is_within(0, QUOTA_PERCENT_SHED);
         let full = (0..self.nodes.len()).filter(|node| is_full(&self.nodes[*node]));
         let held = full.flat_map(|from| self.nodes[from].partitions.iter().map(move |partition| (*partition, from)));

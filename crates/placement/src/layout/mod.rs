@@ -4,8 +4,10 @@
 //! Invariant: each function starts from the present assignment, and changes nothing when applied to its own result.
 
 mod balance;
+mod measured;
 mod new_partitions;
 mod observed;
+mod ranges;
 mod targets;
 mod voters;
 mod zones;
@@ -16,6 +18,7 @@ use crate::topology::{Intent, NodeRecord, Replica, Row, Topology};
 pub use new_partitions::Obstacle;
 pub(crate) use new_partitions::place_targets;
 pub(crate) use observed::{Leader, Observed, is_majority};
+pub(crate) use ranges::{Excess, Ranges};
 pub use targets::disk_bytes_needed;
 pub(crate) use targets::{Shortages, retarget};
 pub(crate) use voters::choose_voters;

@@ -1,6 +1,7 @@
-//! Chooses the voters of the targets of a split, and checks that they have the space.
+//! Chooses the voters of the targets of a split or a merge, and checks that they have the space.
 //!
-//! Invariant: every node that gets a target has space for the whole source, because one directory may be all of it.
+//! Invariant: every node that gets a target has space for the whole sources, because one directory may be all of them.
+//! Its disk must hold them twice for a while. Its quota must hold them only once.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::{Observed, is_serving, marginal_cost, replica_count};
 use crate::partition::PartitionId;
 use crate::topology::{NodeRecord, Topology};
 
-/// Why a partition cannot be split now.
+/// Why a partition cannot be split or merged now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Obstacle {
     /// The source cannot be copied.
@@ -20,7 +21,7 @@ pub enum Obstacle {
     NoMajority(PartitionId),
     /// A node that is needed would exceed its quota.
     #[error(
-        "node {:x} needs {needed_bytes} bytes of its storage quota for a second copy of partition {partition}, but \
+        "node {:x} needs {needed_bytes} bytes of its storage quota for a copy of partition {partition}, but \
          only {available_bytes} are available: raise --quota-backend-bytes, add nodes, or delete data, compact and \
          defragment", .node.0
     )]
@@ -70,24 +71,24 @@ struct Candidate {
     leaders: usize,
 }
 
-/// The voters of each of `count` targets of `source`, the preferred leader first.
+/// The voters of each of `count` targets of `sources`, the preferred leader first.
 pub(crate) fn place_targets(
     topology: &Topology,
     observed: &Observed,
-    source: PartitionId,
+    sources: &[PartitionId],
     count: u16,
 ) -> Result<Vec<Vec<NodeId>>, Obstacle> {
     topology.next_numbers(count).ok_or(Obstacle::NoNumbers)?;
-    let has_majority = topology.rows.get(&source.group()).is_some_and(|row| observed.has_majority(row.voters()));
-    if source.group() != GroupId::META && !has_majority {
-        return Err(Obstacle::NoMajority(source));
+    for source in sources.iter().filter(|source| source.group() != GroupId::META) {
+        let row = topology.rows.get(&source.group());
+        row.filter(|row| observed.has_majority(row.voters())).ok_or(Obstacle::NoMajority(*source))?;
     }
     let zones = Zones::new(topology);
-    let (mut candidates, voters) = candidates(topology, observed, source, &zones)?;
+    let (mut candidates, voters) = candidates(topology, observed, sources, &zones)?;
     let zone_voters_max = zones.voters_max(voters);
     let holders: Vec<_> = (0..count).map(|_| place(&mut candidates, voters, zone_voters_max)).collect();
     for node in holders.iter().flatten() {
-        assert_eq!(shortage(observed, *node, source), None, "a target is placed on a node that cannot hold it");
+        assert_eq!(shortage(observed, *node, sources), None, "a target is placed on a node that cannot hold it");
     }
     Ok(holders)
 }
@@ -96,14 +97,14 @@ pub(crate) fn place_targets(
 fn candidates(
     topology: &Topology,
     observed: &Observed,
-    source: PartitionId,
+    sources: &[PartitionId],
     zones: &Zones,
 ) -> Result<(Vec<Candidate>, usize), Obstacle> {
     let serving = || topology.nodes.iter().filter(|(_, record)| is_serving(record) && record.has_started);
     let factor = replica_count(topology).unwrap_or(usize::MAX);
     let voters = factor.min(serving().count());
     let mut shares: BTreeMap<NodeId, (usize, usize)> = BTreeMap::new();
-    for (_, row) in topology.live_rows().filter(|(group, _)| *group != source.group()) {
+    for (_, row) in topology.live_rows().filter(|(group, _)| sources.iter().all(|source| source.group() != *group)) {
         row.target.iter().for_each(|node| shares.entry(*node).or_default().0 += 1);
         shares.entry(row.leader).or_default().1 += 1;
     }
@@ -112,25 +113,33 @@ fn candidates(
         let is_live = observed.is_live(*id);
         Candidate { id: *id, zone: zones.of(*id), weight: record.weight, is_live, replicas, leaders }
     };
-    let fitting = serving().filter(|(id, _)| shortage(observed, **id, source).is_none());
+    let fitting = serving().filter(|(id, _)| shortage(observed, **id, sources).is_none());
     let candidates: Vec<Candidate> = fitting.map(candidate).collect();
     let live = candidates.iter().filter(|candidate| candidate.is_live).count();
-    let source_voters = topology.rows.get(&source.group()).into_iter().flat_map(|row| row.voters());
-    let voters_min = factor.min(source_voters.filter(|node| observed.is_live(*node)).count());
+    let rows = sources.iter().filter_map(|source| topology.rows.get(&source.group()));
+    let live_voters = rows.map(|row| row.voters().filter(|node| observed.is_live(*node)).count());
+    let voters_min = factor.min(live_voters.max().unwrap_or(0));
     if candidates.len() < voters || 2 * live <= voters || voters < voters_min {
-        let first_shortage = serving().find_map(|(id, _)| shortage(observed, *id, source));
+        let first_shortage = serving().find_map(|(id, _)| shortage(observed, *id, sources));
         return Err(first_shortage.unwrap_or(Obstacle::TooFewNodes));
     }
     Ok((candidates, voters))
 }
 
-/// Why a live node cannot take a copy of the source. Nothing is known against a silent one.
-fn shortage(observed: &Observed, node: NodeId, partition: PartitionId) -> Option<Obstacle> {
-    let (report, bytes) = (observed.report(node)?, observed.bytes(partition.group()));
+/// Why a live node cannot take a copy of the sources. Nothing is known against a silent one.
+fn shortage(observed: &Observed, node: NodeId, sources: &[PartitionId]) -> Option<Obstacle> {
+    let (report, partition) = (observed.report(node)?, *sources.first()?);
+    let sum = |is_counted: &dyn Fn(GroupId) -> bool| {
+        let counted = sources.iter().map(|source| source.group()).filter(|group| is_counted(*group));
+        counted.fold(0_u64, |sum, group| sum.saturating_add(observed.bytes(group)))
+    };
+    // A node without measures may run release 0.3, which counts both copies.
+    let is_replaced = |group| report.measures.is_some() && report.replicas.iter().any(|it| it.partition == group);
+    let (bytes, added_bytes) = (sum(&|_| true), sum(&|group| !is_replaced(group)));
     let available_bytes =
         (report.quota_bytes / 100 * u64::from(REPAIR.quota_percent)).saturating_sub(report.used_bytes);
-    if report.quota_bytes > 0 && available_bytes < bytes {
-        return Some(Obstacle::Quota { node, partition, needed_bytes: bytes, available_bytes });
+    if report.quota_bytes > 0 && available_bytes < added_bytes {
+        return Some(Obstacle::Quota { node, partition, needed_bytes: added_bytes, available_bytes });
     }
     // The copy passes through the log, which also allocates its segments ahead.
     let needed_bytes = REPAIR.disk_bytes(bytes);

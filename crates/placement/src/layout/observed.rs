@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, Index, NodeId};
 
-use crate::report::{LeaderReport, Report};
+use crate::report::{LeaderReport, Measure, Measures, Report};
 use crate::topology::{Intent, NodeRecord, Topology};
 
 /// What the live nodes report. Every other node is silent.
@@ -27,6 +27,9 @@ struct Partition<'a> {
     bytes: u64,
     leader: Option<Leader<'a>>,
 }
+
+/// The largest measure of each partition in any report, and the sum of all.
+pub(crate) type Combined<'a> = BTreeMap<GroupId, (&'a Measure, u64)>;
 
 impl<'a> Observed<'a> {
     pub(crate) fn new(reports: impl IntoIterator<Item = (NodeId, &'a Report)>) -> Self {
@@ -68,6 +71,27 @@ impl<'a> Observed<'a> {
     /// The size of the largest replica of a partition.
     pub(crate) fn bytes(&self, partition: GroupId) -> u64 {
         self.partitions.get(&partition).map_or(0, |partition| partition.bytes)
+    }
+
+    /// Combines one kind of measure from all reports.
+    pub(crate) fn combine(&self, kind: fn(&Measures) -> &BTreeMap<GroupId, Measure>) -> Combined<'a> {
+        let mut combined = Combined::new();
+        for (partition, measure) in self.reports.values().filter_map(|report| report.measures.as_ref()).flat_map(kind) {
+            let (largest, sum) = combined.entry(*partition).or_insert((measure, 0));
+            *largest = std::cmp::max_by_key(measure, *largest, |it| it.amount);
+            *sum = sum.saturating_add(measure.amount);
+        }
+        combined
+    }
+
+    /// Whether a replica of a group has been seen retired and without a record of a transaction.
+    pub(crate) fn is_unused(&self, group: GroupId) -> bool {
+        self.reports.values().filter_map(|report| report.measures.as_ref()).any(|it| it.unused.contains(&group))
+    }
+
+    /// Whether every live node follows at least this version of the topology.
+    pub(crate) fn all_follow(&self, version: u64) -> bool {
+        self.reports.values().all(|report| report.topology_version >= version)
     }
 
     pub(crate) fn leader(&self, partition: GroupId) -> Option<Leader<'a>> {

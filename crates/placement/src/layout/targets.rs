@@ -9,7 +9,7 @@ use base::{GroupId, NodeId};
 
 use super::balance::{BALANCE, Layout, Node, Partition, REPAIR};
 use super::zones::Zones;
-use super::{Observed, is_serving, marginal_cost, replica_count};
+use super::{Observed, Ranges, is_serving, marginal_cost, replica_count};
 use crate::topology::{Intent, NodeRecord, Role, Topology};
 
 /// What the targets lack for want of space.
@@ -41,7 +41,10 @@ pub(crate) fn retarget(topology: &mut Topology, observed: &Observed) -> Shortage
     }
     // A split is about to change what is balanced.
     if topology.attempt().is_none() {
-        layout.balance();
+        match topology.auto {
+            None => layout.balance(),
+            Some(_) => layout.balance_measures(Ranges::of(topology, observed).as_ref()),
+        }
         shortages.node = layout.short_of_disk_space();
     }
 
@@ -100,8 +103,10 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
         let target: Vec<usize> = row.target.iter().copied().filter_map(position).filter(stays).collect();
         layout.partitions.push(Partition {
             id: *id,
-            bytes: observed.bytes(*id),
+            // The rows of a retired group are about to be discarded, and count against no quota.
+            bytes: if topology.role(*id) == Role::Live { observed.bytes(*id) } else { 0 },
             is_retired: topology.role(*id) == Role::Retired,
+            share: 0.0,
             live_voters: voters.iter().filter(|node| layout.nodes[**node].is_live).count(),
             has_majority: observed.has_majority(row.voters()),
             target: Vec::new(),
@@ -116,7 +121,7 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
 /// The bytes that a node would use without its replicas. The estimates of sizes can make this negative.
 fn other_bytes(topology: &Topology, observed: &Observed, node: NodeId) -> i128 {
     let Some(report) = observed.report(node) else { return 0 };
-    let movable = report.replicas.iter().filter(|replica| topology.role(replica.partition) != Role::Target);
+    let movable = report.replicas.iter().filter(|replica| topology.role(replica.partition) == Role::Live);
     let replica_bytes = movable.filter_map(|replica| {
         let is_voter = topology.rows.get(&replica.partition)?.voters().any(|voter| voter == node);
         Some(i128::from(if is_voter { observed.bytes(replica.partition) } else { replica.bytes }))

@@ -29,8 +29,8 @@ impl Attempts {
             return;
         }
         // An election is brief. `admin` finds any other obstacle too, and shows it to the operator.
-        if let Some(source) = growth.pending.first().filter(|source| observed.leader(source.group()).is_some())
-            && let Ok(holders) = place_targets(topology, observed, *source, growth.targets_per_split)
+        if growth.sources().iter().all(|source| observed.leader(source.group()).is_some())
+            && let Ok(holders) = place_targets(topology, observed, growth.sources(), growth.targets_per_split)
         {
             topology.start_attempt(&holders);
         }

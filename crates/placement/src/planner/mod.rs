@@ -7,15 +7,18 @@
 //! - `nodes`: the life cycle of a node's record.
 //! - `orders`: the steps from a partition's members to its target, and their throttle.
 //! - `leaders`, `load`: the preferred leaders, by count and by load.
-//! - `attempts`: the start of each split of a growth.
+//! - `attempts`: the start of each split or merge, `auto`: which ones to make, and `retired`: the removal of their
+//!   sources.
 //! - `members`: the membership of group 0.
 
 mod attempts;
+mod auto;
 mod leaders;
 mod load;
 mod members;
 mod nodes;
 mod orders;
+mod retired;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,8 +29,10 @@ use crate::layout::{Observed, retarget};
 use crate::report::Report;
 use crate::topology::{Replica, Topology};
 use attempts::Attempts;
+use auto::Automation;
 use load::Load;
 use orders::Orders;
+use retired::Retired;
 
 /// A node is silent after this time without a report, or after two election timeouts if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
@@ -54,6 +59,8 @@ pub struct Planner {
     admitted: BTreeMap<NodeId, u64>,
     orders: Orders,
     attempts: Attempts,
+    automation: Automation,
+    retired: Retired,
     load: Load,
     /// When the targets and leaders were last found to need no change, and under which conditions.
     reviewed: Option<(Instant, Conditions)>,
@@ -88,6 +95,8 @@ impl Planner {
             admitted: BTreeMap::new(),
             orders: Orders::new(timing.request_timeout),
             attempts: Attempts::default(),
+            automation: Automation::default(),
+            retired: Retired::new(timing.request_timeout),
             load: Load::new(now),
             reviewed: None,
             departure: None,
@@ -116,6 +125,8 @@ impl Planner {
         self.load.observe(now, topology, &observed);
         if self.inbox.is_complete(now, topology) {
             nodes::mark_dead(&mut next, &observed, |node| self.inbox.is_overdue(now, node, topology.grace_period));
+            self.retired.remove_unused(now, &mut next, &observed);
+            self.automation.maybe_request(now, &mut next, &observed);
             self.attempts.maybe_start(now, &mut next, &observed);
             let conditions = Conditions::of(topology, &observed);
             let is_current =

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use base::codec::put_bytes;
-use base::{Code, DecodeError, Reader, codec, put};
+use base::{ClusterVersion, Code, DecodeError, Reader, codec, put};
 use bytes::Bytes;
 
-use super::{Attempt, Factor, Growth, Intent, JoinToken, NodeRecord, Recovery, Replica, Row, Topology};
+use super::{
+    Attempt, Auto, Factor, Growth, Intent, JoinToken, NodeRecord, Recovery, Replacement, Replica, Row, Topology,
+};
 use crate::partition::{PARTITIONS_MAX, PartitionId};
 use crate::rule::{Rule, Split};
 use crate::split::{Division, PartitionSplit};
@@ -14,7 +16,7 @@ use crate::split::{Division, PartitionSplit};
 const FORMAT: u8 = 1;
 /// The format of a cluster that has ever started to grow.
 const FORMAT_WITH_GROWTH: u8 = 2;
-/// The same with a division by bounds, which needs [`base::ClusterVersion::KEY_RANGES`].
+/// The same with bounds, removed groups or [`Auto`], which need [`ClusterVersion::KEY_RANGES`].
 const FORMAT_WITH_BOUNDS: u8 = 3;
 
 impl Topology {
@@ -29,7 +31,16 @@ impl Topology {
         if format != FORMAT {
             put!(out, self.attempts, self.created.start, self.created.end, self.splits, self.growth);
         }
+        if format == FORMAT_WITH_BOUNDS {
+            put!(out, self.epoch, self.merges, self.replacements, self.auto);
+        }
         std::mem::take(out).into()
+    }
+
+    /// The lowest cluster version whose members can read it.
+    #[must_use]
+    pub fn since(&self) -> ClusterVersion {
+        if self.format() == FORMAT_WITH_BOUNDS { ClusterVersion::KEY_RANGES } else { ClusterVersion::TOPOLOGY }
     }
 
     /// Reads the stored form.
@@ -54,6 +65,13 @@ impl Topology {
             topology.splits = reader.read("splits")?;
             topology.growth = reader.read("growth")?;
         }
+        if format == FORMAT_WITH_BOUNDS {
+            (topology.epoch, topology.merges) = (reader.read("epoch")?, reader.read("number of merges")?);
+            (topology.replacements, topology.auto) = (reader.read("replacements")?, reader.read("automatic splits")?);
+        } else {
+            topology.epoch = u32::try_from(topology.splits.len()).map_err(|_| reader.error("number of splits"))?;
+            topology.replacements = topology.splits.iter().map(Replacement::of).collect();
+        }
         reader.finish("end of the topology")?;
         Ok(topology)
     }
@@ -61,7 +79,8 @@ impl Topology {
     /// The oldest format that can hold this topology.
     fn format(&self) -> u8 {
         let divisions = self.splits.iter().map(|split| &split.division);
-        if divisions.chain(self.growth.iter().map(|growth| &growth.division)).any(|it| !it.bounds().is_empty()) {
+        let has_bounds = divisions.chain(self.growth.iter().map(|growth| &growth.division)).any(Division::is_ordered);
+        if has_bounds || self.auto.is_some() || self.replacements.len() < self.splits.len() {
             FORMAT_WITH_BOUNDS
         } else if self.attempts > 0 || self.growth.is_some() || !self.splits.is_empty() || self.created != (0..0) {
             FORMAT_WITH_GROWTH
@@ -79,6 +98,7 @@ codec!(struct Growth {
     goal, finished, targets_per_split: read_targets_per_split, failures, pending, division, attempt, last_error
 });
 codec!(struct Attempt { number, split });
+codec!(struct Replacement { sources, targets });
 codec!(struct PartitionSplit { source, targets, division });
 codec!(struct PartitionId(_));
 codec!(enum Factor {
@@ -99,6 +119,23 @@ codec!(enum Division {
     1 => Prefix(rule),
     2 => Bounds(bounds),
 });
+
+impl Code for Auto {
+    fn put(&self, out: &mut Vec<u8>) {
+        let merge_after_ms = u64::try_from(self.merge_after.as_millis()).unwrap_or(u64::MAX);
+        put!(out, self.split_bytes, self.split_rate, self.spread_bytes, merge_after_ms);
+    }
+
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let auto = Self {
+            split_bytes: reader.read("size for a split")?,
+            split_rate: reader.read("load for a split")?,
+            spread_bytes: reader.read("size for spreading")?,
+            merge_after: Duration::from_millis(reader.read("delay of merges")?),
+        };
+        auto.check().map(|()| auto).map_err(|_| reader.error("settings of automatic splits"))
+    }
+}
 
 impl Code for JoinToken {
     fn put(&self, out: &mut Vec<u8>) {
@@ -129,5 +166,5 @@ impl Code for Rule {
 }
 
 fn read_targets_per_split(reader: &mut Reader, what: &'static str) -> Result<u16, DecodeError> {
-    reader.read_if(what, |targets| (2..=PARTITIONS_MAX).contains(targets))
+    reader.read_if(what, |targets| (1..=PARTITIONS_MAX).contains(targets))
 }

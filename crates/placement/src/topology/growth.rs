@@ -1,4 +1,4 @@
-//! The growth of a cluster: a queue of splits, of which one is attempted at a time.
+//! The growth of a cluster: a queue of splits, of which one is attempted at a time, or a single merge.
 //!
 //! The planner starts an attempt, which creates the rows of its targets. The copier ends it with
 //! [`Topology::switched`] or [`Topology::aborted`]. Both are changes of the topology, so exactly one takes effect.
@@ -10,23 +10,24 @@ use std::ops::Range;
 use base::limits::SPLIT_FAILURES_MAX;
 use base::{GroupId, Index, NodeId};
 
-use super::{Replica, Row, Topology};
+use super::{Replacement, Replica, Row, Topology};
 use crate::partition::PartitionId;
 use crate::split::{Division, PartitionSplit};
 
 /// The longest reason for an abort that is stored.
 const REASON_BYTES_MAX: usize = 512;
 
-/// A request for more partitions that has not been fulfilled yet.
+/// A request for other partitions that has not been fulfilled yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Growth {
     /// The number of partitions at the end.
     pub goal: u16,
-    /// The partitions that have yet to be split, beginning with the source of the current or next attempt.
+    /// The partitions that have yet to be split, beginning with the source of the current or next attempt. For a merge,
+    /// its two sources in key order.
     pub pending: Vec<PartitionId>,
     /// The number of partitions that have been split.
     pub finished: u16,
-    /// The number of targets of each split.
+    /// The number of targets of each split; 1 for a merge.
     pub targets_per_split: u16,
     /// How each split divides its keys.
     pub division: Division,
@@ -38,24 +39,13 @@ pub struct Growth {
     pub last_error: String,
 }
 
-/// One attempt to split a partition.
+/// One attempt to split a partition, or to merge two.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Attempt {
     /// Its number. The first attempt of a cluster has number 1.
     pub number: u64,
-    /// The split that takes effect if it succeeds.
+    /// The split that takes effect if it succeeds. That of a merge has the lower source, and one target.
     pub split: PartitionSplit,
-}
-
-/// What a group is for.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Role {
-    /// Keys are routed to it. Group 0 has this role unless it has been split.
-    Live,
-    /// No key has ever been routed to it: it is a target of the current attempt, or of one that was aborted.
-    Target,
-    /// It has been split. It has no keys, but transactions may still name it.
-    Retired,
 }
 
 impl Growth {
@@ -75,6 +65,24 @@ impl Growth {
         }
     }
 
+    /// The merge of two neighbouring ranges, which leaves `goal` partitions.
+    #[must_use]
+    pub fn merge(goal: u16, sources: [PartitionId; 2]) -> Self {
+        Self::new(goal, sources.to_vec(), 1, Division::Bounds(Vec::new()))
+    }
+
+    /// Whether it is a merge.
+    #[must_use]
+    pub const fn is_merge(&self) -> bool {
+        self.targets_per_split == 1
+    }
+
+    /// The sources of the current or next attempt.
+    #[must_use]
+    pub fn sources(&self) -> &[PartitionId] {
+        &self.pending[..self.pending.len().min(1 + usize::from(self.is_merge()))]
+    }
+
     /// Whether it has failed too often, and waits for the operator to resume or cancel it.
     #[must_use]
     pub const fn is_stopped(&self) -> bool {
@@ -89,28 +97,23 @@ impl Topology {
         self.growth.as_ref()?.attempt.as_ref()
     }
 
+    /// The number of attempts that were switched or aborted.
+    #[must_use]
+    pub fn ended_attempts(&self) -> u64 {
+        self.attempts.saturating_sub(self.attempt().is_some().into())
+    }
+
     /// Whether the attempt with this number is known to have ended. It was switched if its source is retired.
     #[must_use]
     pub fn is_over(&self, attempt: u64) -> bool {
         attempt <= self.attempts && self.attempt().is_none_or(|current| current.number != attempt)
     }
 
-    /// What a group is for. The result does not say whether the group exists.
+    /// What the attempt in progress replaces.
     #[must_use]
-    pub fn role(&self, group: GroupId) -> Role {
-        let is_group = |partition: &PartitionId| partition.group() == group;
-        if self.splits.iter().any(|split| is_group(&split.source)) {
-            Role::Retired
-        } else if self.is_created_by_split(group) && !self.splits.iter().any(|it| it.targets.iter().any(is_group)) {
-            Role::Target
-        } else {
-            Role::Live
-        }
-    }
-
-    /// The rows of the live partitions.
-    pub fn live_rows(&self) -> impl Iterator<Item = (GroupId, &Row)> {
-        self.rows.iter().map(|(group, row)| (*group, row)).filter(|(group, _)| self.role(*group) == Role::Live)
+    pub fn attempted(&self) -> Option<Replacement> {
+        let (sources, targets) = (self.growth.as_ref()?.sources(), &self.attempt()?.split.targets);
+        Some(Replacement { sources: sources.to_vec(), targets: targets.clone() })
     }
 
     /// The first membership of a group that a split has created, until a later one is reported. Each of these members
@@ -146,18 +149,18 @@ impl Topology {
         Some(self.growth.as_mut()?.attempt.insert(attempt))
     }
 
-    /// The next topology, in which the targets of this attempt have replaced its source. `None` if it is not the
+    /// The next topology, in which the targets of this attempt have replaced its sources. `None` if it is not the
     /// attempt in progress.
     #[must_use]
     pub fn switched(&self, attempt: u64) -> Option<Self> {
-        let mut next = self.next();
+        let (mut next, replacement) = (self.next(), self.attempted()?);
         let growth = next.growth.as_mut()?;
         let Attempt { split, .. } = growth.attempt.take().filter(|current| current.number == attempt)?;
-        growth.pending.retain(|source| *source != split.source);
+        growth.pending.retain(|source| !replacement.sources.contains(source));
         (growth.finished, growth.failures) = (growth.finished.saturating_add(1), 0);
         growth.last_error.clear();
         next.growth.take_if(|growth| growth.pending.is_empty());
-        next.splits.push(split);
+        next.replace(replacement, split);
         Some(next)
     }
 
@@ -197,7 +200,7 @@ impl Topology {
     }
 
     /// Groups above the last created one count too, because a newer topology may have created them.
-    fn is_created_by_split(&self, group: GroupId) -> bool {
+    pub(super) fn is_created_by_split(&self, group: GroupId) -> bool {
         !self.created.is_empty() && group.0 >= u64::from(self.created.start)
     }
 }

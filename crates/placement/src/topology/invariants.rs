@@ -16,13 +16,16 @@ impl Topology {
             .iter()
             .filter(|(_, record)| record.is_given_up())
             .all(|(node, _)| next.nodes.get(node).is_none_or(super::NodeRecord::is_given_up));
+        let keeps_live_rows = self.live_rows().all(|(group, _)| next.rows.contains_key(&group));
         let rules = [
             (next.version == self.version + 1, "the version must increase by one"),
             (next.is_managed || !self.is_managed, "a managed cluster must stay managed"),
             (next.next_replica >= self.next_replica, "replica IDs must not be reused"),
             (next.attempts >= self.attempts, "the numbers of attempts must not be reused"),
             (next.created.end >= self.created.end, "the numbers of groups must not be reused"),
-            (next.splits.starts_with(&self.splits), "finished splits must not change"),
+            (next.epoch >= self.epoch, "the epoch must not go back"),
+            (next.epoch > self.epoch || next.splits == self.splits, "only a switch may change the map"),
+            (keeps_live_rows, "a live partition must keep its row"),
             (keeps_given_up, "a node that was given up must not return"),
         ];
         let of_row = |(group, row): (_, &Row)| Some(format!("{group}: {}", row.violation_by(next.rows.get(group)?)?));

@@ -5,11 +5,13 @@
 //!
 //! Invariant: the topology decides which replicas exist. The log of each partition decides which of them vote.
 
+mod auto;
 mod codec;
 mod factor;
 mod growth;
 mod invariants;
 mod row;
+mod tree;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,9 +22,11 @@ use base::{GroupId, NodeId, ReplicaId};
 
 use crate::split::PartitionSplit;
 use crate::table::Table;
+pub use auto::Auto;
 pub use factor::{BadFactor, Factor};
-pub use growth::{Attempt, Growth, Role};
+pub use growth::{Attempt, Growth};
 pub use row::{Recovery, Replica, Row};
+pub use tree::{Replacement, Role};
 
 /// How long a node may be silent before its replicas are rebuilt elsewhere, unless the operator sets another period.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(600);
@@ -52,11 +56,19 @@ pub struct Topology {
     pub rows: BTreeMap<GroupId, Row>,
     /// The tokens that admit new nodes.
     pub tokens: Vec<JoinToken>,
-    /// The finished splits, oldest first.
+    /// The inner nodes of the map, each after the one that has its source as a target.
     pub splits: Vec<PartitionSplit>,
-    /// The number of the last attempt to split a partition that was started.
+    /// The number of finished splits and merges. Topologies with the same epoch have the same live partitions.
+    pub epoch: u32,
+    /// How many of those were merges.
+    pub merges: u32,
+    /// The finished splits and merges whose sources still exist, oldest first.
+    pub replacements: Vec<Replacement>,
+    /// Present if the planner splits and merges partitions by itself.
+    pub auto: Option<Auto>,
+    /// The number of the last attempt to split or merge that was started.
     pub attempts: u64,
-    /// The splits that have been requested and are not finished.
+    /// The splits or the merge that have been requested and are not finished.
     pub growth: Option<Growth>,
     /// The numbers of the groups that attempts have created.
     created: Range<u16>,
@@ -118,6 +130,10 @@ impl Default for Topology {
             rows: BTreeMap::new(),
             tokens: Vec::new(),
             splits: Vec::new(),
+            epoch: 0,
+            merges: 0,
+            replacements: Vec::new(),
+            auto: None,
             attempts: 0,
             growth: None,
             created: 0..0,
@@ -171,8 +187,8 @@ impl Topology {
     #[must_use]
     pub fn table(&self) -> Option<Table> {
         let holders = self.rows.iter().map(|(group, row)| (*group, row.holders()));
-        let retired = self.splits.iter().map(|split| split.source.group());
-        (!self.rows.is_empty()).then(|| Table::new(holders, self.live_rows().map(|(group, _)| group), retired))
+        let live = self.live_rows().map(|(group, _)| group);
+        (!self.rows.is_empty()).then(|| Table::new(holders, live, self.retired_numbers()))
     }
 
     /// The replicas that must exist on a node, in ascending order of partitions.

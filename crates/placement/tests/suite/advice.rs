@@ -30,6 +30,7 @@ fn check(nodes: usize, partitions: u16, workload: &Workload, expected: Option<&s
         None => return,
         Some(Remedy::Grow(to, rule)) => fake.change(|cluster| cluster.grow(&map, to, rule.as_slice(), None)),
         Some(Remedy::Split(rule, into)) => fake.change(|cluster| cluster.split(&map, &rule, into, None)),
+        Some(other) => panic!("{other:?} needs cluster version 4"),
     }
     assert_eq!(fake.cluster().advice(&map, workload), None, "during the growth");
     finish(&mut fake);

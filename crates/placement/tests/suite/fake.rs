@@ -6,7 +6,8 @@ use std::time::Duration;
 use base::{GroupId, Index, Instant, NodeId, Prng, ReplicaId};
 use placement::admin::{Cluster, Refusal};
 use placement::{
-    Factor, LeaderReport, PartitionCount, Planner, Replica, ReplicaReport, Report, Row, Timing, Topology, WEIGHT,
+    Factor, LeaderReport, Measures, PartitionCount, Planner, Replica, ReplicaReport, Report, Row, Timing, Topology,
+    WEIGHT,
 };
 
 pub(crate) const MIB: u64 = 1024 * 1024;
@@ -53,6 +54,8 @@ pub(crate) struct Fake {
     pub(crate) transfers: usize,
     /// The percentage of the planner's proposals that are lost.
     pub(crate) loss_percent: u64,
+    /// What every node reports about the partitions, from cluster version 4 on.
+    pub(crate) measures: Option<Measures>,
     pub(crate) leader: NodeId,
     pub(crate) random: Prng,
     is_founded_single: bool,
@@ -103,6 +106,7 @@ impl Fake {
             copies: 0,
             transfers: 0,
             loss_percent: 0,
+            measures: None,
             leader: NodeId(1),
             random: Prng::new(1),
             is_founded_single: partitions == 1,
@@ -313,6 +317,11 @@ impl Fake {
             free_bytes: disk_bytes.map(|bytes| bytes.saturating_sub(used_bytes)).or(free_bytes),
             used_bytes,
             replicas,
+            // The clients use the leader of group 0.
+            measures: self
+                .measures
+                .clone()
+                .map(|all| if node == self.leader { all } else { Measures { load: BTreeMap::new(), ..all } }),
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The stored form of the topology and the wire form of a report.
 
+use std::time::Duration;
+
 use base::{Code, GroupId, Index, NodeId, Reader, ReplicaId, Revision};
 use bytes::Bytes;
 use fuzz::Fuzz;
 use placement::{
-    Division, Factor, Growth, Intent, JoinToken, LeaderReport, NodeRecord, PartitionCount, PartitionId, Recovery,
-    Replica, ReplicaReport, Report, Row, Topology,
+    Auto, Cut, Division, Factor, Growth, Intent, JoinToken, LeaderReport, Measure, Measures, NodeRecord,
+    PartitionCount, PartitionId, PartitionMap, Recovery, Replica, ReplicaReport, Report, Row, Topology,
 };
 
 const fn replica(id: u64, node: u64, is_voter: bool) -> Replica {
@@ -59,10 +61,30 @@ fn encoded_report() -> (Report, Vec<u8>) {
         used_bytes: 30,
         free_bytes: Some(99),
         replicas,
+        measures: None,
     };
     let mut bytes = Vec::new();
     report.put(&mut bytes);
     (report, bytes)
+}
+
+fn measured_report() -> (Report, Vec<u8>) {
+    let measure = |amount, cut| [(GroupId(3), Measure { amount, cut })].into();
+    let (data, load) = (measure(9, Cut::At("m".into())), measure(5, Cut::Appends));
+    let report = Report { measures: Some(Measures { data, load, unused: vec![GroupId(2)] }), ..encoded_report().0 };
+    let mut bytes = Vec::new();
+    report.put(&mut bytes);
+    (report, bytes)
+}
+
+/// Three ranges, of which the first two have been merged.
+fn merged_topology() -> Topology {
+    let auto = Auto { split_bytes: 1024, split_rate: 2, spread_bytes: 3, merge_after: Duration::from_secs(1) };
+    let map = PartitionMap::ordered(vec!["m".into(), "z".into()]).unwrap();
+    let mut topology = Topology::first([NodeId(1)], &map, Some(Factor::One), Some(auto)).unwrap();
+    topology.growth = Some(Growth::merge(2, [PartitionId(1), PartitionId(2)]));
+    let attempt = topology.start_attempt(&[vec![NodeId(1)]]).unwrap().number;
+    topology.switched(attempt).unwrap()
 }
 
 #[test]
@@ -100,7 +122,7 @@ fn bounds_have_golden_bytes_and_a_format_of_their_own() {
     let growth = Some(Growth::new(2, vec![PartitionId(0)], 2, Division::Bounds(vec!["m".into()])));
     let mut topology = Topology::default();
     topology.growth = growth;
-    let (encoded, golden) = (topology.encode(), [1, 2, 0, 2, 0, 1, 0, 2, 1, 1, b'm', 0, 0]);
+    let (encoded, golden) = (topology.encode(), [1, 2, 0, 2, 0, 1, 0, 2, 1, 1, b'm', 0, 0, 0, 0, 0, 0]);
     assert_eq!((encoded[0], &encoded[encoded.len() - golden.len()..]), (3, &golden[..]));
     assert_eq!(Topology::decode(encoded), Ok(topology));
 }
@@ -113,6 +135,22 @@ fn a_report_has_golden_bytes() {
 }
 
 #[test]
+fn a_merge_and_the_settings_of_automatic_splits_have_golden_bytes() {
+    let golden = [2, 1, 5, 1, 0, 2, 4, 3, 2, 1, 1, b'z', 0, 2, 1, 1, 2, 1, 2, 1, 4, 1, 0x80, 8, 2, 3, 0xE8, 7];
+    let encoded = merged_topology().encode();
+    assert_eq!((encoded[0], &encoded[encoded.len() - golden.len()..]), (3, &golden[..]));
+    assert_eq!(Topology::decode(encoded), Ok(merged_topology()));
+}
+
+#[test]
+fn the_measures_of_a_report_have_golden_bytes() {
+    let (report, mut bytes) = measured_report();
+    assert_eq!(bytes.split_off(encoded_report().1.len()), [1, 3, 9, 0, 1, b'm', 1, 3, 5, 2, 1, 2]);
+    let (_, bytes) = measured_report();
+    assert_eq!(Report::read(&mut Reader::new(bytes.into()), "report"), Ok(report));
+}
+
+#[test]
 fn the_founding_table_never_changes() {
     let topology = Topology::founding((1..=6).map(NodeId), PartitionCount::new(8).unwrap(), Factor::Three);
     let digits = |row: &Row| row.holders().iter().fold(0, |digits, node| digits * 10 + node.0);
@@ -121,18 +159,20 @@ fn the_founding_table_never_changes() {
 
 #[test]
 fn no_bytes_crash_the_decoder_of_topologies() {
-    Fuzz::new("topology", env!("CARGO_MANIFEST_DIR")).seed(topology().encode()).seed(growing_topology().encode()).run(
-        |bytes| {
+    Fuzz::new("topology", env!("CARGO_MANIFEST_DIR"))
+        .seed(topology().encode())
+        .seed(merged_topology().encode())
+        .seed(growing_topology().encode())
+        .run(|bytes| {
             if let Ok(topology) = Topology::decode(Bytes::copy_from_slice(bytes)) {
                 assert_eq!(Topology::decode(topology.encode()), Ok(topology));
             }
-        },
-    );
+        });
 }
 
 #[test]
 fn no_bytes_crash_the_decoder_of_reports() {
-    Fuzz::new("report", env!("CARGO_MANIFEST_DIR")).seed(encoded_report().1).run(|bytes| {
+    Fuzz::new("report", env!("CARGO_MANIFEST_DIR")).seed(encoded_report().1).seed(measured_report().1).run(|bytes| {
         if let Ok(report) = Report::read(&mut Reader::new(Bytes::copy_from_slice(bytes)), "report") {
             let mut again = Vec::new();
             report.put(&mut again);

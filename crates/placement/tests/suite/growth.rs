@@ -108,7 +108,7 @@ fn a_growth_stops_after_three_failures_until_it_is_repeated_or_cancelled() {
     fake.run(30);
     let growth = fake.topology.growth.as_ref().unwrap();
     assert!(growth.is_stopped() && growth.attempt.is_none() && growth.last_error == "stalled");
-    assert_eq!(fake.topology.role(GroupId(3)), Role::Target, "its replicas may still exist");
+    assert_eq!(fake.topology.role(GroupId(3)), Role::Retired, "no key is ever routed to it");
     assert_eq!(grow(&fake, 8), Err(Refusal::Growing(4)));
 
     fake.store(grow(&fake, 4).unwrap());
@@ -196,7 +196,7 @@ fn a_split_replaces_the_partition_of_its_prefix() {
     fake.store(split(&fake));
     finish(&mut fake);
     let grown = founded.with_splits(&fake.topology.splits).unwrap();
-    let successors = grown.successors(founded.partition_of(b"/registry/pods/"));
+    let successors = grown.successors(&founded, founded.partition_of(b"/registry/pods/"));
     assert_eq!(successors, (5..=13).map(PartitionId).collect::<Vec<_>>());
     assert_eq!(split(&fake).growth, None, "a repetition changes nothing");
     assert_eq!(fake.cluster().grow(&founded, 12, &[rule("/registry/pods/=3")], None).unwrap().growth, None);

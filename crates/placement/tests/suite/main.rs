@@ -4,6 +4,7 @@
 
 mod admin;
 mod advice;
+mod auto;
 mod fake;
 mod formats;
 mod growth;

@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 use base::ClusterId;
 use member::config::InitialMember;
 use member::peer::survey::{Response, Standing};
-use member::shared::member_list::founders;
-use placement::Factor;
+use member::shared::member_list::{Founding, founders};
 
 /// The response of each node by name, or why there is none.
 pub(super) type Responses<'a> = BTreeMap<&'a str, Result<Response, String>>;
@@ -28,14 +27,14 @@ pub(super) enum Decision {
 pub(super) struct Plan<'a> {
     members: &'a [InitialMember],
     token: &'a str,
-    factor: Option<Factor>,
+    founding: Founding,
     hash: u64,
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(members: &'a [InitialMember], token: &'a str, factor: Option<Factor>) -> Result<Self, String> {
-        let (ClusterId(hash), _) = founders(members, token, factor)?;
-        Ok(Self { members, token, factor, hash })
+    pub(super) fn new(members: &'a [InitialMember], token: &'a str, founding: Founding) -> Result<Self, String> {
+        let (ClusterId(hash), _) = founders(members, token, founding)?;
+        Ok(Self { members, token, founding, hash })
     }
 
     /// Nodes with different lists would create different clusters from the same responses, so they compare this.
@@ -74,7 +73,8 @@ impl<'a> Plan<'a> {
                 Ok(Response::Empty { plan: 0, .. }) => return Err(format!("{other} is joining a cluster")),
                 Ok(Response::Empty { plan, .. }) if *plan != self.hash => {
                     return Err(format!(
-                        "{other} has another --initial-cluster, --initial-cluster-token or --replication-factor"
+                        "{other} has another --initial-cluster, --initial-cluster-token or --replication-factor, or \
+                         differs in --partitions auto"
                     ));
                 }
                 Ok(Response::Empty { incarnation, .. } | Response::Member { incarnation, .. }) => {
@@ -86,7 +86,7 @@ impl<'a> Plan<'a> {
             return Err(String::from("only the nodes of --initial-cluster can create a cluster"));
         }
         let token = parts.join("-");
-        Ok((founders(self.members, &token, self.factor)?.0, token))
+        Ok((founders(self.members, &token, self.founding)?.0, token))
     }
 }
 
@@ -109,8 +109,8 @@ mod tests {
     fn check(name: &str, nodes: &[Node]) -> Decision {
         let listed = |name: &str| InitialMember { name: name.into(), peer_urls: vec![format!("http://{name}:1")] };
         let members = ["a", "b", "c"].map(listed);
-        let plan = Plan::new(&members, "t", None).unwrap();
-        let cluster = founders(&members, "t-1-2-3", None).unwrap().0;
+        let plan = Plan::new(&members, "t", Founding::default()).unwrap();
+        let cluster = founders(&members, "t-1-2-3", Founding::default()).unwrap().0;
         let response = |node: &Node| match *node {
             Down => Err(String::from("unknown host")),
             Empty(incarnation) => Ok(Response::Empty { incarnation, plan: plan.hash() }),

@@ -18,6 +18,7 @@ use member::clock::random;
 use member::config::{ClusterState, Config, InitialMember};
 use member::peer::survey::{self, Request, Response, Standing};
 use member::shared::certificates::Certificates;
+use member::shared::member_list::Founding;
 use member::startup::{StartError, block_on};
 use storage::{DataDir, Identity};
 use tracing::{info, warn};
@@ -74,7 +75,7 @@ async fn wait_for_decision(
     certificates: &Certificates,
     incarnation: u64,
 ) -> Result<Option<String>, StartError> {
-    let plan = Plan::new(&config.initial_cluster, &config.initial_cluster_token, config.replication_factor);
+    let plan = Plan::new(&config.initial_cluster, &config.initial_cluster_token, Founding::of(config));
     let plan = plan.map_err(StartError::Config)?;
     let own = Response::Empty { incarnation, plan: plan.hash() };
     let mut responders = survey::spawn_responders(config, certificates, own)?;

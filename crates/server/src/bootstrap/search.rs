@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use base::{ClusterId, NodeId};
 use member::config::InitialMember;
 use member::peer::survey::{Response, Standing};
-use member::shared::member_list::founders;
+use member::shared::member_list::{Founding, founders};
 
 use super::decision::{Decision, Plan};
 
@@ -77,7 +77,7 @@ impl State {
     /// The identity that the node takes if its survey ends now.
     fn decide(&self, me: usize, defect: Option<Defect>) -> Option<(ClusterId, NodeId)> {
         let members = NAMES.map(|name| InitialMember { name: name.into(), peer_urls: vec![name.into()] });
-        let plan = Plan::new(&members, "t", None).unwrap();
+        let plan = Plan::new(&members, "t", Founding::default()).unwrap();
         let respond = |volume: Volume| {
             let incarnation = if defect == Some(Defect::ConstantIncarnations) { 0 } else { volume.incarnation };
             match volume.cluster.filter(|_| defect != Some(Defect::MembersRespondAsEmpty)) {
@@ -91,7 +91,7 @@ impl State {
         let Decision::Create(token) = plan.decide(NAMES[me], &NAMES.into_iter().zip(responses).collect()) else {
             return None;
         };
-        let (cluster, members) = founders(&members, &token, None).unwrap();
+        let (cluster, members) = founders(&members, &token, Founding::default()).unwrap();
         Some((cluster, members.iter().find(|member| member.name == NAMES[me]).unwrap().id))
     }
 

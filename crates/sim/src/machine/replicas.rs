@@ -74,16 +74,14 @@ impl Machine {
         process.freshness.remove(group);
     }
 
-    /// Installs the routing by the topology that it follows. Returns the partitions that have been replaced.
-    pub(crate) fn follow_splits(&mut self, config: &Config) -> Vec<GroupId> {
-        let (known, topology) = (self.routes().splits().len(), Arc::clone(&self.running().topology));
-        let retired: Vec<GroupId> = topology.splits.iter().skip(known).map(|split| split.source.group()).collect();
-        if !retired.is_empty() {
-            let routes = Routes::after(config, &topology.splits);
+    /// Installs the routing by the topology that it follows. Returns the previous one, if it had other partitions.
+    pub(crate) fn follow_splits(&mut self, config: &Config) -> Option<Rc<Routes>> {
+        let topology = Arc::clone(&self.running().topology);
+        (topology.epoch > self.routes().routing().epoch()).then(|| {
+            let routes = Routes::of(config, &topology);
             self.running().freshness.follow(&routes.partitions().collect::<Vec<_>>());
-            self.routes.replace(Rc::new(routes));
-        }
-        retired
+            self.routes.replace(Rc::new(routes))
+        })
     }
 
     /// Durably writes the first state of a replica of a new group, which is not listed yet.
@@ -208,7 +206,7 @@ impl Machine {
 
     /// Hides from readers what the partitions of a standby have applied beyond the cursor of group 0.
     pub(crate) fn publish_cursor(&mut self, config: &Config) {
-        if let Some(process) = self.process.as_mut().filter(|_| config.imports && config.is_partitioned()) {
+        if let Some(process) = self.process.as_mut().filter(|_| config.imports) {
             let import = process.groups[GroupId::META].state.import();
             process.freshness.imported(import.map(|import| import.cursor.revision));
         }

@@ -2,6 +2,8 @@
 //!
 //! Invariant: saving draws no random numbers and changes no machine, so it does not affect the run.
 
+use std::sync::Arc;
+
 use base::{Fault, GroupId, Revision};
 use mvcc::{Joined, State, View};
 use node::backup::Backup;
@@ -95,7 +97,10 @@ impl World<'_> {
         }
         let result = if self.machines[machine].is_partitioned() {
             let stores = self.machines[machine].stores();
-            let salvage = || stores.salvaged(&partitions).map_err(|fault| fault.to_string());
+            let Some(topology) = self.machines[machine].process.as_ref().map(|it| Arc::clone(&it.topology)) else {
+                return;
+            };
+            let salvage = || stores.salvaged(&partitions, &topology).map_err(|fault| fault.to_string());
             salvage().and_then(|saved| self.back_up(machine, Some(saved), &salvage()?))
         } else {
             let expected = mvcc::without_split(self.machines[machine].view(GroupId::META));
@@ -165,7 +170,7 @@ impl World<'_> {
     }
 
     fn founded(&self) -> Partitioning {
-        Partitioning { map: self.config.map(), start: State::FRESH.revision }
+        Partitioning::new(self.config.map(), State::FRESH.revision)
     }
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use base::{Ballot, GroupId, NodeId};
-use placement::{Role, Topology};
+use placement::Topology;
 
 use crate::agreement::AgreementChecker;
 use crate::config::Config;
@@ -71,13 +71,8 @@ impl<'a> ClusterView<'a> {
         })
     }
 
-    /// Whether a group was the target of an attempt that has been aborted. Its replicas are deleted in any order.
-    pub(super) fn is_abandoned(self, group: GroupId) -> bool {
-        self.topology.role(group) == Role::Target && !self.topology.rows.contains_key(&group)
-    }
-
-    /// All groups but the abandoned ones.
+    /// All groups but the removed ones, whose replicas are deleted in any order.
     pub(super) fn groups(self) -> impl Iterator<Item = GroupId> {
-        self.checkers.iter().map(|(group, _)| group).filter(move |group| !self.is_abandoned(*group))
+        self.checkers.iter().map(|(group, _)| group).filter(move |group| !self.topology.is_removed(*group))
     }
 }

@@ -1,11 +1,11 @@
-//! Sends the commands of the operator who requests more partitions (see `goals`), and follows the splits.
+//! Sends the commands of the operator who requests other partitions (see `goals`), and follows splits and merges.
 
 use std::ops::Bound;
 
-use base::{GroupId, Index, LeaseId};
+use base::{ClusterVersion, GroupId, Index, LeaseId};
 use mvcc::{Change, SplitState};
 use node::procedure::decide_proposed_rule;
-use placement::{Division, Role, Topology};
+use placement::{Division, Replacement, Role, Topology};
 
 use super::World;
 use super::cluster::cluster;
@@ -70,34 +70,48 @@ impl World<'_> {
     /// Follows the growth from the topology `before` to the newest one.
     pub(super) fn observe_growth(&mut self, before: &Topology) {
         let topology = std::sync::Arc::clone(&self.topology);
-        for split in &topology.splits[before.splits.len()..] {
-            let source = split.source.group();
-            self.counters.count(if source == GroupId::META { Counter::SplitsOfOne } else { Counter::SplitsOfSeveral });
-            self.counters.add(Counter::SplitsByRule, u64::from(matches!(split.division, Division::Prefix(_))));
-            self.counters.add(Counter::SplitsAtKeys, u64::from(matches!(split.division, Division::Bounds(_))));
-            let compared = self.splits.on_switch(split);
-            let compared =
-                if self.has_lost_writes() { compared.ok() } else { self.check(FailureKind::Split, compared) };
-            self.counters.add(Counter::SplitEventsCompared, compared.unwrap_or_default());
-            let read_at = self.settled[source].read_at();
-            split.targets.iter().for_each(|target| self.settled[target.group()].inherit(read_at));
-            self.monitor.retire(source);
-            self.routes = Routes::after(self.config, &topology.splits);
-            self.disrupt_at_source(SplitStep::Switched, source);
-        }
-        if let Some(ended) = before.attempt().filter(|attempt| topology.is_over(attempt.number))
-            && !topology.splits.contains(&ended.split)
+        if let Some((attempt, replacement)) = before.attempt().zip(before.attempted())
+            && topology.is_over(attempt.number)
         {
-            self.counters.count(Counter::SplitsAborted);
-            self.counters.add(Counter::GrowthsCancelled, u64::from(topology.growth.is_none()));
-            self.disrupt_at_source(SplitStep::Aborted, ended.split.source.group());
+            let step = if topology.epoch > before.epoch {
+                self.observe_switch(&replacement, &attempt.split.division);
+                SplitStep::Switched
+            } else {
+                self.counters.count(Counter::SplitsAborted);
+                self.counters.add(Counter::GrowthsCancelled, u64::from(topology.growth.is_none()));
+                SplitStep::Aborted
+            };
+            self.disrupt_at_source(step, attempt.split.source.group());
         }
+        let is_removed = |group: &&GroupId| before.role(**group) == Role::Retired && topology.is_removed(**group);
+        self.counters.add(Counter::GroupsRemoved, before.rows.keys().filter(is_removed).count() as u64);
         if let Some(started) = topology.attempt().filter(|_| topology.attempts > before.attempts) {
             self.disrupt_at_source(SplitStep::Planned, started.split.source.group());
         }
         let is_stopped = |topology: &Topology| topology.growth.as_ref().map(placement::Growth::is_stopped);
         let is_resumed = (is_stopped(before), is_stopped(&topology)) == (Some(true), Some(false));
         self.counters.add(Counter::GrowthsResumed, u64::from(is_resumed));
+    }
+
+    fn observe_switch(&mut self, replacement: &Replacement, division: &Division) {
+        let (counter, automatic) = match replacement.sources[..] {
+            [source] if source.group() == GroupId::META => (Counter::SplitsOfOne, Counter::AutomaticSplits),
+            [_] => (Counter::SplitsOfSeveral, Counter::AutomaticSplits),
+            _ => (Counter::Merges, Counter::AutomaticMerges),
+        };
+        self.counters.count(counter);
+        self.counters.add(automatic, u64::from(self.topology.auto.is_some()));
+        self.counters.add(Counter::SplitsByRule, u64::from(matches!(division, Division::Prefix(_))));
+        self.counters.add(Counter::SplitsAtKeys, division.bounds().len() as u64);
+        let compared = self.splits.on_switch(replacement);
+        let compared = if self.has_lost_writes() { compared.ok() } else { self.check(FailureKind::Split, compared) };
+        self.counters.add(Counter::SplitEventsCompared, compared.unwrap_or_default());
+        for source in &replacement.sources {
+            let read_at = self.settled[source.group()].read_at();
+            replacement.targets.iter().for_each(|target| self.settled[target.group()].inherit(read_at));
+            self.monitor.retire(source.group());
+        }
+        self.routes = Routes::of(self.config, &self.topology);
     }
 
     fn disrupt_at_source(&mut self, step: SplitStep, source: GroupId) {
@@ -140,11 +154,15 @@ impl World<'_> {
     }
 
     fn leftover(&self, machine: &Machine, group: GroupId) -> Option<&'static str> {
-        if cluster!(self).is_abandoned(group) {
-            return (machine.holds(group) || machine.has_rows(group)).then_some("is not deleted after its abort");
+        if self.topology.is_removed(group) {
+            return (machine.holds(group) || machine.has_rows(group)).then_some("is not deleted after its removal");
         }
-        let (state, view) = (machine.process.as_ref()?.groups.get(group)?.state.state(), machine.view(group));
+        let groups = &machine.process.as_ref()?.groups;
+        let (state, view) = (groups.get(group)?.state.state(), machine.view(group));
         if self.topology.role(group) == Role::Retired {
+            if group != GroupId::META && groups[GroupId::META].state.cluster_version() >= ClusterVersion::KEY_RANGES {
+                return Some("is not removed");
+            }
             let mut rows = view.scan(Bound::Unbounded, Bound::Unbounded).flatten();
             let has_keys = rows.any(|(row_key, _)| KEY_ROWS.contains(&row_key[0]));
             return (has_keys || !state.is_retired()).then_some("has keys after its split");

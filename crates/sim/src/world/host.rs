@@ -12,7 +12,6 @@ use storage::disk::is_full;
 use storage::wal::Space;
 use txn::{Entry, Message};
 
-use super::cluster::cluster;
 use super::describe::{describe_entry, describe_response};
 use super::{SimEvent, World};
 use crate::counters::Counter;
@@ -227,11 +226,11 @@ impl World<'_> {
 
     /// Checks that the entries up to `until`, which the node is about to apply, are decided.
     fn decide(&mut self, machine: usize, group: GroupId, until: Index) {
-        let is_abandoned = cluster!(self).is_abandoned(group);
+        let is_removed = self.topology.is_removed(group);
         let Some(process) = &mut self.machines[machine].process else { return };
         let handed = &mut process.groups[group].handed;
         let from = std::mem::replace(handed, until).next();
-        if is_abandoned {
+        if is_removed {
             // The replicas that made up the quorum may be deleted already.
             return;
         }

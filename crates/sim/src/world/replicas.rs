@@ -15,7 +15,6 @@ use node::{Event, Usage};
 use placement::{Role, Topology};
 
 use super::clients::{Call, Caller};
-use super::cluster::cluster;
 use super::io::rows;
 use super::procedures::Finished;
 use super::{SimEvent, World};
@@ -52,7 +51,7 @@ impl World<'_> {
             self.observe_growth(&before);
         }
         let groups = self.checkers.iter().map(|(group, _)| group);
-        for group in groups.filter(|group| cluster!(self).is_abandoned(*group)).collect::<Vec<_>>() {
+        for group in groups.filter(|group| self.topology.is_removed(*group)).collect::<Vec<_>>() {
             self.replicas.abandon(group);
         }
         Ok(())
@@ -65,10 +64,10 @@ impl World<'_> {
         if moves::is_newer(&topology, &process.topology) {
             process.topology = Arc::clone(&topology);
             self.notify(machine, Event::TopologyChanged(topology));
-            let retired = self.machines[machine].follow_splits(self.config);
-            if !retired.is_empty() {
-                retired.into_iter().for_each(|source| self.feed_forgets(machine, source));
-                self.reroute_watches(machine);
+            if let Some(before) = self.machines[machine].follow_splits(self.config) {
+                let live = self.partitions(machine);
+                before.partitions().filter(|it| !live.contains(it)).for_each(|it| self.feed_forgets(machine, it));
+                self.reroute_watches(machine, before.routing());
             }
             self.complete_replicas(machine);
             self.plan_soon(machine);
@@ -77,7 +76,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Reports the size of each replica. Simulated nodes have no quota.
+    /// Reports the size of each replica, and what the planner needs. Simulated nodes have no quota.
     pub(super) fn measure_usage(&mut self, machine: usize) {
         let state = &self.machines[machine];
         let size = |group| {
@@ -85,7 +84,15 @@ impl World<'_> {
             (group, rows.iter().map(|(key, row)| (key.len() + row.len()) as u64).sum())
         };
         let replica_bytes: std::collections::BTreeMap<_, _> = state.groups().map(size).collect();
-        let usage = Usage { quota_bytes: 0, free_bytes: None, used_bytes: replica_bytes.values().sum(), replica_bytes };
+        let Some(topology) = state.process.as_ref().map(|process| Arc::clone(&process.topology)) else { return };
+        let is_measured = |group: &GroupId| topology.role(*group) != Role::Live || state.is_readable(*group);
+        let views = state.groups().filter(is_measured).map(|group| (group, state.view(group))).collect();
+        let (now, routes) = (state.clock.read(self.now()), state.routes());
+        let Some(Process { meter, requests, .. }) = self.machines[machine].process.as_deref_mut() else { return };
+        let measures = meter.measure(now, (&topology, routes.routing().map()), views, requests.take());
+        let (measures, used_bytes) =
+            (measures.expect("the engine in memory does not fail"), replica_bytes.values().sum());
+        let usage = Usage { quota_bytes: 0, free_bytes: None, used_bytes, replica_bytes, measures };
         self.notify(machine, Event::UsageMeasured(usage));
     }
 

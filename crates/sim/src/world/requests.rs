@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use base::{GroupId, NodeId};
-use mvcc::Command;
+use mvcc::{Command, Put, RangeRequest};
 use node::{Event, LeaseRequestKind, Request, Response, Ticket};
 
 use super::clients::{Call, Caller, Next, Reading, is_conflict};
@@ -61,6 +61,12 @@ impl World<'_> {
         let is_current = route == self.routes.group_of(&request);
         if matches!(request, ClientRequest::Write(_)) && route.is_some() && is_current && !skips_group {
             self.monitor.attempted((node, group), self.schedule.now());
+        }
+        if let ClientRequest::Write(Command::Put(Put { key, .. })) | ClientRequest::Read(RangeRequest { key, .. }) =
+            &request
+            && let Some(process) = &mut self.machines[machine].process
+        {
+            process.requests.count(key);
         }
         let call = Call { caller: Caller::Client(client), machine, life, group, read: None };
         match request {

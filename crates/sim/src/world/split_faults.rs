@@ -38,9 +38,8 @@ impl World<'_> {
                 self.schedule.after(for_us, SimEvent::FaultEnds(number));
             }
             Disruption::SilenceTarget => {
-                let split = self.topology.attempt().map(|attempt| &attempt.split).or(self.topology.splits.last());
-                if let Some(split) = split {
-                    self.network.begin_silence(number, pick(&mut self.random.splits, &split.targets).group());
+                if let Some(replacement) = self.topology.attempted().or(self.topology.replacements.last().cloned()) {
+                    self.network.begin_silence(number, pick(&mut self.random.splits, &replacement.targets).group());
                     self.schedule.after(for_us, SimEvent::FaultEnds(number));
                 }
             }

@@ -6,8 +6,10 @@
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
+use node::remote::feed::Rerouting;
+use node::routing::Routing;
 use node::{Event, Request, Response, Ticket};
-use watch_hub::{Create, KeyMap as _, Query, Source, StreamId};
+use watch_hub::{Create, Query, Source, StreamId};
 
 use super::World;
 use super::clients::{Call, Caller};
@@ -53,15 +55,16 @@ impl World<'_> {
         newest.unwrap_or_default().max(State::FRESH.revision)
     }
 
-    /// Continues the watches and the waiting contenders of a machine that has followed one or more splits.
-    pub(super) fn reroute_watches(&mut self, machine: usize) {
+    /// Continues the watches and the waiting contenders of a machine that has followed splits or merges.
+    pub(super) fn reroute_watches(&mut self, machine: usize, before: &Routing) {
         let (routes, known) = (self.machines[machine].routes(), self.known_revision(machine));
         self.change_hub(machine, |local| {
             if !local.feed.is_enabled {
                 local.enable_feed();
             }
             local.take_steps();
-            local.feed.feed.borrow_mut().switch(routes.routing(), known, &mut [(0, &mut local.hub)]);
+            let rerouting = Rerouting { before, after: routes.routing() };
+            local.feed.feed.borrow_mut().switch(&rerouting, known, &mut [(0, &mut local.hub)]);
         });
         self.subscribe_contenders(machine);
         self.plan_soon(machine);

@@ -35,6 +35,7 @@ pub(super) struct Blueprint {
     pub(super) port_choice: PortChoice,
     pub(super) consensus: Option<Protocol>,
     pub(super) partitioning: Option<Partitioning>,
+    pub(super) auto: Option<placement::Auto>,
     pub(super) commit_protocol: CommitProtocol,
     pub(super) certificates: Option<Made>,
 }
@@ -248,6 +249,7 @@ impl Blueprint {
             join_token: None,
             consensus: self.consensus,
             partitioning: self.partitioning.clone(),
+            auto: self.auto,
             commit_protocol: self.commit_protocol,
             leader_priority: 0,
             replication_factor: None,
@@ -298,6 +300,7 @@ mod tests {
             port_choice: PortChoice { base: None, is_kept: false },
             consensus: None,
             partitioning: None,
+            auto: None,
             commit_protocol: CommitProtocol::default(),
             certificates: None,
         };

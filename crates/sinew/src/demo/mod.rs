@@ -91,6 +91,7 @@ pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
         consensus: arguments.consensus,
         certificates: certificates(directory.path(), arguments.tls)?,
         partitioning: partitioning.map_err(Failure::Usage)?,
+        auto: arguments.partitions.auto(),
         commit_protocol: arguments.partitions.commit_protocol,
     };
     let members = Members::start(blueprint, signals.monitor.clone())?;

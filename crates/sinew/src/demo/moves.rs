@@ -59,7 +59,8 @@ impl Follower {
             if listing.response.version < last.response.version {
                 return;
             }
-            let moves = finished_moves(last, &listing);
+            let mut moves = finished_moves(last, &listing);
+            moves.extend(replacement(last, &listing));
             self.has_moved |= !moves.is_empty();
             state_changes(last, &listing).iter().chain(&moves).for_each(|line| report(line));
         }
@@ -73,8 +74,9 @@ impl Follower {
 /// A row for each node and a column for each partition.
 pub(super) fn map(listing: &Listing) -> String {
     let partitions = &listing.response.partitions;
+    let width = partitions.iter().map(|partition| partition.number.to_string().len()).fold(2, usize::max);
     let line = |title: &str, cells: Vec<String>| {
-        cells.iter().fold(format!("{title:<9}"), |line, cell| format!("{line} {cell:>2}"))
+        cells.iter().fold(format!("{title:<9}"), |line, cell| format!("{line} {cell:>width$}"))
     };
     let row = |node: &Node| {
         let cell = |partition: &PartitionPlacement| match node.id {
@@ -107,6 +109,19 @@ fn state_changes(before: &Listing, after: &Listing) -> Vec<String> {
     let obstacle = after.obstacle().filter(|_| after.response.waiting != before.response.waiting);
     lines.extend(obstacle.map(|obstacle| format!("waiting: {obstacle}")));
     lines
+}
+
+/// The partitions that splits and merges have replaced, if any.
+fn replacement(before: &Listing, after: &Listing) -> Option<String> {
+    let only_in = |one: &Listing, other: &Listing| -> Vec<String> {
+        let numbers = one.response.partitions.iter().map(|partition| partition.number);
+        numbers.filter(|number| other.partition(*number).is_none()).map(|number| number.to_string()).collect()
+    };
+    match (&only_in(before, after)[..], only_in(after, before).join(", ")) {
+        ([], _) => None,
+        ([source], targets) => Some(format!("partition {source} was split into {targets}")),
+        (sources, targets) => Some(format!("partitions {} were replaced by {targets}", sources.join(", "))),
+    }
 }
 
 fn finished_moves(before: &Listing, after: &Listing) -> Vec<String> {

@@ -89,6 +89,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         force_new_cluster: flags.force_new_cluster,
         consensus: flags.consensus,
         partitioning,
+        auto: flags.partitions.auto(),
         commit_protocol: flags.partitions.commit_protocol,
         leader_priority: flags.leader_priority,
         replication_factor: flags.replication_factor,

@@ -15,8 +15,9 @@ use api::sinew::v1::ImportUsersRequest;
 use bytes::Bytes;
 use connect::{Failure, Settings, private_files};
 use ctl::{InputArgs, Operation, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary, Streams};
+use node::backup::Layout;
+use offline::Progress;
 use offline::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
-use placement::Partitioning;
 use tonic::Status;
 
 use self::download::Part;
@@ -116,22 +117,30 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
         writeln!(streams.err, "--skip-hash-check has no effect: the file is always verified")?;
     }
     let (origin, may_have_had_partitions) = (input.origin(), input.may_omit_partitions());
-    let layout = origin.layout.overridden(arguments.partitions.partitions, &rules);
+    let layout = origin.layout.overridden(arguments.partitions.count(), &rules);
+    let layout = layout.map_err(|error| Failure::Usage(format!("--partition-rule: {error}")))?;
+    let (input, layout) = match arguments.partitions.auto() {
+        Some(auto) => {
+            let convert = move |progress: &dyn Progress| input.automatic_layout(auto, progress).map(|it| (input, it));
+            task::run(Leaves::Nothing, move |progress| convert(progress).map_err(failure)).await?
+        }
+        None => (input, layout),
+    };
     let options = RestoreOptions {
-        layout: layout.map_err(|error| Failure::Usage(format!("--partition-rule: {error}")))?,
+        layout,
         bump: arguments.bump_revision,
         marks_compacted: arguments.mark_compacted,
         is_standby: arguments.standby,
     };
-    let map = options.layout.map().clone();
+    let layout = options.layout.clone();
     let restored = task::run(Leaves::Files, move |progress| {
         offline::restore(&config, &input, &options, progress).map_err(failure)
     });
     let Restored { member, revision, warnings } = restored.await?;
 
     writeln!(streams.out, "Restored member {:x} at revision {revision} in {}", member.0, data_dir.display())?;
-    if map.has_several() || origin.layout.map().has_several() || may_have_had_partitions {
-        writeln!(streams.err, "The new cluster has {}", Partitioning { map, start: revision }.describe())?;
+    if layout != Layout::default() || origin.layout != Layout::default() || may_have_had_partitions {
+        writeln!(streams.err, "The new cluster has {}", layout.describe())?;
     }
     if arguments.standby {
         writeln!(streams.err, "{STANDBY}")?;
@@ -153,7 +162,7 @@ async fn copy_of_pipe(input: &Path, data_dir: &Path) -> Result<Option<Part>, Fai
     let failed = move |error| Failure::Request(format!("cannot {action}: {error}"));
     let (input, mut output) = (input.to_owned(), private_files::create(part.path()).map_err(&failed)?);
     // The pipe may never end, so an interrupt does not wait for it. Dropping `part` removes the copy.
-    let copy = move |_: &dyn offline::Progress| {
+    let copy = move |_: &dyn Progress| {
         File::open(input).and_then(|mut from| std::io::copy(&mut from, &mut output)).map_err(failed)
     };
     task::run(Leaves::Nothing, copy).await?;

@@ -77,6 +77,10 @@ fn complete_queries(hub: &mut Hub, revision: i64) {
 struct TwoTargets;
 
 impl KeyMap for TwoTargets {
+    fn predecessors(&self) -> Vec<GroupId> {
+        vec![GroupId::META]
+    }
+
     fn successors(&self, _: GroupId) -> Vec<GroupId> {
         vec![FIRST, SECOND]
     }

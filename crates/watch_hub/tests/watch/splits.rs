@@ -17,17 +17,20 @@ use crate::world::{Store, World};
 const STEPS: u64 = 300;
 const KEYS: [&str; 6] = ["a0", "a1", "b0", "b1", "c0", "c1"];
 
-/// The partition of each of [`KEYS`], and the targets of each split.
+/// The partition of each of [`KEYS`], and the successors of each partition that was live before the last switch.
 #[derive(Default)]
 struct Map {
     homes: [GroupId; KEYS.len()],
-    splits: BTreeMap<GroupId, [GroupId; 2]>,
+    successors: BTreeMap<GroupId, BTreeSet<GroupId>>,
 }
 
 impl KeyMap for Map {
+    fn predecessors(&self) -> Vec<GroupId> {
+        self.successors.keys().copied().collect()
+    }
+
     fn successors(&self, partition: GroupId) -> Vec<GroupId> {
-        let of_targets = |targets: &[GroupId; 2]| targets.iter().flat_map(|target| self.successors(*target)).collect();
-        self.splits.get(&partition).map_or(vec![partition], of_targets)
+        self.successors[&partition].iter().copied().collect()
     }
 
     fn source_of(&self, span: &Span, _: Revision) -> Source {
@@ -54,7 +57,7 @@ pub(crate) struct Splits {
 impl Store for Splits {
     fn create(&self, hub: &mut Hub, stream: StreamId, create: &Create) {
         let state = self.machine.state();
-        if self.map.splits.is_empty() {
+        if self.map.successors.is_empty() {
             return hub.create(stream, create, &state);
         }
         let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
@@ -165,16 +168,22 @@ impl World<Splits> {
         seen.fell_behind += u64::from(self.hub.counts().slow_watchers > slow);
     }
 
-    /// Follows one split, or two at once.
+    /// Follows one split or merge, or two at once.
     fn split(&mut self) {
+        self.store.map.successors = self.store.cursors.keys().map(|live| (*live, [*live].into())).collect();
         for _ in 0..=self.prng.below(2) {
-            let (source, first) = (self.some_partition(), 2 * self.store.map.splits.len() as u64 + 1);
-            let (targets, cursor) = ([first, first + 1].map(GroupId), self.store.cursors.remove(&source).unwrap());
-            for home in self.store.map.homes.iter_mut().filter(|home| **home == source) {
-                *home = targets[self.prng.below(2) as usize];
+            let first = self.store.cursors.keys().last().unwrap().0 + 1;
+            let mut sources = BTreeSet::from([self.some_partition()]);
+            sources.extend((self.store.cursors.len() > 2).then(|| self.some_partition()));
+            let targets: Vec<_> = (first..first + 3 - sources.len() as u64).map(GroupId).collect();
+            let cursor = sources.iter().filter_map(|source| self.store.cursors.remove(source)).min().unwrap();
+            for home in self.store.map.homes.iter_mut().filter(|home| sources.contains(home)) {
+                *home = targets[self.prng.below(targets.len() as u64) as usize];
             }
-            self.store.map.splits.insert(source, targets);
-            self.store.cursors.extend(targets.map(|target| (target, cursor)));
+            for successors in self.store.map.successors.values_mut().filter(|it| !it.is_disjoint(&sources)) {
+                *successors = successors.difference(&sources).chain(&targets).copied().collect();
+            }
+            self.store.cursors.extend(targets.into_iter().map(|target| (target, cursor)));
         }
         self.hub.start_interests();
         self.hub.switch(&self.store.map, &self.store.cursors);

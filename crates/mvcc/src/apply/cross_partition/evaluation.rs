@@ -136,6 +136,12 @@ impl Evaluation {
         let refused = lists.map(|list| Refused { list, after: None, reject }).into();
         Self { nested_in: part.nested_in.clone(), refused, ..Self::default() }
     }
+
+    /// That of a partition whose keys have moved to others.
+    #[must_use]
+    pub fn moved() -> Self {
+        Self::refusing(&Part::default(), Reject::Moved)
+    }
 }
 
 /// Reads and compares everything that the part touches. `state` is the state just before the transaction.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::leases::{Leases, open_lease};
 use super::staged_store::StagedStore;
 use crate::metadata::lease::{self, Lease, LeaseChange, lease};
-use crate::metadata::split::retired_groups;
+use crate::metadata::split::RetiredGroups;
 use crate::model::command::LeaseInstance;
 use crate::model::outcome::OutcomeResult;
 use crate::model::reject::{ReadError, Reject};
@@ -46,8 +46,8 @@ pub(super) fn note_partitions(
     leases: &mut Leases,
     notes: &[(LeaseInstance, GroupId)],
 ) -> Result<u64, Fault> {
-    let (mut written, retired) = (0, retired_groups(rows)?);
-    for (expected, partition) in notes.iter().filter(|(_, partition)| !retired.contains(partition)) {
+    let (mut written, retired) = (0, RetiredGroups::load(rows)?);
+    for (expected, partition) in notes.iter().filter(|(_, partition)| !retired.contains(*partition)) {
         let Some(mut found) = open_lease(rows, expected)? else { continue };
         found.note(*partition, lease::next_instance(rows)?);
         leases.put(rows, found, LeaseChange::Noted);

@@ -29,6 +29,7 @@ mod kv;
 mod lease_copies;
 mod leases;
 mod members;
+mod merge;
 mod planted;
 mod prepared;
 mod refound;
@@ -72,7 +73,7 @@ use staged_store::{Finished, StagedStore};
 use txn_participant::Participant;
 pub use txn_participant::TxnStep;
 use txn_table::{TxnChanges, TxnTable};
-pub use txn_table::{TxnRecords, txn_records};
+pub use txn_table::{TxnRecords, has_txn_records, txn_records};
 
 /// Higher than any revision that the oracle allocates, and far from integer overflow.
 const REVISION_MAX: i64 = 1 << 62;
@@ -237,7 +238,7 @@ impl Apply<'_> {
         self.members.topology_changed()
     }
 
-    /// Whether a [`SplitStep::Switch`] has succeeded in this batch, and so has replaced the notes of leases.
+    /// Whether a [switch](SplitStep::switch) has succeeded in this batch, and so has replaced the notes of leases.
     #[must_use]
     pub fn has_switched(&self) -> bool {
         self.has_switched
@@ -491,13 +492,19 @@ impl Apply<'_> {
             SplitStep::Begin { attempt, rules } => split::begin_copy(store, importer, *attempt, *rules)?,
             SplitStep::Seal { attempt } => split::seal(store, *attempt),
             SplitStep::Reopen { attempt } => split::reopen(store, *attempt),
-            SplitStep::Retire | SplitStep::Receive { .. } if store.space().is_first() => {}
+            SplitStep::Retire | SplitStep::Receive { .. } | SplitStep::Merge(..) if store.space().is_first() => {}
             SplitStep::Retire => split::retire(store, importer)?,
             SplitStep::Receive { floor } => split::receive(store, settings, importer, *floor)?,
             SplitStep::Copy(changes) => importer.copy(store, changes)?,
             SplitStep::Open(opening) => split::open_target(store, settings, leases, importer, opening)?,
-            SplitStep::Switch(switch) => {
-                let has_switched = split::switch(store, settings, leases, importer, members, switch)?;
+            SplitStep::Merge(side, step) => return merge::step(store, settings, leases, importer, *side, step),
+            SplitStep::Switch(switch) | SplitStep::Replace { switch, .. } => {
+                let (upper, live) = if let SplitStep::Replace { upper, live, .. } = step {
+                    (*upper, &live[..])
+                } else {
+                    (None, &[][..])
+                };
+                let has_switched = split::switch(store, settings, leases, importer, members, (switch, upper, live))?;
                 self.has_switched |= has_switched;
                 return Ok(OutcomeResult::Topology(has_switched));
             }

@@ -15,7 +15,7 @@ use super::{Apply, import_leases, split};
 
 use crate::metadata::lease::{self, Lease};
 use crate::metadata::partition_rules::{AddedRules, RuleFate};
-use crate::metadata::split::retired_groups;
+use crate::metadata::split::RetiredGroups;
 use crate::model::command::DeleteRange;
 use crate::model::reject::ReadError;
 use crate::model::response_budget::Budget;
@@ -33,7 +33,7 @@ pub(super) fn refound(apply: &mut Apply<'_>, cluster: &dyn View, revision: Revis
     // A leader without a majority may have appended writes with later revisions before it stepped down.
     let revision = revision.max(store.state().newest()).max(store.state().compacted);
     settings.raise_cluster_version(store, cluster_version(cluster)?)?;
-    if retired_groups(cluster)?.contains(&group) {
+    if RetiredGroups::load(cluster)?.contains(group) {
         // Even the seal may be lost. Members with an outdated map must not use the store again.
         split::retire(store, importer)?;
     }

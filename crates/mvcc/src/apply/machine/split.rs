@@ -14,7 +14,8 @@ use super::members::Members;
 use super::staged_store::StagedStore;
 use crate::metadata::lease::{self, LeaseChange};
 use crate::metadata::partition_rules::AddedRules;
-use crate::metadata::{reserved_revisions, split};
+use crate::metadata::reserved_revisions;
+use crate::metadata::split::RetiredGroups;
 use crate::model::command::{Command, LeaseStep};
 use crate::model::import::ImportCursor;
 use crate::model::reject::{ReadError, Reject};
@@ -140,8 +141,7 @@ pub(super) fn open_target(
     if !is_complete || opening.revision != store.state().revision {
         return Ok(());
     }
-    let rules = AddedRules::decode(opening.rules.clone()).map_err(|_| Reject::ImportMalformed)?;
-    let mut versions = VersionHistory::decode(opening.versions.clone()).map_err(|_| Reject::ImportMalformed)?;
+    let (rules, mut versions) = inherited(opening)?;
     versions.raise(settings.cluster_version().max(versions.current()), opening.revision)?;
     settings.set_versions(&mut store.rows, versions);
     if rules.count() > 0 {
@@ -155,14 +155,22 @@ pub(super) fn open_target(
     Ok(())
 }
 
-/// Returns whether the targets have replaced the source.
+/// The rules and the cluster versions of an opening.
+pub(super) fn inherited(opening: &SplitOpening) -> Result<(AddedRules, VersionHistory), Reject> {
+    let (rules, versions) =
+        (AddedRules::decode(opening.rules.clone()), VersionHistory::decode(opening.versions.clone()));
+    rules.ok().zip(versions.ok()).ok_or(Reject::ImportMalformed)
+}
+
+/// Returns whether the targets have replaced the sources. See [`SplitStep::Replace`](crate::SplitStep::Replace) for
+/// `upper` and `live`, which is empty for a plain switch.
 pub(super) fn switch(
     store: &mut StagedStore,
     settings: &Settings,
     leases: &mut Leases,
     importer: &mut Importer,
     members: &mut Members,
-    switch: &SplitSwitch,
+    (switch, upper, live): (&SplitSwitch, Option<GroupId>, &[GroupId]),
 ) -> Result<bool, ReadError> {
     let is_own = switch.source == GroupId::META;
     let is_sealed = store.state().split.attempt() == switch.attempt && store.state().split.final_revision().is_some();
@@ -170,8 +178,13 @@ pub(super) fn switch(
     if !(has_same_rules && (is_sealed || !is_own) && members.replace_topology(&mut store.rows, &switch.change)?) {
         return Ok(false);
     }
-    inherit_notes(&mut store.rows, leases, switch.source, &switch.targets)?;
-    split::add_retired(&mut store.rows, switch.source)?;
+    inherit_notes(&mut store.rows, leases, (switch.source, upper), &switch.targets)?;
+    let mut retired = RetiredGroups::load(&store.rows)?;
+    match live {
+        [] => retired.listed.push(switch.source),
+        _ => retired = RetiredGroups { listed: Vec::new(), live: live.to_vec() },
+    }
+    retired.store(&mut store.rows);
     if is_own {
         // The revision oracle continues above every reservation.
         let revision = store.state().revision;
@@ -181,20 +194,26 @@ pub(super) fn switch(
     Ok(true)
 }
 
-/// Notes all targets for the leases that may have keys in the source. The number is fresh, so it is above that of
+/// Notes all targets for the leases that may have keys in a source. The number is fresh, so it is above that of
 /// the copies in the targets, and a revocation that was checked against the source is checked again.
-fn inherit_notes(rows: &mut Staged, leases: &mut Leases, source: GroupId, targets: &[GroupId]) -> Result<(), Fault> {
+fn inherit_notes(
+    rows: &mut Staged,
+    leases: &mut Leases,
+    (source, upper): (GroupId, Option<GroupId>),
+    targets: &[GroupId],
+) -> Result<(), Fault> {
     let with_keys = match source {
         GroupId::META => lease::attached_leases(rows, LeaseId(i64::MIN), usize::MAX)?,
         _ => Vec::new(),
     };
     let number = lease::next_instance(rows)?;
     for mut found in lease::leases(rows)? {
-        let was_noted = found.noted.extract_if(.., |(partition, _)| *partition == source).count() > 0;
+        let is_lost = planted(Defect::UpperNotesNotInherited) && found.noted.iter().all(|(it, _)| *it != source);
+        let was_noted = found.noted.extract_if(.., |(it, _)| *it == source || Some(*it) == upper).count() > 0;
         if !(was_noted || with_keys.binary_search(&found.id).is_ok()) {
             continue;
         }
-        if !planted(Defect::NotesNotInherited) {
+        if !(is_lost || planted(Defect::NotesNotInherited)) {
             targets.iter().for_each(|target| found.note(*target, number));
         } else if found.is_closing && found.noted.is_empty() {
             continue;

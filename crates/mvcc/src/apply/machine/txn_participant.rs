@@ -201,7 +201,7 @@ impl Store for Participant<'_> {
         if is_batch(operations) {
             let (size, parts) = decoded(PREPARED, operations.clone(), decode_batch)?;
             if parts.iter().any(|(_, part)| has_moved(part)) {
-                return Ok(Evaluation::refusing(&Part::default(), Reject::Moved).encode());
+                return Ok(Evaluation::moved().encode());
             }
             return batch::vote(&self.store.rows, size, parts);
         }

@@ -38,6 +38,15 @@ pub fn txn_records(view: &dyn View) -> Result<TxnRecords, Fault> {
     Ok(kept)
 }
 
+/// Whether a store has a record or a decision record of any transaction.
+///
+/// # Errors
+/// The store cannot be read.
+pub fn has_txn_records(view: &dyn View) -> Result<bool, Fault> {
+    let (from, to) = keys::transaction_bounds();
+    Ok(view.scan(from, to).next().transpose()?.is_some())
+}
+
 /// The transactions of a group after its last finished batch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct TxnTable {

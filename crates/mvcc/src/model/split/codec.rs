@@ -4,7 +4,9 @@
 
 use base::codec;
 
-use super::{SplitOpening, SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch};
+use super::{
+    MergeProgress, MergeSide, MergeStep, SplitOpening, SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch,
+};
 
 codec!(enum SplitStep {
     1 => Begin { attempt, rules },
@@ -15,7 +17,20 @@ codec!(enum SplitStep {
     6 => Copy(changes),
     7 => Open(opening),
     8 => Switch(switch),
+    9 => Replace { switch, upper, live },
+    10 => Merge(side, step),
 });
+codec!(enum MergeSide {
+    0 => Lower,
+    1 => Upper,
+});
+codec!(enum MergeStep {
+    1 => Receive(floor),
+    2 => Copy(changes),
+    3 => Ready,
+    4 => Open(opening),
+});
+codec!(struct MergeProgress { cursor, is_ready, is_complete });
 codec!(struct SplitOpening { revision, compacted, lease_number, has_sealed_copies, rules, versions });
 codec!(struct SplitSwitch { change, attempt, source, targets, rules });
 

@@ -11,6 +11,9 @@
 //! target    Unused ─Receive─► Receiving ─Copy…─Open─► Opened         (later a source like any other)
 //! group 0   Switch, once every target is open
 //! ```
+//!
+//! A *merge* has two sources, which take the same steps independently. Its one target keeps a cursor for each
+//! ([`MergeStep`]), and is opened when both have ended their copies.
 
 mod codec;
 
@@ -61,6 +64,52 @@ pub enum SplitStep {
     /// In group 0: makes the targets replace the source. The outcome is
     /// [`OutcomeResult::Topology`](crate::OutcomeResult::Topology); if it is false, nothing has changed.
     Switch(SplitSwitch),
+    /// Like `Switch`, for a topology that keeps no history of splits. Group 0 then keeps none either.
+    Replace {
+        /// The switch. That of a merge names the lower source.
+        switch: SplitSwitch,
+        /// The upper source of a merge.
+        upper: Option<GroupId>,
+        /// The live partitions afterwards, in ascending order.
+        live: Vec<GroupId>,
+    },
+    /// In the target of a merge: a step of the copy from one source. Until the target is open, the outcome is
+    /// [`OutcomeResult::Merge`](crate::OutcomeResult::Merge).
+    Merge(MergeSide, MergeStep),
+}
+
+/// One source of a merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum MergeSide {
+    /// The one with the lower keys.
+    Lower,
+    /// The other one.
+    Upper,
+}
+
+/// A step of the copy from one source of a merge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MergeStep {
+    /// Like [`SplitStep::Receive`].
+    Receive(Revision),
+    /// Like [`SplitStep::Copy`].
+    Copy(ImportChanges),
+    /// Notes that the copy has caught up. Neither source is sealed before that of the other has, or its clients would
+    /// wait for the rest of it.
+    Ready,
+    /// Like [`SplitStep::Open`], once the other source has sent it too.
+    Open(SplitOpening),
+}
+
+/// How far the target of a merge has received one source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct MergeProgress {
+    /// The position in the history of the source.
+    pub cursor: ImportCursor,
+    /// Whether it has applied [`MergeStep::Ready`].
+    pub is_ready: bool,
+    /// Whether it has applied [`MergeStep::Open`].
+    pub is_complete: bool,
 }
 
 /// What a target inherits from its drained source besides the keys. [`SourceReader`](crate::SourceReader) provides it.
@@ -178,13 +227,38 @@ impl SplitStep {
     pub(crate) fn validate(&self) -> Result<(), Reject> {
         match self {
             Self::Begin { .. } | Self::Seal { .. } | Self::Reopen { .. } | Self::Retire => Ok(()),
-            Self::Receive { floor } => require(floor.0 < NUMBER_MAX),
-            Self::Copy(changes) => changes.validate(),
-            Self::Open(opening) => require(opening.compacted.0 < NUMBER_MAX),
-            Self::Switch(SplitSwitch { source, targets, .. }) => {
-                require((1..=SPLIT_TARGETS_MAX).contains(&targets.len()))?;
-                require(!targets.contains(source) && !targets.contains(&GroupId::META))
+            Self::Merge(_, MergeStep::Ready) => Ok(()),
+            Self::Receive { floor } | Self::Merge(_, MergeStep::Receive(floor)) => require(floor.0 < NUMBER_MAX),
+            Self::Copy(changes) | Self::Merge(_, MergeStep::Copy(changes)) => changes.validate(),
+            Self::Open(opening) | Self::Merge(_, MergeStep::Open(opening)) => require(opening.compacted.0 < NUMBER_MAX),
+            Self::Switch(switch) => switch.validate(None),
+            Self::Replace { switch, upper, live } => {
+                require(!live.is_empty() && live.is_sorted_by(|one, next| one < next))?;
+                switch.validate(*upper)
             }
         }
+    }
+
+    /// The switch that it is, if any.
+    #[must_use]
+    pub const fn switch(&self) -> Option<&SplitSwitch> {
+        match self {
+            Self::Switch(switch) | Self::Replace { switch, .. } => Some(switch),
+            Self::Begin { .. }
+            | Self::Seal { .. }
+            | Self::Reopen { .. }
+            | Self::Retire
+            | Self::Receive { .. }
+            | Self::Copy(_)
+            | Self::Open(_)
+            | Self::Merge(..) => None,
+        }
+    }
+}
+
+impl SplitSwitch {
+    fn validate(&self, upper: Option<GroupId>) -> Result<(), Reject> {
+        require((1..=SPLIT_TARGETS_MAX).contains(&self.targets.len()) && upper != Some(GroupId::META))?;
+        require([self.source, GroupId::META].iter().chain(&upper).all(|source| !self.targets.contains(source)))
     }
 }

@@ -46,6 +46,7 @@ impl RemoteEnds {
 
     /// Sends the queries that are due.
     pub(super) fn query(&mut self, turn: &mut Turn) {
+        self.0.retain(|group, _| !turn.config.topology.is_removed(*group));
         for (&group, ends) in &mut self.0 {
             if !ends.unconfirmed.is_empty() && turn.is_absent(group) && ends.timer.is_due(turn.now) {
                 ends.timer.sent(turn.now);

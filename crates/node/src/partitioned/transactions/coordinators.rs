@@ -206,6 +206,14 @@ impl Coordinators {
         self.collect(now, id, effects, actions);
     }
 
+    /// A message of a transaction was for a group that has been removed.
+    pub(super) fn on_removed(&mut self, now: Instant, group: GroupId, id: TxnId, actions: &mut Vec<Action>) {
+        let Some(running) = self.running.get_mut(&id) else { return };
+        let mut effects = Vec::new();
+        running.coordinator.on_removed(group, &mut effects);
+        self.collect(now, id, effects, actions);
+    }
+
     /// Resends overdue messages, or all if `is_lost`.
     pub(super) fn resend(&mut self, now: Instant, is_lost: bool, actions: &mut Vec<Action>) {
         let is_due = |running: &Running| is_lost || running.resend_at <= now;

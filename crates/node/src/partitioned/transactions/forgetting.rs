@@ -2,6 +2,7 @@
 //!
 //! Invariant: a record is deleted only after a replica of every participant has shown that the transaction is over
 //! there. For a participant that this node does not hold, only its response shows that; it is requested in batches.
+//! A participant that was removed has shown it for all transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,6 +49,7 @@ impl Transactions {
         let mut queries: BTreeMap<GroupId, Vec<(TxnId, Revision)>> = BTreeMap::new();
         self.expired.retain(|id, Expired { txn, keepers, unconfirmed, .. }| {
             keepers.retain(|group| self.sites.get(group).is_some_and(Site::leads));
+            unconfirmed.retain(|group| !turn.is_removed(*group));
             if unconfirmed.is_empty() || keepers.is_empty() {
                 keepers.iter().for_each(|group| deletions.entry(*group).or_default().push(*id));
                 return false;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId, Revision};
 use kernel::Refusal;
-use mvcc::cross_partition::{Part, footprint};
+use mvcc::cross_partition::{Evaluation, Part, footprint};
 use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
 use txn::participant::Effect as ParticipantEffect;
 use txn::{CommitProtocol, Entry, Footprint, Message, Prepare, Role, To, Txn, Work};
@@ -59,6 +59,11 @@ impl Transactions {
         let (id, protocol) = (self.new_id(), client.transact.protocol);
         let mut actions = Vec::new();
         match Txn::new(id, self.newest, participants, protocol, &partitions) {
+            // A retired group would vote for this.
+            Ok(txn) if txn.participants().iter().any(|group| turn.is_removed(*group)) => {
+                let evaluations = vec![Evaluation::moved().encode()];
+                actions.push(Action::Reply(client.requester, Response::Aborted { evaluations }));
+            }
             Ok(txn) if !locate(turn, &txn) => self.unlocated.push(client),
             Ok(txn) => self.coordinators.begin(turn.now, txn, client, &mut actions),
             Err(_) => actions.push(Action::Reply(client.requester, Response::Refused(Refusal::TooLarge))),
@@ -127,6 +132,11 @@ impl Transactions {
                     Action::Reply(Requester::Client(ticket), response) => turn.reply(ticket, response),
                     Action::Reply(Requester::Batch(number), response) => self.on_batch_decided(turn, number, &response),
                     Action::Stalled(partitions) => self.stalled.extend(partitions),
+                    Action::Restart(txn, client)
+                        if txn.participants().iter().chain(txn.acceptors()).any(|group| turn.is_removed(*group)) =>
+                    {
+                        self.begin(turn, client);
+                    }
                     Action::Restart(txn, client) => {
                         let restarted = txn.again(self.new_id(), self.newest);
                         self.coordinators.begin(turn.now, restarted, client, &mut actions);
@@ -272,6 +282,11 @@ impl Transactions {
     fn send(&mut self, turn: &mut Turn, to: To, message: Message) {
         let node = match to {
             To::Node(node) => Some(node),
+            To::Leader(group) if turn.is_removed(group) => {
+                let (Some(txn), mut actions) = (message.txn(), Vec::new()) else { return };
+                self.coordinators.on_removed(turn.now, group, txn.id, &mut actions);
+                return self.run_actions(turn, actions);
+            }
             To::Leader(group) => turn.find_leader(group),
         };
         match node {

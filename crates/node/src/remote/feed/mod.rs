@@ -43,3 +43,4 @@ pub use holder::{Holder, Replicas};
 pub use member::{Feed, Fetch, Settlement};
 pub use poll::{Next, POLL_TIMEOUT, Poll};
 pub use subscriptions::SubscriptionId;
+pub use switch::Rerouting;

@@ -8,7 +8,7 @@ use base::planted::plant;
 use base::{Defect, GroupId, Prng, Revision};
 use futures_util::FutureExt as _;
 use mvcc::{EventBudget, Span, State};
-use watch_hub::{Config, Create, Hub, KeyMap as _, Next, PageRead, Query, ResponseKind, Step, StreamId};
+use watch_hub::{Config, Create, Hub, Next, PageRead, Query, ResponseKind, Step, StreamId};
 
 use super::test_cluster::{Cluster, HOLDERS, KEYS, PARTITIONS};
 use super::{Fetch, Fetched, Poll, Settlement, page};

@@ -1,11 +1,12 @@
-//! Makes a member's feed and its hubs follow the splits of partitions.
+//! Makes a member's feed and its hubs follow the splits and merges of partitions.
 //!
-//! Invariant: the targets of a split continue from the cursor of their source. A sealed source does not advance it, and
-//! a grant to a target stops an idle one. So it is below every write that the targets accept, and they have the history
+//! Invariant: a target continues from the lowest cursor of its sources. A sealed source does not advance that, and a
+//! grant to a target stops an idle one. So it is below every write that the targets accept, and they have the history
 //! from there.
 
 use std::collections::BTreeMap;
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
 use mvcc::Span;
 use placement::{PartitionId, Reach};
@@ -15,13 +16,32 @@ use super::member::{Feed, Followed};
 use super::subscriptions::Subscriber;
 use crate::routing::Routing;
 
-impl KeyMap for Routing {
+/// The change from one routing to a later one.
+pub struct Rerouting<'a> {
+    /// The routing that the feed has followed so far.
+    pub before: &'a Routing,
+    /// The new routing.
+    pub after: &'a Routing,
+}
+
+impl KeyMap for Rerouting<'_> {
+    fn predecessors(&self) -> Vec<GroupId> {
+        self.before.partitions()
+    }
+
     fn successors(&self, partition: GroupId) -> Vec<GroupId> {
-        let successors = u16::try_from(partition.0).map(|number| self.map().successors(PartitionId(number)));
-        successors.into_iter().flatten().map(PartitionId::group).collect()
+        self.after.successors(self.before, &[partition])
     }
 
     fn source_of(&self, span: &Span, start: Revision) -> Source {
+        self.after.source_of(span, start)
+    }
+}
+
+impl Routing {
+    /// The partitions that hold these keys, and their history from revision `start` on.
+    #[must_use]
+    pub fn source_of(&self, span: &Span, start: Revision) -> Source {
         match self.reach_of(span, start) {
             Reach::One(partition) => Source::Partition(partition.group()),
             Reach::Several(partitions) => Source::Several(partitions.iter().copied().map(PartitionId::group).collect()),
@@ -31,7 +51,7 @@ impl KeyMap for Routing {
 }
 
 impl Feed {
-    /// Follows a map with one or more further splits. `known` is the newest revision that the member knows to exist.
+    /// Follows a map with one or more further splits or merges. `known` is the newest revision that the member knows to exist.
     ///
     /// `hubs` are all hubs of the member, with their numbers. The feed must have adopted them, and they must have been
     /// passed all its steps. Afterwards the host must make the waiting requests read their keys again.
@@ -46,7 +66,10 @@ impl Feed {
         let mut cursors = BTreeMap::new();
         for partition in &self.partitions {
             let after = followed.get(partition).map_or(self.newest, |followed| followed.cursor.after);
-            cursors.extend(map.successors(*partition).into_iter().map(|successor| (successor, after)));
+            let choose = if planted(Defect::MergedFromHigherCursor) { Ord::max } else { Ord::min };
+            for successor in map.successors(*partition) {
+                cursors.entry(successor).and_modify(|other| *other = choose(*other, after)).or_insert(after);
+            }
         }
         self.partitions = cursors.keys().copied().collect();
         for (number, hub) in hubs {

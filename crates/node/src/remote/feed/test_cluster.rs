@@ -41,6 +41,11 @@ impl Map {
         live.into_iter().collect()
     }
 
+    pub(super) fn successors(&self, partition: GroupId) -> Vec<GroupId> {
+        let of_targets = |targets: &[GroupId; 2]| targets.iter().flat_map(|target| self.successors(*target)).collect();
+        self.0.get(&partition).map_or(vec![partition], of_targets)
+    }
+
     pub(super) fn home_of(&self, key: &str) -> GroupId {
         let mut partition = partition_of(key);
         while let Some(targets) = self.0.get(&partition) {
@@ -48,21 +53,31 @@ impl Map {
         }
         partition
     }
-}
 
-impl KeyMap for Map {
-    fn successors(&self, partition: GroupId) -> Vec<GroupId> {
-        let of_targets = |targets: &[GroupId; 2]| targets.iter().flat_map(|target| self.successors(*target)).collect();
-        self.0.get(&partition).map_or(vec![partition], of_targets)
-    }
-
-    fn source_of(&self, span: &Span, _: Revision) -> Source {
+    pub(super) fn source_of(&self, span: &Span, _: Revision) -> Source {
         let homes = KEYS.into_iter().filter(|key| span.contains(key.as_bytes())).map(|key| self.home_of(key));
         match Vec::from_iter(homes.collect::<BTreeSet<_>>())[..] {
             [only] => Source::Partition(only),
             ref homes if homes == self.live() => Source::All,
             ref homes => Source::Several(homes.into()),
         }
+    }
+}
+
+/// A map, and the one that follows it.
+struct Switch<'a>([&'a Map; 2]);
+
+impl KeyMap for Switch<'_> {
+    fn predecessors(&self) -> Vec<GroupId> {
+        self.0[0].live()
+    }
+
+    fn successors(&self, partition: GroupId) -> Vec<GroupId> {
+        self.0[1].successors(partition)
+    }
+
+    fn source_of(&self, span: &Span, start: Revision) -> Source {
+        self.0[1].source_of(span, start)
     }
 }
 
@@ -287,8 +302,8 @@ impl Cluster {
 
     /// Makes member 1 follow all splits so far.
     pub(super) fn follow(&self, hub: &mut Hub) {
-        self.followed.replace(self.map.borrow().clone());
-        self.feed.borrow_mut().switch(&*self.map.borrow(), self.oracle.get(), &mut [(0, hub)]);
+        let before = self.followed.replace(self.map.borrow().clone());
+        self.feed.borrow_mut().switch(&Switch([&before, &self.map.borrow()]), self.oracle.get(), &mut [(0, hub)]);
     }
 
     fn propose(&self, partition: GroupId, step: SplitStep) {

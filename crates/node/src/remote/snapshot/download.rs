@@ -3,10 +3,11 @@
 //! Invariant: each partition belongs to exactly one cursor until its last page has arrived, and a row is yielded only
 //! when every cursor has reached it. A cursor requests more rows only after all its earlier ones were yielded, so the
 //! merge holds one page per cursor. A pin outlasts a split. Without one, the successors of a partition continue its
-//! cursor, because together they have the same rows.
+//! cursor, because together they have its rows. After a merge they have more, which another cursor receives too.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use base::{Fault, GroupId, Instant, Revision};
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use super::pins::RENEWAL_INTERVAL;
 use crate::backup;
 use crate::remote::read::Error;
 use crate::remote::{self, Call, Retry, Service, Target};
-use crate::routing::MoveWait;
+use crate::routing::{MoveWait, Routing};
 
 /// The maximum number of attempts to pin a revision that is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
@@ -97,6 +98,8 @@ impl Metadata {
 struct Cursor {
     holder: Target,
     partitions: Vec<GroupId>,
+    /// A routing in which they are live.
+    routing: Arc<Routing>,
     /// The key of the last row received.
     after: Bytes,
     renew_at: Instant,
@@ -113,6 +116,8 @@ struct Merge {
     /// The rows that were received and not yet yielded.
     received: BTreeMap<Bytes, Bytes>,
     summary: KeySummary,
+    /// Whether a cursor has moved to other partitions, so that two may receive the same row.
+    may_overlap: bool,
 }
 
 impl Merge {
@@ -125,10 +130,10 @@ impl Merge {
         // Only alarms precede the keys.
         let alarms = cluster.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(&[CURRENT_ROWS])));
         let received = alarms.collect::<Result<_, _>>().map_err(Error::Fault)?;
-        let partitions = backup::routing(&*cluster, founded).map_err(Error::Fault)?.partitions();
-        let (cursors, summary) = Default::default();
-        let mut merge = Self { id, revision, founded: founded.clone(), window, cluster, cursors, received, summary };
-        merge.fetch(host, None, partitions, Bytes::new(), host.page_bytes()).await?;
+        let routing = Arc::new(backup::routing(&*cluster, founded).map_err(Error::Fault)?);
+        let (founded, (cursors, summary, may_overlap)) = (founded.clone(), Default::default());
+        let mut merge = Self { id, revision, founded, window, cluster, cursors, received, summary, may_overlap };
+        merge.fetch(host, None, (routing.partitions(), routing), Bytes::new(), host.page_bytes()).await?;
         Ok(merge)
     }
 
@@ -140,8 +145,8 @@ impl Merge {
     async fn next<H: Host>(&mut self, host: &H) -> Result<Rows, Error<H::Error>> {
         let now = host.now();
         let due: Vec<_> = self.cursors.extract_if(.., |cursor| cursor.renew_at <= now).collect();
-        for Cursor { holder, partitions, after, .. } in due {
-            self.fetch(host, Some(holder), partitions, after, 0).await?;
+        for Cursor { holder, partitions, routing, after, .. } in due {
+            self.fetch(host, Some(holder), (partitions, routing), after, 0).await?;
         }
         let mut rows = Rows::new();
         let slowest = (0..self.cursors.len()).min_by_key(|index| &self.cursors[*index].after);
@@ -152,8 +157,8 @@ impl Merge {
             self.summary.take(row.key()).map_err(Error::Fault)?;
             rows.push(row.remove_entry());
         }
-        if let Some(Cursor { holder, partitions, after, .. }) = slowest {
-            self.fetch(host, Some(holder), partitions, after, host.page_bytes()).await?;
+        if let Some(Cursor { holder, partitions, routing, after, .. }) = slowest {
+            self.fetch(host, Some(holder), (partitions, routing), after, host.page_bytes()).await?;
         }
         Ok(rows)
     }
@@ -170,21 +175,22 @@ impl Merge {
         &mut self,
         host: &H,
         mut pinned: Option<Target>,
-        mut missing: Vec<GroupId>,
+        (mut missing, mut routing): (Vec<GroupId>, Arc<Routing>),
         after: Bytes,
         page_bytes: usize,
     ) -> Result<(), Error<H::Error>> {
         let request = Request { download: self.id, revision: self.revision, after, page_bytes };
         let mut wait = MoveWait::default();
         loop {
-            match self.fetch_from_holders(host, pinned.take(), &mut missing, &request).await {
+            match self.fetch_from_holders(host, pinned.take(), (&mut missing, &routing), &request).await {
                 Err(Error::Rejected(Reject::Moved)) => {}
                 result => return result,
             }
             host.pause(wait.next_pause().ok_or(Error::Rejected(Reject::Moved))?).await;
             let cluster = host.view(GroupId::META).map_err(Error::Host)?;
-            let routing = backup::routing(&*cluster, &self.founded).map_err(Error::Fault)?;
-            missing = routing.successors(&missing);
+            let current = backup::routing(&*cluster, &self.founded).map_err(Error::Fault)?;
+            self.may_overlap |= current.epoch() != routing.epoch();
+            (missing, routing) = (current.successors(&routing, &missing), Arc::new(current));
         }
     }
 
@@ -193,7 +199,7 @@ impl Merge {
         &mut self,
         host: &H,
         mut pinned: Option<Target>,
-        missing: &mut Vec<GroupId>,
+        (missing, routing): (&mut Vec<GroupId>, &Arc<Routing>),
         request: &Request,
     ) -> Result<(), Error<H::Error>> {
         let mut retry = Retry::new(host, Service::Snapshot);
@@ -211,7 +217,8 @@ impl Merge {
                 match result {
                     Ok(page) => {
                         missing.retain(|partition| !partitions.contains(partition));
-                        let cursor = Cursor { holder, partitions, after: request.after.clone(), renew_at };
+                        let (routing, after) = (Arc::clone(routing), request.after.clone());
+                        let cursor = Cursor { holder, partitions, routing, after, renew_at };
                         self.receive(cursor, page, request.page_bytes)?;
                     }
                     Err(Error::Call(error)) => retry.failed(holder.member(host), error)?,
@@ -227,7 +234,11 @@ impl Merge {
             return Err(Error::Mismatched("number of rows"));
         }
         for (key, value) in page.rows {
-            if !SavedKeys::is_own(&key) || key <= cursor.after || self.received.insert(key.clone(), value).is_some() {
+            let known = self.received.insert(key.clone(), value.clone());
+            if !SavedKeys::is_own(&key)
+                || key <= cursor.after
+                || known.is_some_and(|it| !self.may_overlap || it != value)
+            {
                 return Err(Error::Mismatched("row keys"));
             }
             cursor.after = key;
