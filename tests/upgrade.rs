@@ -202,6 +202,25 @@ fn after_the_upgrade_one_partition_grows_to_eight_on_five_nodes() {
 
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn during_the_upgrade_a_change_is_forwarded_to_a_leader_whose_peer_port_is_unreachable() {
+    run(async {
+        let mut cluster = start_with_release(PREVIOUS, 3, &["--bcrypt-cost=4"]).await;
+        start_as(&mut cluster, 1, None).await;
+        install(&mut cluster, 0, None).await;
+        crate::stored_data::set_flag(&mut cluster.nodes[0], "--listen-peer-urls", unused_url());
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        let id = format!("{:x}", cluster.client(0).id().await);
+        cluster.succeeds(cluster.leader().await, &["move-leader", &id]).await;
+        crate::auth::Admin::new(cluster.client(0).channel()).enable().await;
+        cluster
+            .succeeds(1, &["member", "add", "new", "--learner", "--peer-urls", &unused_url(), "--user=root:root"])
+            .await;
+    });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn the_tools_of_the_previous_release_work() {
     check_tools(PREVIOUS);
     check_unknown_outcomes(PREVIOUS);

@@ -8,7 +8,8 @@ use member::access::caller::FromMember;
 use member::errors::Error;
 use member::peer::legacy;
 use member::request::{
-    Authorizer, ListedMember, Members, NodeClient, OnLearner, OtherMember, RequestPath, run_to_completion,
+    Authenticator, Authorizer, ListedMember, Members, NodeClient, OnLearner, OtherMember, RequestPath,
+    run_to_completion,
 };
 use member::state::MemberState;
 use mvcc::Need;
@@ -23,6 +24,7 @@ const PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 #[derive(Clone)]
 pub(crate) struct ClusterService {
     state: Arc<MemberState>,
+    authenticator: Arc<Authenticator>,
     authorizer: Arc<Authorizer>,
     members: Arc<Members>,
     node: Arc<NodeClient>,
@@ -32,6 +34,7 @@ impl ClusterService {
     pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             state: Arc::clone(&path.state),
+            authenticator: Arc::clone(&path.authenticator),
             authorizer: Arc::clone(&path.authorizer),
             members: Arc::clone(&path.members),
             node: Arc::clone(&path.node),
@@ -46,7 +49,7 @@ impl ClusterService {
     /// Forwards a membership change to the leader.
     async fn forward<M, R>(
         &self,
-        leader: OtherMember,
+        mut leader: OtherMember,
         method: &'static str,
         request: Request<M>,
     ) -> Result<Response<R>, Status>
@@ -61,6 +64,9 @@ impl ClusterService {
             self.node.read_point(OnLearner::Reject).await?;
             let context = self.authorizer.context(&request);
             self.authorizer.check(&context, &[Need::Root])?;
+            if let Some(client_port) = &mut leader.client_port {
+                client_port.token = self.authenticator.token_for_members(&context).await?;
+            }
         }
         Ok(Response::new(leader.call(method, request.into_inner()).await?))
     }

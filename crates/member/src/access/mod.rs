@@ -114,12 +114,14 @@ impl Access {
     /// Issues a token for a user whose password was verified at this auth revision.
     pub(crate) fn sign(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
         match &self.kind {
-            TokenKind::Simple => self
-                .simple
-                .sign(auth, identity)
-                .ok_or_else(|| Error::internal("no key is available for signing tokens")),
+            TokenKind::Simple => self.sign_simple(auth, identity),
             TokenKind::Jwt(keys) => keys.current().sign(identity),
             TokenKind::None => Err(errors::authentication_failed()),
         }
+    }
+
+    /// Issues a token that every member accepts, whichever kind clients receive.
+    pub(crate) fn sign_simple(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
+        self.simple.sign(auth, identity).ok_or_else(|| Error::internal("no key is available for signing tokens"))
     }
 }

@@ -1,10 +1,10 @@
-//! Talks to running nodes of release 0.3 during a rolling upgrade. Release 0.5 can delete this module and its call
-//! sites: members of 0.4 never use it with each other, at any cluster version, and it reads no stored data.
+//! Talks to running nodes of release 0.3 during a rolling upgrade, and behaves as they do. Release 0.5 can delete this
+//! module and its call sites: members of 0.4 do not depend on it, at any cluster version, and it reads no stored data.
 //!
 //! Release 0.3 opens a call connection without its starts, and calls only holders on it. It calls gRPC methods on
-//! further connections, in frames, one at a time and without a handshake.
+//! further connections, in frames, one at a time and without a handshake. If it cannot connect, it uses the client port.
 //!
-//! Invariant: from cluster version 4 on, both are refused, so no caller avoids the checks of [`super::call_handshake`].
+//! Invariant: from cluster version 4 on, none of these is used, so no caller avoids the checks of [`super::call_handshake`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,9 +13,15 @@ use std::time::Duration;
 use base::{ClusterId, ClusterVersion, NodeId};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use prost::Message;
 use tls::Socket;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
 
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT, Request};
@@ -26,8 +32,9 @@ use crate::peer::socket::{self, read_frame};
 use crate::peer::transport;
 use crate::peer::vetting::{self, Refusal};
 use crate::shared::certificates::Certificates;
+use crate::shared::member_list::MemberList;
 
-/// Marks a request that release 0.3 has forwarded to the client port, because it could not connect to the peer port.
+/// Marks a request that a member has forwarded to the client port, because it could not connect to the peer port.
 /// It has a simple token, whichever kind clients use, and must not be forwarded again.
 pub const FORWARDED: &str = "sinew-passed-on";
 /// Precedes the hello of a call connection: "SINEWR" and the format version.
@@ -63,6 +70,48 @@ impl Peer {
         let response = call::await_response(exchange).await?;
         *self.idle.lock() = Some((stream, Instant::now()));
         Ok(response)
+    }
+}
+
+/// A connection to the client port of a member whose peer port cannot be reached, as during a change to TLS.
+pub struct ClientPort {
+    channel: Channel,
+    /// Identifies the original caller, if authentication is enabled.
+    pub token: Option<String>,
+}
+
+impl ClientPort {
+    /// `None` from cluster version 4 on, and if the member has no reachable client port without TLS.
+    pub(crate) async fn connect(members: &MemberList, id: NodeId) -> Option<Self> {
+        let urls = (members.cluster_version() <= ClusterVersion::THIRD).then(|| members.client_urls(id))?;
+        for endpoint in urls.into_iter().filter(|url| url.starts_with("http://")).flat_map(Endpoint::from_shared) {
+            if let Ok(channel) = endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await {
+                return Some(Self { channel, token: None });
+            }
+        }
+        None
+    }
+
+    /// Sends a call once.
+    pub(crate) async fn call<M, R>(&self, method: &'static str, message: M) -> Result<R, Error>
+    where
+        M: Message + 'static,
+        R: Message + Default + 'static,
+    {
+        let (mut client, mut request) = (Grpc::new(self.channel.clone()), tonic::Request::new(message));
+        client.ready().await.map_err(|error| Error::unavailable(error.to_string()))?;
+        request.set_timeout(call::CALL_TIMEOUT);
+        request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
+        if let Some(token) = &self.token {
+            let token = token.parse().map_err(|_| Error::internal("the token is not valid metadata text"))?;
+            request.metadata_mut().insert("token", token);
+        }
+        let response = client.unary(request, PathAndQuery::from_static(method), ProstCodec::default()).await;
+        response.map(tonic::Response::into_inner).map_err(|status| match std::error::Error::source(&status) {
+            // The connection has failed, and not the call.
+            Some(cause) => Error::unknown(format!("sinew: the forwarded request got no response: {cause}")),
+            None => Error::from_other_member(status),
+        })
     }
 }
 

@@ -14,7 +14,9 @@ use tokio::time::timeout;
 
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT};
+use crate::peer::legacy::ClientPort;
 use crate::peer::remote::Connections;
+use crate::shared::member_list::MemberList;
 
 /// The method that returns a member's wall-clock time.
 pub const CLOCK: &str = "/sinew.v1.Members/Clock";
@@ -23,11 +25,20 @@ pub const CLOCK: &str = "/sinew.v1.Members/Clock";
 pub struct OtherMember {
     connections: Arc<Connections>,
     id: NodeId,
+    /// If present, calls use this instead.
+    pub client_port: Option<ClientPort>,
 }
 
 impl OtherMember {
     /// Calls a gRPC method, such as `/etcdserverpb.Cluster/MemberAdd`.
-    pub async fn call<M: Message, R: Message + Default>(&self, method: &'static str, message: M) -> Result<R, Error> {
+    pub async fn call<M, R>(&self, method: &'static str, message: M) -> Result<R, Error>
+    where
+        M: Message + 'static,
+        R: Message + Default + 'static,
+    {
+        if let Some(client_port) = &self.client_port {
+            return client_port.call(method, message).await;
+        }
         call::decode_message(self.connections.call_method(self.id, method, message.encode_to_vec().into()).await?)
     }
 }
@@ -36,13 +47,13 @@ impl OtherMember {
 #[derive(Clone)]
 pub struct Peers {
     pub(super) connections: Arc<Connections>,
+    pub(super) member_list: Arc<MemberList>,
 }
 
 impl Peers {
     /// Opens the connection to a member, unless it is open. That member may have failed since its last response.
     pub async fn open(&self, id: NodeId) -> Result<OtherMember, String> {
-        self.connections.open(id).await?;
-        Ok(OtherMember { connections: Arc::clone(&self.connections), id })
+        self.connections.open(id).await.map(|_| self.member(id))
     }
 
     /// Like [`Self::open`], but checks that the member responds. Use it before a call that changes something: if the
@@ -54,6 +65,13 @@ impl Peers {
         Ok(member)
     }
 
+    /// Like [`Self::connect`], for a client's membership change, which may also be forwarded to a [`ClientPort`].
+    pub(crate) async fn connect_to_forward(&self, id: NodeId) -> Result<OtherMember, String> {
+        let Err(reason) = self.open(id).await else { return self.connect(id).await };
+        let client_port = ClientPort::connect(&self.member_list, id).await.ok_or(reason)?;
+        Ok(OtherMember { client_port: Some(client_port), ..self.member(id) })
+    }
+
     /// Calls several members concurrently. A member that fails or times out is left out of the responses.
     pub async fn call_each<M, R>(&self, members: BTreeSet<NodeId>, method: &'static str, request: &M) -> Vec<R>
     where
@@ -63,9 +81,13 @@ impl Peers {
         const TIMEOUT: Duration = Duration::from_secs(2);
         let mut calls = JoinSet::new();
         for id in members {
-            let (member, request) = (OtherMember { connections: Arc::clone(&self.connections), id }, request.clone());
+            let (member, request) = (self.member(id), request.clone());
             calls.spawn(timeout(TIMEOUT, async move { member.call(method, request).await.ok() }));
         }
         calls.join_all().await.into_iter().filter_map(|response| response.ok()?).collect()
+    }
+
+    fn member(&self, id: NodeId) -> OtherMember {
+        OtherMember { connections: Arc::clone(&self.connections), id, client_port: None }
     }
 }
