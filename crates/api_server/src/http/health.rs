@@ -196,11 +196,9 @@ impl Health {
     /// A linearizable read. It covers the local partitions only during startup, because it would wake the idle ones.
     async fn read(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
-        if !self.has_started()
-            && depends_on_partitions(&self.state.topology.get())
-            && self.state.stores.routing.has_several()
-        {
-            self.node.read_barrier(self.state.stores.held(), OnLearner::Reject).await?;
+        let groups = self.state.stores.held_beside_meta();
+        if !self.has_started() && depends_on_partitions(&self.state.topology.get()) && !groups.is_empty() {
+            self.node.read_barrier(groups, OnLearner::Reject).await?;
         }
         Ok(())
     }

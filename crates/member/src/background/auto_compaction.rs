@@ -130,9 +130,7 @@ impl CompactionTask {
     /// The revision to compact in place of `due`. With several partitions revisions have gaps, which must not count as
     /// retained revisions.
     async fn without_gaps(&self, policy: AutoCompaction, due: Revision) -> Option<Revision> {
-        let (AutoCompaction::Revisions(kept), true) = (policy, self.state.stores.routing.has_several()) else {
-            return Some(due);
-        };
+        let AutoCompaction::Revisions(kept) = policy else { return Some(due) };
         let counted = self.inspection.revision_before_last(kept);
         // Retried in the next iteration.
         counted.await.inspect_err(|status| debug!(%status, "cannot count revisions")).ok()?

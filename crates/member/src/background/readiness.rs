@@ -79,12 +79,15 @@ impl Startup {
     /// rejects a learner's reads: a learner must have the data before it may vote.
     async fn has_caught_up(&self) -> bool {
         let completion = self.mailbox.submit(Request::Read { group: GroupId::META }).completion().await;
-        matches!(completion, Some(Completion::Node(Response::ReadReady)))
-            && (!self.state.stores.routing.has_several() || self.have_partitions_caught_up().await)
+        matches!(completion, Some(Completion::Node(Response::ReadReady))) && self.have_other_groups_caught_up().await
     }
 
-    async fn have_partitions_caught_up(&self) -> bool {
-        let passed = revision_gaps::pass(&self.state.stores, &self.mailbox, self.state.stores.held());
+    async fn have_other_groups_caught_up(&self) -> bool {
+        let groups = self.state.stores.held_beside_meta();
+        if groups.is_empty() {
+            return true;
+        }
+        let passed = revision_gaps::pass(&self.state.stores, &self.mailbox, groups);
         if depends_on_partitions(&self.state.topology.get()) {
             return passed.await;
         }

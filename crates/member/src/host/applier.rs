@@ -453,11 +453,9 @@ impl Applier {
         }
         // Views come first: they must show every revision that is reported as complete.
         stores.imported(cursor);
-        if stores.routing.has_several() {
-            stores.freshness.with(|freshness| freshness.imported(cursor));
-            publisher.imported(cursor);
-            key_waits.anything();
-        }
+        stores.freshness.with(|freshness| freshness.imported(cursor));
+        publisher.imported(cursor);
+        key_waits.anything();
     }
 
     /// Publishes users and roles. Watches that have lost their permission are cancelled before they receive later

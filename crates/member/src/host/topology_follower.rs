@@ -31,7 +31,7 @@ impl TopologyFollower {
         if self.stores.routing.is_switched_by(topology) {
             self.publisher.switch(|| self.stores.follow(self.me, topology))??;
         } else {
-            if topology.is_managed && self.stores.routing.has_several() {
+            if topology.is_managed && topology.live_rows().next().is_some() {
                 self.locator.enable();
                 let keeps_all = topology.live_rows().all(|(_, row)| row.voters().any(|voter| voter == self.me));
                 if !keeps_all || !self.stores.holds_all() {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use mvcc::{ReadError, Sampled, StateHash, View};
 use node::consistency::Recency;
 use node::member::{Member as _, if_leader_responds, retry_moved};
+use node::read::ReadView;
 use node::remote::inspect::{self, ReplicaHashes};
 use placement::Table;
 
@@ -62,6 +63,10 @@ impl Inspection {
     pub(crate) async fn revision_before_last(&self, count: i64) -> Result<Option<Revision>, Error> {
         let attempt = || async move {
             match self.views.if_all_held(self.views.latest()).await? {
+                // Its revisions have no gaps.
+                Some(ReadView::Meta) => {
+                    Ok(Some(Revision(self.state.stores.revision()?.0 - count)).filter(|it| it.0 > 0))
+                }
                 Some(view) => {
                     Ok(self.blocking.read(view, move |view| mvcc::revision_before_last(view, count)).await??)
                 }
