@@ -9,10 +9,14 @@ use api::sinew::v1::work_request::Is as Say;
 use api::sinew::v1::work_response::Is as Received;
 use fake_server::Reply;
 use prost::Message as _;
+use serde_json::json;
 use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
 
-use crate::cluster::{Cluster, is_reference, run_to_end};
+use crate::cluster::{Cluster, has_partitions, is_reference, run_to_end};
 use crate::jobs::{MODES, done, file, job, path, refused, start};
+use crate::json_client::Http;
 use crate::{eventually, run};
 
 fn words(line: &str) -> Vec<&str> {
@@ -245,6 +249,58 @@ fn a_step_whose_response_was_dropped_is_not_reported_as_refused() {
         });
         let line = format!("job pause one --endpoints {} --command-timeout 30s", server.await);
         crate::migrate::check(1, &line, "it is unknown whether the job was changed").await;
+    });
+}
+
+/// A submission starts with reads, which need a majority too. So both calls create their jobs first, and stay open
+/// until the followers are paused. Their next step is a write that the leader appends but cannot commit.
+#[test]
+fn a_submission_with_an_unknown_outcome_invites_no_automatic_retry() {
+    // More than one step can write, so that the job is created before the requests end.
+    const TASKS: usize = 2_000;
+    if is_reference() {
+        return;
+    }
+    if has_partitions() {
+        return crate::skip("another member may lead the partition of the job");
+    }
+    run(async {
+        let cluster = Cluster::start(3).await;
+        let leader = cluster.leader().await;
+        let client = cluster.client(leader);
+
+        // The last byte of the body is withheld.
+        let body = json!({"job": {"name": "json"}, "tasks": vec![json!({}); TASKS]}).to_string();
+        let head = format!("Host: localhost\r\nContent-Length: {}", body.len() + 2);
+        let mut http = Http::connect(&cluster.nodes[leader].endpoint()).await;
+        http.write(&format!("POST /v3/sinew/jobs/submit HTTP/1.1\r\n{head}\r\n\r\n{body}\n")).await;
+
+        let definition = pb::Definition { name: "grpc".to_owned(), ..pb::Definition::default() };
+        let first = pb::SubmitRequest { job: Some(definition), tasks: vec![pb::NewTask::default(); TASKS] };
+        let (sender, requests) = tokio::sync::mpsc::channel(1);
+        sender.send(first).await.expect("an open channel");
+        let mut submitter = JobsClient::new(client.channel());
+
+        let over_json = async {
+            for key in ["sinew-jobs/-/job/grpc", "sinew-jobs/-/job/json"] {
+                eventually("the job is created", || async {
+                    let found = client.get(key).await.map_err(|status| status.to_string())?;
+                    if found.kvs.is_empty() { Err(format!("{key} does not exist")) } else { Ok(()) }
+                })
+                .await;
+            }
+            (0..3).filter(|at| *at != leader).for_each(|at| cluster.pause(at));
+            drop(sender);
+            http.write("\n").await;
+            http.reply().await
+        };
+        let (submitted, reply) = tokio::join!(submitter.submit(ReceiverStream::new(requests)), over_json);
+
+        let message = "the tasks may not have been written";
+        let status = submitted.expect_err("there is no majority");
+        assert_eq!(status.code(), Code::Internal, "{status:?}");
+        assert!(status.message().contains(message), "{status:?}");
+        reply.assert_error(500, 13, message);
     });
 }
 
