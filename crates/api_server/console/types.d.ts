@@ -60,6 +60,7 @@ interface Partition {
   health: "healthy" | "under_replicated" | "unavailable";
   leader: Id | null;
   bytes: number | null;
+  range: KeyRange | null;
   replicas: Replica[];
 }
 
@@ -80,7 +81,15 @@ interface Growth extends Transfer {
   splits_done: number;
   splits_left: number;
   source: number;
+  merged_with: number | null;
   stopped: boolean;
+}
+
+interface Auto {
+  split_bytes: number;
+  split_rate: number;
+  spread_bytes: number;
+  merge_after_ms: number;
 }
 
 interface Finding {
@@ -103,6 +112,7 @@ interface Overview {
   findings: Finding[];
   managed: boolean;
   replication_factor: string;
+  auto: Auto | null;
   load: Load | null;
   nodes: Member[];
   partitions: Partition[];

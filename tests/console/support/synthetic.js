@@ -23,6 +23,7 @@ export function largeOverview() {
       health: reachable.length < 3 ? "under_replicated" : "healthy",
       leader: reachable[0],
       bytes: 400 * MIB,
+      range: null,
       replicas,
     };
   });
@@ -40,6 +41,7 @@ export function largeOverview() {
     standby: false,
     managed: true,
     replication_factor: "3",
+    auto: null,
     load: null,
     findings: [{ severity: "warning", text: "node48 is unreachable: start it, or run `sinew node remove node48`" }],
     nodes: Array.from({ length: 50 }, (_, index) => member(index, partitions)),
@@ -49,6 +51,21 @@ export function largeOverview() {
     ],
     growth: null,
   };
+}
+
+/**
+ * The same cluster with ranges, whose numbers fall from 65535 in steps of 7 as their keys rise.
+ * @param {string[]} bounds Binary strings, in ascending order.
+ * @returns {Overview}
+ */
+export function rangedOverview(bounds) {
+  const overview = largeOverview();
+  const partitions = ["", ...bounds].map((key, index) => ({
+    ...overview.partitions[index],
+    number: 65_535 - 7 * index,
+    range: { key: btoa(key), end: index < bounds.length ? btoa(bounds[index]) : null },
+  }));
+  return { ...overview, partitions: partitions.reverse(), moves: [] };
 }
 
 /** @returns {Responses["transactions"]} */

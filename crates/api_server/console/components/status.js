@@ -35,6 +35,11 @@ export function memberBadge({ state, reachable, lagging }) {
   return lagging ? badge("warning", "Lagging") : badge("good", "Serving");
 }
 
+/** @param {Growth} growth */
+export function growthTitle({ goal, source, merged_with }) {
+  return merged_with ? `Merging partitions ${source} and ${merged_with}` : `Growing to ${goal} partitions`;
+}
+
 /** @param {Lag} replica */
 export function lag({ lag_entries, lagging }) {
   if (lag_entries === null) return lagging ? badge("warning", "Lagging") : UNKNOWN;

@@ -3,7 +3,8 @@
 import { h } from "../core/dom.js";
 import { number } from "../core/format.js";
 
-const ROWS_MAX = 200;
+/** Enough for all partitions. */
+const ROWS_MAX = 256;
 
 /**
  * @template T

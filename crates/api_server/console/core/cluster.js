@@ -32,9 +32,19 @@ function record({ data, error }) {
   for (const node of data.nodes.filter(({ reachable }) => !reachable)) {
     node.zone ||= cluster.data?.nodes.find(({ id }) => id === node.id)?.zone ?? "";
   }
+  data.partitions.sort(byLowerBound);
   cluster.data = data;
   cluster.receivedMs = Date.now();
   const now = data.unix_ms;
   cluster.samples = cluster.samples.filter(({ unixMs }) => now - HISTORY_MS <= unixMs && unixMs < now);
   cluster.samples.push({ unixMs: now, load: data.load, bytes: data.nodes.flatMap((node) => node.bytes ?? []) });
+}
+
+/**
+ * Numbers say nothing about the order of ranges. Hashed partitions have no bounds, and stay in the order of numbers.
+ * @type {(a: Partition, b: Partition) => number}
+ */
+function byLowerBound(a, b) {
+  const [one, other] = [a, b].map(({ range }) => atob(range?.key ?? ""));
+  return Number(one > other) - Number(one < other);
 }

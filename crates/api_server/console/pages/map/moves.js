@@ -1,7 +1,7 @@
-// The progress of moving replicas and of a growth.
+// The progress of moving replicas and of a growth or a merge.
 
 import { card, progress } from "../../components/layout.js";
-import { badge } from "../../components/status.js";
+import { badge, growthTitle } from "../../components/status.js";
 import { table } from "../../components/table.js";
 import { memberName } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
@@ -31,13 +31,14 @@ export function movesCard(moves) {
 /** @param {Growth} growth */
 export function growthCard(growth) {
   const total = growth.splits_done + growth.splits_left;
+  const step = growth.merged_with ? "This merge" : "This split";
   return card(
-    `Growing to ${growth.goal} partitions`,
+    growthTitle(growth),
     growth.stopped && badge("critical", "Stopped after repeated failures"),
     table([growth], () => "growth", [
-      ["Splitting", () => h("strong", {}, `Partition ${growth.source}`)],
-      ["This split", () => transfer("This split", growth), "wide"],
-      [
+      !growth.merged_with && ["Splitting", () => h("strong", {}, `Partition ${growth.source}`)],
+      [step, () => transfer(step, growth), "wide"],
+      total > 1 && [
         "All splits",
         () => progress("All splits", growth.splits_done, total, `${growth.splits_done} of ${total}`),
         "wide",

@@ -1,13 +1,14 @@
-// The map: moves in progress, the health of each partition, and the replicas of each node.
+// The map: moves in progress, the health and the range of each partition, and the replicas of each node.
 
 import { loaded } from "../../components/feedback.js";
 import { figures } from "../../components/layout.js";
 import { cluster } from "../../core/cluster.js";
 import { redraw } from "../../core/dom.js";
+import { bytes, duration, number } from "../../core/format.js";
 import { href } from "../../core/route.js";
 import { growthCard, movesCard } from "./moves.js";
 import { nodesCard } from "./nodes.js";
-import { partitionGrid, replicasCard } from "./partitions.js";
+import { partitionGrid, rangesCard, replicasCard } from "./partitions.js";
 
 /** @type {Page} */
 export function mapPage({ params }) {
@@ -22,7 +23,7 @@ export function mapPage({ params }) {
 
   return () =>
     loaded(cluster, (overview) => {
-      const { nodes, partitions, moves, growth } = overview;
+      const { nodes, partitions, moves, growth, auto } = overview;
       const isSingle = partitions.length === 1;
       const healthy = partitions.filter(({ health }) => health === "healthy");
       const selected = isSingle ? undefined : partitions.find(({ number }) => String(number) === chosen);
@@ -32,13 +33,22 @@ export function mapPage({ params }) {
           "Healthy partitions": `${healthy.length} of ${partitions.length}`,
           "Replication factor": overview.replication_factor,
           "Replicas to move": moves.length,
+          "Automatic splits": auto ? "On" : "Off",
         }),
+        auto &&
+          figures({
+            "Split above a size of": bytes(auto.split_bytes),
+            "Split above a load of": `${number(auto.split_rate)} requests/s`,
+            "Spread over all nodes from": bytes(auto.spread_bytes),
+            "Merge if small and idle for": duration(auto.merge_after_ms),
+          }),
         growth && growthCard(growth),
         moves.length > 0 && movesCard(moves),
         !isSingle && partitionGrid(overview, selected, toggle),
         selected && replicasCard(overview, selected),
         nodesCard(overview, selected),
         isSingle && replicasCard(overview, partitions[0]),
+        partitions.some(({ range }) => range) && rangesCard(partitions),
       ];
     });
 }

@@ -1,12 +1,16 @@
-// The grid of all partitions, and the replicas of the selected one.
+// The grid of all partitions, the replicas of the selected one, and the ranges of keys.
 
+import { shortened } from "../../components/data.js";
 import { card } from "../../components/layout.js";
 import { badge, lag, memberBadge } from "../../components/status.js";
 import { table } from "../../components/table.js";
+import { keyText } from "../../core/bytes.js";
 import { memberName } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
 import { bytes, UNKNOWN } from "../../core/format.js";
 import { legend, MARKS } from "./marks.js";
+
+const BOUND_CHARACTERS_MAX = 80;
 
 /** @type {Record<Partition["health"], Tone>} */
 const TONES = { healthy: "good", under_replicated: "warning", unavailable: "critical" };
@@ -26,10 +30,13 @@ export function partitionGrid({ partitions, moves }, selected, toggle) {
     };
     return h("button.cell", attributes, `${symbol}${partition.number}`);
   });
+  // Splits and merges use new numbers, so even a few partitions can have long ones.
+  const digits = Math.max(3, ...partitions.map(({ number }) => String(number).length));
+  const style = { gridTemplateColumns: `repeat(auto-fill, minmax(${7 + 9 * digits}px, 1fr))` };
   return card(
     "Partitions",
     legend(["healthy", "moving", "lagging", "under_replicated", "unavailable"]),
-    h("div.partitions", { role: "toolbar", "aria-label": "Select a partition", onkeydown: moveFocus }, cells),
+    h("div.partitions", { style, role: "toolbar", "aria-label": "Select a partition", onkeydown: moveFocus }, cells),
     h("footer", {}, "Select a partition to see its replicas and their lag."),
   );
 }
@@ -52,7 +59,34 @@ export function replicasCard({ nodes, partitions }, partition) {
       nodes.some((node) => node.zone) && ["Zone", (row) => row.member.zone || UNKNOWN],
       ["Lag", lag, "number"],
     ]),
+    partition.range && table([partition], () => "range", boundColumns(Infinity)),
   );
+}
+
+/** @param {Partition[]} partitions In key order. */
+export function rangesCard(partitions) {
+  // Only one partition starts at the lowest key, unless keys are hashed.
+  const isHashed = !partitions[1]?.range?.key;
+  return card(
+    "Ranges",
+    isHashed && "Keys are also hashed, so a partition may hold only a part of its range",
+    table(partitions, (row) => String(row.number), [
+      ["Partition", (row) => h("strong", {}, `Partition ${row.number}`)],
+      ...boundColumns(BOUND_CHARACTERS_MAX),
+      ["Leader", (row) => (row.leader ? memberName(row.leader) : UNKNOWN)],
+      ["Size", (row) => bytes(row.bytes), "number"],
+    ]),
+  );
+}
+
+/** @type {(length: number) => import("../../components/table.js").Column<Partition>[]} */
+function boundColumns(length) {
+  /** @param {Base64 | null} [key] */
+  const bound = (key) => (key ? h("span.data", {}, shortened(keyText(key), length)) : h("span.tag", {}, "no bound"));
+  return [
+    ["From", ({ range }) => bound(range?.key), "wide"],
+    ["Below", ({ range }) => bound(range?.end), "wide"],
+  ];
 }
 
 /** @type {(partition: Partition, moves: Move[]) => typeof MARKS.healthy} */

@@ -3,7 +3,7 @@
 import { loaded, prose } from "../../components/feedback.js";
 import { icon } from "../../components/icon.js";
 import { card, meter } from "../../components/layout.js";
-import { availability, badge, lag, memberBadge, ROLES } from "../../components/status.js";
+import { availability, badge, growthTitle, lag, memberBadge, ROLES } from "../../components/status.js";
 import { table } from "../../components/table.js";
 import { cluster, memberName } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
@@ -22,8 +22,8 @@ export function overviewPage({ session, signal }) {
   return () =>
     loaded(cluster, (overview) => {
       const findings = [...overview.findings];
-      if (advice?.data?.finding)
-        findings.push({ severity: "info", text: `${advice.data.finding}: \`${advice.data.command}\`` });
+      const { finding: text, command } = advice?.data ?? {};
+      if (text) findings.push({ severity: "info", text: command ? `${text}: \`${command}\`` : text });
       return [
         h("div.verdicts", {}, status(overview), tolerance(overview), attention(overview, findings)),
         findings.length > 0 && card("Findings", null, h("ul.findings", {}, findings.map(finding))),
@@ -74,9 +74,7 @@ function tolerance({ failures_tolerated: failures, voters, voters_reachable, par
 
 /** @type {(overview: Overview, findings: Finding[]) => View} */
 function attention({ moves, growth }, findings) {
-  const activity = growth
-    ? `Growing to ${growth.goal} partitions`
-    : moves.length > 0 && `${counted(moves.length, "replica")} to move`;
+  const activity = growth ? growthTitle(growth) : moves.length > 0 && `${counted(moves.length, "replica")} to move`;
   const link = activity && h("a", { href: href("map") }, activity);
   if (findings.length === 0) return verdict("Needs attention", "good", "Nothing", link || "No alarms or warnings.");
   return verdict(
