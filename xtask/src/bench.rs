@@ -9,6 +9,7 @@ mod edge;
 mod elastic;
 mod figures;
 mod options;
+mod ranges;
 mod scale_out;
 mod scenario;
 mod side;

@@ -61,10 +61,8 @@ pub(super) fn work_per_node(run: &Run) -> Result<(), String> {
 fn series(run: &Run, deployments: &[Deployment], label: &str, keys: &str) -> Result<Vec<Value>, String> {
     let mut rates = vec![Vec::new(); deployments.len()];
     for _ in 0..run.rounds(THROTTLED_ROUNDS) {
-        for (Deployment { cluster, .. }, rounds) in deployments.iter().zip(&mut rates) {
-            let quotas = cluster.pids().map(Quota::impose).collect::<Result<Vec<_>, _>>()?;
-            let flags = format!("{keys} --clients={} {}", 256 * quotas.len(), run.duration(5.0));
-            rounds.push(number(&run.load(&cluster.endpoints(), &flags)?, "/ops_per_second")?.round());
+        for (deployment, rounds) in deployments.iter().zip(&mut rates) {
+            rounds.push(throttled_rate(run, deployment, keys)?);
         }
     }
     let point = |(deployment, mut rounds): (&Deployment, Vec<f64>)| {
@@ -74,6 +72,13 @@ fn series(run: &Run, deployments: &[Deployment], label: &str, keys: &str) -> Res
         Ok(json!({"series": label, "nodes": size, "ops_per_second": rate, "rounds": rounds}))
     };
     deployments.iter().zip(rates).map(point).collect()
+}
+
+/// The puts per second of one round in which each node has a CPU quota.
+pub(super) fn throttled_rate(run: &Run, Deployment { cluster, .. }: &Deployment, keys: &str) -> Result<f64, String> {
+    let quotas = cluster.pids().map(Quota::impose).collect::<Result<Vec<_>, _>>()?;
+    let flags = format!("{keys} --clients={} {}", 256 * quotas.len(), run.duration(5.0));
+    Ok(number(&run.load(&cluster.endpoints(), &flags)?, "/ops_per_second")?.round())
 }
 
 /// Prints the work per put of the node with the most CPU time, from the median round.

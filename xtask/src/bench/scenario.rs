@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::options::Options;
-use super::{edge, elastic, scale_out};
+use super::{edge, elastic, ranges, scale_out};
 use crate::cluster::{clear, get};
 use crate::conformance::{console, run_command};
 use crate::deployment::Deployment;
@@ -30,6 +30,8 @@ pub(super) struct Scenario {
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "scale-out", about: "puts per second of nodes with CPU quotas", measure: scale_out::throughput },
     Scenario { name: "work-per-node", about: "the busiest node's work per put", measure: scale_out::work_per_node },
+    Scenario { name: "ranges", about: "requests to ordered and to hashed partitions", measure: ranges::costs },
+    Scenario { name: "auto", about: "puts per second in one directory that splits", measure: ranges::throughput },
     Scenario { name: "moves", about: "latency while a node joins", measure: elastic::moves },
     Scenario { name: "large-store", about: "more data than any node holds", measure: elastic::large_store },
     Scenario { name: "growth", about: "the pauses of writers while partitions split", measure: elastic::growth },
@@ -73,6 +75,14 @@ impl Run<'_> {
     /// Starts a cluster, and waits until its replicas and leaders are in place.
     pub(super) fn start_settled(&self, size: usize, flags: &str) -> Result<Deployment, String> {
         let deployment = self.start(size, flags)?;
+        self.wait_settled(&deployment)?;
+        // The leaders move to their preferred nodes within a few election timeouts.
+        self.load(&deployment.cluster.endpoints(), &format!("{SPREAD} --rate=300 {}", self.duration(5.0)))?;
+        Ok(deployment)
+    }
+
+    /// Waits until every node has joined, no replica is moving, and every partition is available.
+    pub(super) fn wait_settled(&self, deployment: &Deployment) -> Result<(), String> {
         for endpoint in deployment.cluster.endpoints().split(',') {
             wait("the placement to settle", TIMEOUT, || {
                 let list = self.json(endpoint, "node list")?;
@@ -80,9 +90,7 @@ impl Run<'_> {
                 Ok(list["settled"] == true && !is_joining && items(&list["unavailable_partitions"]).count() == 0)
             })?;
         }
-        // The leaders move to their preferred nodes within a few election timeouts.
-        self.load(&deployment.cluster.endpoints(), &format!("{SPREAD} --rate=300 {}", self.duration(5.0)))?;
-        Ok(deployment)
+        Ok(())
     }
 
     /// A subcommand of `sinew`, whose arguments are separated by spaces.
