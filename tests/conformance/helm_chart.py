@@ -66,6 +66,9 @@ def lint() -> None:
         same(f"the refusal of {value}", (1, True), (result.returncode, value.split("=")[0] in result.stderr))
     release = Release("sinew")
     same("a second rendering", release.objects, Release("sinew").objects)
+    for partitions in ("1", "auto"):
+        result = helm("template", "sinew", f"--set=partitions={partitions}")
+        same(f"the flag for partitions={partitions}", 1, result.stdout.count(f"- --partitions={partitions}\n"))
     pods = release.spec["selector"]
     guarded = Release("sinew", "updateGuard=true").objects
     policy, binding = (guarded[f"ValidatingAdmissionPolicy{suffix}"] for suffix in ("", "Binding"))

@@ -11,7 +11,8 @@ image:
 
 # The number of nodes, at least 3. Before you lower it, run `sinew node remove` for the highest pods.
 replicas: 3
-# These two apply to a new cluster. Later, use `sinew partition grow` and `sinew node set`.
+# These two apply to a new cluster. Later, use `sinew partition auto` and `sinew node set`.
+# With `partitions: auto`, data and load spread over the nodes that you add. A power of two up to 256 hashes the keys.
 partitions: 1
 replicationFactor: 3
 
