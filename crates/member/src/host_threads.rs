@@ -67,7 +67,7 @@ fn initial_events(stores: &Stores) -> Result<Vec<Event>, Fault> {
 pub struct HostThreads<'a> {
     pub failure: &'a Arc<Failure>,
 
-    pub state: &'a Arc<MemberState>,
+    pub state: &'a MemberState,
 }
 
 impl HostThreads<'_> {
@@ -84,7 +84,7 @@ impl HostThreads<'_> {
         remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
         let Opened { stores, topology, wal, logged, groups, data } = opened;
-        let MemberState { me, config, member_list, metrics, maintenance, .. } = &**self.state;
+        let MemberState { me, config, member_list, metrics, maintenance, .. } = self.state;
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
@@ -120,7 +120,14 @@ impl HostThreads<'_> {
         let watch =
             DiskThread::new(&data, Arc::clone(&log), Arc::clone(stores.engine()), Arc::clone(&self.state.disk))?;
         let (received, stop) = (Arc::default(), self.failure.watch());
-        let usage = UsageMeter::new(Arc::clone(self.state), Arc::clone(&received), node_sender.clone());
+        let usage = UsageMeter::new(
+            Arc::clone(&stores),
+            Arc::clone(&self.state.quota),
+            Arc::clone(maintenance),
+            Arc::clone(&self.state.hot_prefixes),
+            Arc::clone(&received),
+            node_sender.clone(),
+        );
         threads.push(self.spawn("disk", move || watch.run(usage, &stop))?);
         let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
         threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);

@@ -49,7 +49,7 @@ pub struct MemberState {
     pub key_waits: Arc<KeyWaits>,
     pub publisher: Arc<Publisher>,
     pub clients: Arc<Clients>,
-    pub hot_prefixes: HotPrefixes,
+    pub hot_prefixes: Arc<HotPrefixes>,
     pub certificates: Arc<Certificates>,
     /// The random ID of the data directory.
     pub incarnation: u64,

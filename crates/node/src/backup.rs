@@ -323,6 +323,19 @@ mod tests {
     }
 
     #[test]
+    fn bounds_and_automatic_splits_have_these_bytes() {
+        let merge_after = std::time::Duration::from_secs(1);
+        let auto = Auto { split_bytes: 1024, split_rate: 2, spread_bytes: 3, merge_after };
+        let layout = Layout::automatic(PartitionMap::ordered(vec!["m".into()]).unwrap(), auto);
+        let origin = Origin { revision: Revision(3), horizon: Revision(3), layout };
+        assert_eq!(
+            origin.encode().as_ref(),
+            b"\x06\x06\x011\0\0\x01\0\x02\x01\x02\x02\x01\x01m\x01\x80\x08\x02\x03\xe8\x07"
+        );
+        assert_eq!(Origin::in_row(b"morigin", &origin.encode()), Ok(Some(origin)));
+    }
+
+    #[test]
     fn flags_override_only_what_they_name() {
         let saved = layout("16 1 a/=2", &["b/=keys"]);
         let check = |count: Option<&str>, rules: &[&str]| {

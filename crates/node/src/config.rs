@@ -40,9 +40,10 @@ impl NodeConfig {
         self.partitions.is_some() || !self.topology.splits.is_empty()
     }
 
-    /// The policy in effect; `None` if there are neither several partitions nor targets of a split.
+    /// The policy in effect; `None` if there are neither several partitions nor targets of a split. Those of an
+    /// aborted one may have survived a restart.
     pub(crate) fn leader_policy(&self) -> Option<LeaderPolicy> {
-        let has_groups = self.has_several_partitions() || !self.topology.rows.is_empty();
+        let has_groups = self.has_several_partitions() || !self.topology.rows.is_empty() || self.topology.attempts > 0;
         has_groups.then(|| self.partitions.map_or(LeaderPolicy::Colocated, |it| it.leaders))
     }
 

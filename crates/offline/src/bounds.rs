@@ -60,7 +60,7 @@ fn size(keys: &[(Bytes, u64)]) -> u64 {
 
 impl Input {
     /// The layout with automatic splits for this input. An ordered cluster keeps its bounds, and any cluster its own
-    /// settings instead of `auto`. Otherwise it gets as many ranges as it had partitions, or more if they are too large.
+    /// settings instead of `auto`. Otherwise it gets as many ranges as it had partitions, or more if those are large.
     ///
     /// # Errors
     /// As for [`Input::open`].

@@ -6,9 +6,10 @@
 use base::codec;
 use bytes::Bytes;
 
-use crate::admin::BOUND_BYTES_MAX;
 use crate::lane::ordered_name;
 
+/// The longest key at which a partition can be split.
+pub const BOUND_BYTES_MAX: usize = 1024;
 const SHARE_PERCENT_MIN: u128 = 30;
 /// A bound that was chosen for earlier requests must leave this much of the later ones on each side.
 const LATER_SHARE_PERCENT_MIN: u128 = 15;

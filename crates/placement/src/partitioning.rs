@@ -1,7 +1,8 @@
 //! The partitioning settings that all members agree on when the cluster is created.
 //!
 //! They are written as one line of text: the number of partitions, the revision before the first one that the revision
-//! oracle issues, the word `ranges` if a restore has divided a single founding partition, and the rules. In a rule, `%`, spaces and anything but printable ASCII are encoded as `%XX`.
+//! oracle issues, the word `ranges` if a restore has divided a single founding partition, and the rules. In a
+//! rule, `%`, spaces and anything but printable ASCII are encoded as `%XX`.
 //!
 //! ```text
 //! 16 1 /registry/=2 users/=keys

@@ -30,7 +30,6 @@ use member::shared::certificates::Certificates;
 use member::shared::disk_space::DiskSpace;
 use member::shared::failure::Failure;
 use member::shared::feed::SharedFeed;
-use member::shared::hot_prefixes::HotPrefixes;
 use member::shared::key_waits::KeyWaits;
 use member::shared::locator::SharedLocator;
 use member::shared::mailbox::{CompletionBatch, Mailbox};
@@ -153,7 +152,7 @@ impl Server {
             feed,
             maintenance: Arc::clone(&maintenance),
             clients: Arc::default(),
-            hot_prefixes: HotPrefixes::default(),
+            hot_prefixes: Arc::default(),
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
             incarnation: opened.data.identity().incarnation,

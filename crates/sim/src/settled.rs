@@ -201,6 +201,8 @@ impl Settled {
                     | Command::Split(_)
                     | Command::Rule(_),
                 ) => continue,
+                // The copier of a merge takes a revision.
+                Ok(Command::Txn(txn)) if txn == mvcc::Txn::default() => continue,
                 // It had no effect, and its procedure may have proposed it again.
                 _ if outcome.result == OutcomeResult::Rejected(Reject::Moved) => continue,
                 _ if stamp.is_some() && outcome.result == OutcomeResult::Rejected(Reject::LeaseNotFound) => continue,

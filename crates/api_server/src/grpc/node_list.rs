@@ -31,7 +31,8 @@ impl NodeList {
         let routing = self.state.stores.routing.get();
         let map = routing.map().with_splits(&topology.splits).unwrap_or_else(|_| routing.map().clone());
         let groups: Vec<GroupId> = map.partitions().map(PartitionId::group).collect();
-        let is_growing = topology.growth.as_ref().is_some_and(|growth| !growth.is_stopped());
+        let is_growing = topology.growth.as_ref().is_some_and(|growth| !growth.is_stopped())
+            || cluster.may_split_automatically() && !self.state.stores.is_importing();
         let partitions: Vec<_> = groups.iter().map(|group| self.partition(cluster, *group, &moves)).collect();
         let records = if topology.is_managed { topology.nodes.clone() } else { cluster.manage().nodes };
         let leader = self.state.node_status.look(|status| status.leader);

@@ -1,7 +1,7 @@
 //! The state of the model: the cluster, its topology, the copiers and their proposals in flight.
 //!
-//! The last copier of a source runs on its leader, and sees the current source and topology. The others keep what they saw
-//! when they were deposed, until their member catches up with either.
+//! The last copier of a source runs on its leader, and sees the current source and topology. The others keep what they
+//! saw when they were deposed, until their member catches up with either.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -346,7 +346,10 @@ impl State {
         let covered = &mut self.cluster.covered;
         covered.add_if(sender.is_none(), Situation::LateStep);
         covered.add_if(is_ignored, Situation::CopyIgnored);
-        let is_from_floor = matches!(step, SplitStep::Receive { floor } | SplitStep::Merge(_, MergeStep::Receive(floor)) if floor.0 > 1);
+        let is_from_floor = match step {
+            SplitStep::Receive { floor } | SplitStep::Merge(_, MergeStep::Receive(floor)) => floor.0 > 1,
+            _ => false,
+        };
         covered.add_if(is_from_floor, Situation::CopiedFromFloor);
         covered.add_if(
             matches!(states, (SplitState::Sealed(..), SplitState::Reopened { .. })),

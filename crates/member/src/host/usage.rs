@@ -17,8 +17,11 @@ use storage::FreeSpace;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{debug, info};
 
+use crate::host::maintenance::Maintenance;
 use crate::shared::disk_space::low_bytes;
-use crate::state::MemberState;
+use crate::shared::hot_prefixes::HotPrefixes;
+use crate::shared::quota::StorageQuota;
+use crate::store::Stores;
 
 /// The interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,7 +77,10 @@ impl Reclamation {
 
 /// Reports the member's usage to the node.
 pub(crate) struct UsageMeter {
-    state: Arc<MemberState>,
+    stores: Arc<Stores>,
+    quota: Arc<StorageQuota>,
+    maintenance: Arc<Maintenance>,
+    hot_prefixes: Arc<HotPrefixes>,
     meter: Meter,
     received: Arc<ReceivedBytes>,
     node: UnboundedSender<Vec<Event>>,
@@ -87,12 +93,27 @@ pub(crate) struct UsageMeter {
 
 impl UsageMeter {
     pub(crate) fn new(
-        state: Arc<MemberState>,
+        stores: Arc<Stores>,
+        quota: Arc<StorageQuota>,
+        maintenance: Arc<Maintenance>,
+        hot_prefixes: Arc<HotPrefixes>,
         received: Arc<ReceivedBytes>,
         node: UnboundedSender<Vec<Event>>,
     ) -> Self {
         let (meter, measured_at, reported, reclamation) = Default::default();
-        Self { state, meter, received, node, measured_at, reported, single_bytes: 0, reclamation }
+        Self {
+            stores,
+            quota,
+            maintenance,
+            hot_prefixes,
+            meter,
+            received,
+            node,
+            measured_at,
+            reported,
+            single_bytes: 0,
+            reclamation,
+        }
     }
 
     /// Measures if that is due. The node is woken only if the usage has changed.
@@ -112,13 +133,12 @@ impl UsageMeter {
             // A snapshot replaces the rows that the replica has.
             *bytes = self.received.lock().get(group).map_or(*bytes, |received| *received.max(bytes));
         }
-        let quota_bytes = self.state.quota.quota_bytes.unwrap_or(0);
+        let quota_bytes = self.quota.quota_bytes.unwrap_or(0);
         // The disk thread logs a failure of the same call.
-        let free_bytes = FreeSpace::at(self.state.stores.engine().root()).ok().flatten().map(usable_bytes);
+        let free_bytes = FreeSpace::at(self.stores.engine().root()).ok().flatten().map(usable_bytes);
         // The alarm outlasts its threshold, and may be due to the disk of the log.
-        let free_bytes = if self.state.quota.is_disk_full() { Some(0) } else { free_bytes };
-        let usage =
-            Usage { quota_bytes, used_bytes: self.state.quota.sizes.taken(), free_bytes, replica_bytes, measures };
+        let free_bytes = if self.quota.is_disk_full() { Some(0) } else { free_bytes };
+        let usage = Usage { quota_bytes, used_bytes: self.quota.sizes.taken(), free_bytes, replica_bytes, measures };
         if usage != self.reported {
             self.reported = usage.clone();
             // The node thread is gone only while the process stops.
@@ -127,7 +147,7 @@ impl UsageMeter {
     }
 
     fn measure_partitions(&mut self) -> Result<Measures, Fault> {
-        let (stores, requests) = (&self.state.stores, self.state.hot_prefixes.take_requests());
+        let (stores, requests) = (&self.stores, self.hot_prefixes.take_requests());
         let (topology, routing) = (stores.topology(), stores.routing.get());
         let is_wanted = |group: &GroupId| match topology.role(*group) {
             Role::Live => topology.auto.is_some() && stores.is_complete(*group),
@@ -141,9 +161,9 @@ impl UsageMeter {
 
     /// The size of each replica.
     fn measure_replicas(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
-        let (topology, meta_has_keys) = (self.state.stores.topology(), self.state.stores.held() == [GroupId::META]);
+        let (topology, meta_has_keys) = (self.stores.topology(), self.stores.held() == [GroupId::META]);
         if meta_has_keys && topology.attempt().is_none() {
-            self.single_bytes = self.state.stores.stored_bytes();
+            self.single_bytes = self.stores.stored_bytes();
             if topology.attempts > 0 {
                 // The targets of an aborted attempt have left rows behind.
                 self.measure_tables(now)?;
@@ -154,8 +174,7 @@ impl UsageMeter {
         // Write buffers are not measured by group. During a split, they mostly hold the copy.
         let targets: Vec<GroupId> = sizes.keys().copied().filter(|it| topology.role(*it) == Role::Target).collect();
         for target in &targets {
-            *sizes.entry(*target).or_default() +=
-                self.state.stores.engine().stats().memtable_bytes / targets.len() as u64;
+            *sizes.entry(*target).or_default() += self.stores.engine().stats().memtable_bytes / targets.len() as u64;
         }
         if meta_has_keys {
             sizes.entry(GroupId::META).and_modify(|bytes| *bytes = self.single_bytes.max(*bytes));
@@ -165,19 +184,19 @@ impl UsageMeter {
 
     /// The size of each replica in the tables. Requests a compaction for the rest of them if one is due.
     fn measure_tables(&mut self, now: Instant) -> Result<BTreeMap<GroupId, u64>, Fault> {
-        let is_compacting = self.state.maintenance.is_reclaiming_space();
-        let mut rest = self.state.stores.engine().group_bytes()?;
+        let is_compacting = self.maintenance.is_reclaiming_space();
+        let mut rest = self.stores.engine().group_bytes()?;
         let total_bytes = rest.values().sum();
         let mut replica_bytes = BTreeMap::new();
-        for group in self.state.stores.each().into_keys() {
+        for group in self.stores.each().into_keys() {
             replica_bytes.insert(group, rest.remove(&Space::of(group)?).unwrap_or(0));
         }
         // Rows are garbage only once their deletion is durable.
-        let marked = self.state.stores.engine().groups();
+        let marked = self.stores.engine().groups();
         rest.retain(|space, _| marked.binary_search(space).is_err());
         if !is_compacting && self.reclamation.is_due(now, &rest, total_bytes) {
             info!(bytes = rest.values().sum::<u64>(), "reclaiming the disk space of deleted replicas");
-            self.state.maintenance.reclaim_space();
+            self.maintenance.reclaim_space();
         }
         Ok(replica_bytes)
     }

@@ -2,9 +2,9 @@
 //! module and its call sites: members of 0.4 do not depend on it, at any cluster version, and it reads no stored data.
 //!
 //! Release 0.3 opens a call connection without its starts, and calls only holders on it. It calls gRPC methods on
-//! further connections, in frames, one at a time and without a handshake. If it cannot connect, it uses the client port.
+//! further connections, in frames, one at a time and without a handshake. If that fails, it uses the client port.
 //!
-//! Invariant: from cluster version 4 on, none of these is used, so no caller avoids the checks of [`super::call_handshake`].
+//! Invariant: from cluster version 4 on, none is used, so no caller avoids the checks of [`super::call_handshake`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;

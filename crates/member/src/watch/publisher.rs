@@ -57,8 +57,8 @@ impl Publisher {
         }
     }
 
-    /// Follows one or more splits or merges. `install` replaces the routing of the stores; it must not use the publisher or the
-    /// key waits. No watch is created and no step is published in between.
+    /// Follows one or more splits or merges. `install` replaces the routing of the stores; it must not use the
+    /// publisher or the key waits. No watch is created and no step is published in between.
     ///
     /// # Errors
     /// If the member's revision cannot be read. Then the watches have not followed, and the member must stop.

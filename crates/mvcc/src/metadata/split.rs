@@ -35,8 +35,8 @@ pub fn without_split(store: Box<dyn View>) -> Result<Box<dyn View>, Fault> {
 pub(crate) struct RetiredGroups {
     /// The sources of the switches since `live` was stored, oldest first.
     pub(crate) listed: Vec<GroupId>,
-    /// The live partitions after the last [`SplitStep::Replace`](crate::SplitStep::Replace), in ascending order. Numbers
-    /// are never used twice, so every other group below the last of them is retired.
+    /// The live partitions after the last [`SplitStep::Replace`](crate::SplitStep::Replace), in ascending order.
+    /// Numbers are never used twice, so every other group below the last of them is retired.
     pub(crate) live: Vec<GroupId>,
 }
 

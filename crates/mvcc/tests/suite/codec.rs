@@ -7,9 +7,10 @@ use mvcc::{
     Alarm, AlarmChange, AlarmKind, AuthChange, ByUser, Command, Compact, CompactResult, Compare, CompareResult,
     CompareTarget, DeleteRange, DeleteResult, Identity, Import, ImportChanges, ImportCursor, ImportEvent, ImportLeases,
     ImportUser, ImportUsers, KeyValue, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseGrantResult, LeaseInstance,
-    LeaseRevoke, LeaseStep, MemberChange, MemberRecord, MemberStep, Op, OpOutcome, OpResult, Outcome, OutcomeResult,
-    Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder, SortTarget, SplitOpening,
-    SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch, Stamped, TopologyChange, Txn, TxnResult,
+    LeaseRevoke, LeaseStep, MemberChange, MemberRecord, MemberStep, MergeProgress, MergeSide, MergeStep, Op, OpOutcome,
+    OpResult, Outcome, OutcomeResult, Permission, Put, PutResult, RangeRequest, RangeResult, Reject, Secret, SortOrder,
+    SortTarget, SplitOpening, SplitSeal, SplitSource, SplitState, SplitStep, SplitSwitch, Stamped, TopologyChange, Txn,
+    TxnResult,
 };
 
 use crate::group::Group;
@@ -138,7 +139,7 @@ fn imports_have_these_bytes() {
 }
 
 /// One step of each kind, with its bytes after the kind of the command.
-pub(crate) fn split_steps() -> [(SplitStep, &'static [u8]); 8] {
+pub(crate) fn split_steps() -> [(SplitStep, &'static [u8]); 13] {
     let (from, to) = (ImportCursor::after(Revision(1)), ImportCursor::after(Revision(2)));
     let events = vec![ImportEvent::Put(KeyValue { mod_revision: Revision(2), version: 1, ..kv() })];
     let (rules, versions) = (bytes("\x01p\x01r\0"), bytes("\x02\x02"));
@@ -153,11 +154,18 @@ pub(crate) fn split_steps() -> [(SplitStep, &'static [u8]); 8] {
     let change = TopologyChange { version: 7, topology: bytes("t"), founders: Vec::new(), step: None };
     let switch =
         SplitSwitch { change, attempt: 1, source: GroupId(0), targets: vec![GroupId(1), GroupId(300)], rules: 0 };
+    let (changes, upper) = (ImportChanges { from, to, events }, |step| SplitStep::Merge(MergeSide::Upper, step));
+    let replace = SplitStep::Replace { switch: switch.clone(), upper: Some(GroupId(2)), live: vec![GroupId(1)] };
     [
+        (replace, b"\x09\x07\x01t\0\0\x01\0\x02\x01\xac\x02\0\x01\x02\x01\x01"),
+        (SplitStep::Merge(MergeSide::Lower, MergeStep::Receive(Revision(-1))), b"\x0a\0\x01\x01"),
+        (upper(MergeStep::Copy(changes.clone())), b"\x0a\x01\x02\x02\0\x04\0\x01\0\x01k\x04\x04\x02\0\x01v"),
+        (upper(MergeStep::Ready), b"\x0a\x01\x03"),
+        (upper(MergeStep::Open(opening.clone())), b"\x0a\x01\x04\x04\x01\xac\x02\x01\x05\x01p\x01r\0\x02\x02\x02"),
         (SplitStep::Begin { attempt: 1, rules: 300 }, b"\x01\x01\xac\x02"),
         (SplitStep::Seal { attempt: 1 }, b"\x02\x01"),
         (SplitStep::Receive { floor: Revision(-1) }, b"\x05\x01"),
-        (SplitStep::Copy(ImportChanges { from, to, events }), b"\x06\x02\0\x04\0\x01\0\x01k\x04\x04\x02\0\x01v"),
+        (SplitStep::Copy(changes), b"\x06\x02\0\x04\0\x01\0\x01k\x04\x04\x02\0\x01v"),
         (SplitStep::Open(opening), b"\x07\x04\x01\xac\x02\x01\x05\x01p\x01r\0\x02\x02\x02"),
         (SplitStep::Switch(switch), b"\x08\x07\x01t\0\0\x01\0\x02\x01\xac\x02\0"),
         (SplitStep::Reopen { attempt: 300 }, b"\x03\xac\x02"),
@@ -186,6 +194,9 @@ fn splits_have_these_bytes() {
         let outcome = Outcome { revision: Revision(3), result: OutcomeResult::Split(state) };
         check_outcome(&outcome, &[b"\x01\x06\x15", golden].concat());
     }
+    let progress = MergeProgress { cursor: ImportCursor::after(Revision(3)), is_ready: true, is_complete: false };
+    let outcome = Outcome { revision: Revision(3), result: OutcomeResult::Merge(Some(progress), None) };
+    check_outcome(&outcome, b"\x01\x06\x16\x01\x06\0\x01\0\0");
 
     let mut store = Group::open(&Default::default(), 1);
     store.apply_at(2, put("k", "v"));

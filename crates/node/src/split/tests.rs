@@ -216,7 +216,7 @@ fn a_frozen_target_does_not_keep_the_source_sealed() {
 #[test]
 fn a_lack_of_space_aborts_the_attempt_at_once() {
     let (cluster, reason) = check(Trouble::NoSpace);
-    assert!(reason.as_ref().is_some_and(|it| it.contains("partition 2 has too little quota")), "{reason:?}");
+    assert!(reason.as_ref().is_some_and(|it| it.contains("partition 2 has too little disk space")), "{reason:?}");
     assert!(cluster.now.get().since(Instant(0)) < Duration::from_secs(1));
 }
 

@@ -104,6 +104,19 @@ impl Cluster {
         is_manual && (map.has_several() || self.spare_nodes(map).is_some())
     }
 
+    /// Whether the planner is about to make another split, or has yet to measure the partitions.
+    #[must_use]
+    pub fn may_split_automatically(&self) -> bool {
+        let can_split = |ranges: Ranges| {
+            ranges.excesses().into_iter().any(|(partition, _, cut)| {
+                let Cut::At(key) = cut else { return false };
+                ranges.split(partition, key).is_some_and(|split| self.check_sources(&self.topology, &split).is_ok())
+            })
+        };
+        let is_on = self.topology.auto.is_some() && !self.topology.is_paused;
+        is_on && Ranges::of(&self.topology, &self.observed()).is_none_or(can_split)
+    }
+
     /// Why the planner does not make a split that would help, if it splits by itself.
     #[must_use]
     pub fn automatic_advice(&self) -> Option<Advice> {
@@ -124,7 +137,7 @@ impl Cluster {
             return Some(Advice { finding, remedy: Remedy::Other });
         }
         let (auto, nodes) = (self.topology.auto?, ranges.nodes());
-        match self.topology.factor? {
+        match self.topology.factor.unwrap_or(Factor::All) {
             Factor::All if nodes > 3 => {
                 Some(Advice { finding: Finding::FactorAll(nodes), remedy: Remedy::FactorThree })
             }

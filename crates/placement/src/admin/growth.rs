@@ -6,7 +6,8 @@ use base::GroupId;
 use bytes::Bytes;
 
 use super::cluster::Cluster;
-use super::refusal::{BOUND_BYTES_MAX, Refusal};
+use super::refusal::Refusal;
+use crate::cut::BOUND_BYTES_MAX;
 use crate::lane::JOBS_PREFIX;
 use crate::layout::{Obstacle, place_targets};
 use crate::map::{PartitionMap, Reach};
@@ -22,6 +23,13 @@ pub struct CopyProgress {
     pub bytes: u64,
     /// An estimate of the part of it that the targets have.
     pub copied_bytes: u64,
+}
+
+impl Topology {
+    /// Checks that keys may be hashed, by a growth, a split or a new rule.
+    pub fn check_hashing(&self) -> Result<(), Refusal> {
+        self.auto.map_or(Ok(()), |_| Err(Refusal::Automatic))
+    }
 }
 
 impl Cluster {
@@ -142,7 +150,7 @@ impl Cluster {
         match (auto, &self.topology.growth) {
             (Some(_), Some(growth)) if !growth.division.is_ordered() => return Err(Refusal::Growing(growth.goal)),
             (Some(auto), _) => {
-                auto.check()?;
+                auto.check().map_err(Refusal::BadAuto)?;
                 next = self.managed(next);
             }
             (None, _) if next.auto.is_some() => {

@@ -18,6 +18,7 @@ mod recovery;
 mod refusal;
 mod tokens;
 
+pub use crate::cut::BOUND_BYTES_MAX;
 pub use crate::layout::{Obstacle, disk_bytes_needed, is_drained};
 pub use advice::{Advice, Finding, Remedy, Workload};
 pub use changes::{check_weight, check_zone, node_of};
@@ -26,7 +27,7 @@ pub use forecast::{Forecast, Health, Move, Waiting, health};
 pub use growth::CopyProgress;
 pub use recovery::Loss;
 pub use refusal::{
-    BOUND_BYTES_MAX, GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, RefusalKind, TOKEN_TTL_MAX, TOKENS_MAX,
-    WEIGHT_MAX, ZONE_BYTES_MAX,
+    GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, RefusalKind, TOKEN_TTL_MAX, TOKENS_MAX, WEIGHT_MAX,
+    ZONE_BYTES_MAX,
 };
 pub use tokens::check_token;

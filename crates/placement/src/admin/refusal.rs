@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base::{GroupId, NodeId};
 
+use crate::cut::BOUND_BYTES_MAX;
 use crate::layout::Obstacle;
 use crate::map::BadRules;
 use crate::partition::{PARTITIONS_MAX, PartitionId};
@@ -25,9 +26,6 @@ pub const WEIGHT_MAX: u32 = 10_000;
 pub const GRACE_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The longest grace period.
 pub const GRACE_PERIOD_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-
-/// The longest key at which a partition can be split.
-pub const BOUND_BYTES_MAX: usize = 1024;
 
 /// Why a change is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -64,7 +64,7 @@ pub(super) struct Partition {
     pub(super) bytes: u64,
     pub(super) is_retired: bool,
     /// Its part of the cluster's data and load; see `measured`.
-    pub(super) share: f64,
+    pub(super) share: [f64; 2],
     pub(super) live_voters: usize,
     pub(super) has_majority: bool,
     pub(super) target: Vec<usize>,

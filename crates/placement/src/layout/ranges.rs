@@ -123,14 +123,13 @@ impl<'a> Ranges<'a> {
         self.topology.neighbours().filter(is_small).collect()
     }
 
-    /// A partition's part of the data and of the load. Each adds up to 1 once the cluster has enough of it to matter,
-    /// and the number of partitions to a quarter.
-    pub(super) fn share(&self, partition: GroupId) -> f64 {
+    /// A partition's part of the data and of the load. Each adds up to 1 once the cluster has enough of it to matter.
+    /// The number of partitions counts as another quarter of data.
+    pub(super) fn share(&self, partition: GroupId) -> [f64; 2] {
         let (bytes, rate) = self.measures(partition).unwrap_or_default();
         let part = |amount: u64, total: u64, total_min: u64| amount as f64 / total.max(total_min).max(1) as f64;
-        part(bytes, self.bytes, self.auto.spread_bytes)
-            + part(rate, self.rate, self.auto.split_rate)
-            + 0.25 / self.live.len() as f64
+        let data = part(bytes, self.bytes, self.auto.spread_bytes) + 0.25 / self.live.len() as f64;
+        [data, part(rate, self.rate, self.auto.split_rate)]
     }
 
     /// The size and the requests per second of a partition.

@@ -106,7 +106,7 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
             // The rows of a retired group are about to be discarded, and count against no quota.
             bytes: if topology.role(*id) == Role::Live { observed.bytes(*id) } else { 0 },
             is_retired: topology.role(*id) == Role::Retired,
-            share: 0.0,
+            share: [0.0; 2],
             live_voters: voters.iter().filter(|node| layout.nodes[**node].is_live).count(),
             has_majority: observed.has_majority(row.voters()),
             target: Vec::new(),

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-use super::Topology;
-use crate::admin::Refusal;
-
 const SPLIT_BYTES_MIN: u64 = 1024;
 const MERGE_AFTER_MIN: Duration = Duration::from_secs(1);
 const MERGE_AFTER_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -31,13 +28,6 @@ impl Default for Auto {
     }
 }
 
-impl Topology {
-    /// Checks that keys may be hashed, by a growth, a split or a new rule.
-    pub fn check_hashing(&self) -> Result<(), Refusal> {
-        self.auto.map_or(Ok(()), |_| Err(Refusal::Automatic))
-    }
-}
-
 impl Auto {
     /// The time over which load is averaged.
     #[must_use]
@@ -45,13 +35,13 @@ impl Auto {
         self.merge_after.clamp(LOAD_WINDOW_MIN, LOAD_WINDOW)
     }
 
-    pub(crate) fn check(&self) -> Result<(), Refusal> {
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.split_bytes < SPLIT_BYTES_MIN {
-            Err(Refusal::BadAuto("--split-bytes is too small: use at least 1 KiB"))
+            Err("--split-bytes is too small: use at least 1 KiB")
         } else if self.split_rate == 0 {
-            Err(Refusal::BadAuto("--split-rate is too small: use at least 1 request per second"))
+            Err("--split-rate is too small: use at least 1 request per second")
         } else if !(MERGE_AFTER_MIN..=MERGE_AFTER_MAX).contains(&self.merge_after) {
-            Err(Refusal::BadAuto("--merge-after is out of range: use 1 second to 365 days"))
+            Err("--merge-after is out of range: use 1 second to 365 days")
         } else {
             Ok(())
         }

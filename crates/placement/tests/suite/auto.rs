@@ -171,7 +171,10 @@ fn data_spreads_over_nodes_that_join_and_merges_again_when_it_is_deleted() {
     for _ in 0..3 {
         ranges.fake.join("", WEIGHT);
     }
+    ranges.run(2);
+    assert!(ranges.fake.cluster().may_split_automatically());
     ranges.settle();
+    assert!(!ranges.fake.cluster().may_split_automatically());
     let bytes = ranges.bytes();
     assert!(bytes.iter().all(|bytes| (35_000_000..65_000_000).contains(bytes)), "{bytes:?}");
     assert_eq!(ranges.fake.topology.merges, 0);
@@ -215,6 +218,20 @@ fn load_splits_a_small_cluster_unless_it_is_on_one_key_or_appends() {
     assert_eq!(check(|nth| if nth == 7 { 12_000 } else { 0 }, false), (1, Some(Finding::HotKey(PartitionId(0)))));
     assert_eq!(check(|_| 12, true), (1, Some(Finding::Appends(PartitionId(0)))));
     assert_eq!(check(|_| 0, false), (1, Some(Finding::LittleData(MIB))));
+}
+
+#[test]
+fn busy_keys_are_spread_over_all_nodes_although_others_have_the_data() {
+    let mut ranges = Ranges::automatic(6, Factor::Three, 100_000);
+    ranges.settle();
+    ranges.keys.extend((2000..2100).map(|number| (key(number), (1, 120))));
+    ranges.settle();
+    let load = &ranges.fake.measures.as_ref().unwrap().load;
+    for node in ranges.fake.nodes.keys() {
+        let rate: u64 = ranges.fake.topology.replicas_on(*node).map(|(group, _)| load[&group].amount).sum();
+        assert!((4000..8000).contains(&rate), "{node} has replicas with {rate} requests per second");
+    }
+    assert!(ranges.bytes().iter().all(|bytes| (35_000_000..65_000_000).contains(bytes)), "{:?}", ranges.bytes());
 }
 
 #[test]

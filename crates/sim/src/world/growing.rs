@@ -160,7 +160,9 @@ impl World<'_> {
         let groups = &machine.process.as_ref()?.groups;
         let (state, view) = (groups.get(group)?.state.state(), machine.view(group));
         if self.topology.role(group) == Role::Retired {
-            if group != GroupId::META && groups[GroupId::META].state.cluster_version() >= ClusterVersion::KEY_RANGES {
+            // The wait triples the length of a run, so only some have it.
+            let awaits_removal = self.config.seed % 4 == 3 && self.config.defect.is_none() && group != GroupId::META;
+            if awaits_removal && groups[GroupId::META].state.cluster_version() >= ClusterVersion::KEY_RANGES {
                 return Some("is not removed");
             }
             let mut rows = view.scan(Bound::Unbounded, Bound::Unbounded).flatten();

@@ -28,6 +28,8 @@ use crate::settled::Settled;
 
 /// The shortest and the longest time that a step takes.
 const STEP_US: (u64, u64) = (100, 50_000);
+/// The workloads store so little that they would stay below the lowest threshold for a split.
+const DATA_SCALE: u64 = 32;
 
 impl World<'_> {
     /// Records the topology in a machine's state of group 0 as committed.
@@ -90,8 +92,9 @@ impl World<'_> {
         let (now, routes) = (state.clock.read(self.now()), state.routes());
         let Some(Process { meter, requests, .. }) = self.machines[machine].process.as_deref_mut() else { return };
         let measures = meter.measure(now, (&topology, routes.routing().map()), views, requests.take());
-        let (measures, used_bytes) =
+        let (mut measures, used_bytes) =
             (measures.expect("the engine in memory does not fail"), replica_bytes.values().sum());
+        measures.data.values_mut().for_each(|measure| measure.amount *= DATA_SCALE);
         let usage = Usage { quota_bytes: 0, free_bytes: None, used_bytes, replica_bytes, measures };
         self.notify(machine, Event::UsageMeasured(usage));
     }

@@ -51,7 +51,7 @@ impl Routing {
 }
 
 impl Feed {
-    /// Follows a map with one or more further splits or merges. `known` is the newest revision that the member knows to exist.
+    /// Follows a map with further splits or merges. `known` is the newest revision that the member knows to exist.
     ///
     /// `hubs` are all hubs of the member, with their numbers. The feed must have adopted them, and they must have been
     /// passed all its steps. Afterwards the host must make the waiting requests read their keys again.
