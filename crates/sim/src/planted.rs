@@ -294,7 +294,6 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::SealedEndsLeases, By::Raft, On::Calm, 100),
         hunt(D::ImportAtAnyCursor, By::Raft, On::Network, 30),
         hunt(D::NotesNotInherited, By::Raft, On::Calm, 20),
-        hunt(D::MergedFromHigherCursor, By::Raft, On::Network, 100),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -33,9 +33,13 @@ fn start(run: &Run, label: &str, (size, flags): (usize, &str), ranges: u64) -> R
 /// The CPU time in microseconds, the remote calls and the applied entries of all nodes, for each of the operations
 /// whose number `work` returns.
 fn cost(deployment: &Deployment, work: impl FnOnce() -> Result<f64, String>) -> Result<[f64; 3], String> {
-    let names = ["process_cpu_seconds_total", "sinew_remote_calls_total", "sinew_commands_applied_total"];
     let totals = || {
-        let add = |sums: [f64; 3], port| metrics(port, names).map(|own| [0, 1, 2].map(|at| sums[at] + own[at]));
+        let add = |sums: [f64; 3], port| {
+            let [seconds, entries] = metrics(port, ["process_cpu_seconds_total", "sinew_commands_applied_total"])?;
+            // A member that has made no call lacks this metric.
+            let [calls] = metrics(port, ["sinew_remote_calls_total"]).unwrap_or_default();
+            Ok::<_, String>([sums[0] + seconds, sums[1] + calls, sums[2] + entries])
+        };
         deployment.cluster.http_ports().into_iter().try_fold([0.0; 3], add)
     };
     let (before, operations, after) = (totals()?, work()?, totals()?);

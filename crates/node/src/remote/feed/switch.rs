@@ -86,3 +86,39 @@ impl Feed {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use base::planted::plant;
+    use mvcc::AddedRules;
+    use placement::PartitionMap;
+
+    use super::*;
+
+    /// The cursor of the target, after partitions 1 and 2 were merged at these cursors.
+    fn merged_cursor(cursors: [i64; 2]) -> Revision {
+        let three = PartitionMap::ordered(vec!["m".into(), "z".into()]).unwrap();
+        let mut merged = three.splits().to_vec();
+        merged[0].targets = [4, 3].map(placement::PartitionId).to_vec();
+        merged[0].division = placement::Division::Bounds(vec!["z".into()]);
+        let [before, after] = [three.splits(), &merged]
+            .map(|splits| Routing::new(&PartitionMap::default(), splits, &AddedRules::default()).unwrap());
+        let mut feed = Feed::new(before.partitions());
+        for ((group, key), cursor) in [(GroupId(1), "a"), (GroupId(2), "n")].into_iter().zip(cursors) {
+            feed.subscribe(Source::Partition(group), Span::Key(key.into()));
+            feed.followed.insert(group, Followed::at(Revision(cursor), Revision(0)));
+        }
+        feed.switch(&Rerouting { before: &before, after: &after }, Revision(99), &mut []);
+        feed.followed[&GroupId(4)].cursor.after
+    }
+
+    #[test]
+    fn a_merged_partition_continues_from_the_lower_cursor() {
+        let check = || [[10, 50], [50, 10]].map(merged_cursor) == [Revision(10); 2];
+        assert!(check());
+        plant(Some(Defect::MergedFromHigherCursor));
+        let is_found = !check();
+        plant(None);
+        assert!(is_found);
+    }
+}
