@@ -206,6 +206,28 @@ fn a_merge_is_checked_first_and_can_be_repeated() {
     });
 }
 
+#[test]
+fn a_retired_group_that_is_lost_with_its_node_is_removed_after_a_recovery() {
+    if is_skipped() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start_with(3, &["--replication-factor=1"]).await;
+        partition(&cluster, 0, &["split", "--at=m"]).await;
+        let holder = cluster.holders().await.leaders[0];
+        let other = (holder + 1) % 3;
+        // The record of this transaction keeps the group for half a minute.
+        cluster.succeeds(other, &["del", "a", "z"]).await;
+        partition(&cluster, other, &["split", "--at=f"]).await;
+        cluster.kill(holder);
+        cluster.wait_placement("the node is lost", |listed| listed.nodes.iter().any(|node| !node.reachable)).await;
+        cluster.succeeds(other, &["node", "remove", &format!("n{holder}"), "--unsafe"]).await;
+        let recovered = partition(&cluster, other, &["recover", "1", "--unsafe"]).await.out;
+        assert!(recovered.contains("holds no keys") && !recovered.contains("LOST"), "{recovered}");
+        wait_for_removal(&cluster).await;
+    });
+}
+
 async fn restored(file: &Path, size: usize, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare(size, &[]);
     for at in 0..size {

@@ -55,7 +55,8 @@ pub(crate) async fn run(
     let acts = accepts_loss && !dry_run;
     if acts {
         recovery = client.administer(Kind::Write, RecoverPartitionRequest { partition, dry_run: false }).await?;
-        if !no_wait {
+        // A retired partition is not listed, and never serves.
+        if !no_wait && listing.partition(partition).is_some() {
             wait(Goal::Available(partition), recovery.version, &listing, settings, streams.err).await?;
         }
     }
@@ -88,6 +89,11 @@ pub(crate) async fn run(
 fn describe_loss(partition: u32, recovery: &RecoverPartitionResponse, listing: &Listing) -> String {
     let name = listing.name(recovery.node_id);
     let mut lines = vec![format!("Partition {partition} has lost its replicas on {}.", listing.names(&recovery.lost))];
+    if listing.partition(partition).is_none() {
+        lines.push("It has been split or merged, and holds no keys. Once it is recovered, it can be removed.".into());
+        lines.push("Transactions that it took part in may remain partly applied.\n".to_owned());
+        return lines.join("\n");
+    }
     if recovery.has_survivor {
         let (size, index) = (bytes(recovery.bytes), recovery.last_index);
         lines.push(format!("Recovery continues from the replica on {name} ({size}, log index {index})."));
