@@ -90,7 +90,7 @@ pub(super) fn costs(run: &Run) -> Result<(), String> {
 
     let (hashed, ordered) = (start(run, "hashed", (9, HASHED), 1)?, start(run, "ordered", (9, ORDERED), 16)?);
     let watch = format!("--keys={KEYS} --workload=watch --watchers=9 --rate=20");
-    compare(run, "put with nine watchers on 9 nodes", &watch, &[("hashed", &hashed), ("ordered", &ordered)])
+    compare(run, "event for one of nine watchers on 9 nodes", &watch, &[("hashed", &hashed), ("ordered", &ordered)])
 }
 
 /// Compares automatic splits of one directory with 64 hashed partitions and many directories, under CPU quotas.
