@@ -1,5 +1,6 @@
 //! `sinew partition grow` and `split` against real clusters: their output, their refusals, and the advice of `status`.
 
+use api::sinew::v1::ListNodesResponse;
 use serde_json::Value;
 
 use crate::client::prefix_request;
@@ -72,30 +73,26 @@ fn the_rule_of_a_cancelled_growth_is_reported_only_for_the_new_partitions() {
         return;
     }
     run(async {
-        let cluster = Cluster::start_with(1, &["--partitions=2", "--quota-backend-bytes=20000000"]).await;
-        cluster.succeeds(0, &["node", "pause"]).await;
-        cluster.succeeds(0, &["partition", "grow", "--to=4", "--rule==keys", "--no-wait"]).await;
-        // A copy of partition 2 would exceed the quota, so the growth waits after its first split.
-        let (client, value) = (cluster.client(0), "v".repeat(150_000));
-        for number in 0..80 {
-            put(&client, &format!("a/{number}"), value.as_str()).await;
-        }
-        // The size of a partition does not include write buffers.
-        cluster.succeeds(0, &["defrag"]).await;
-        cluster.wait_placement("the size is known", |list| list.partitions.iter().any(|it| it.bytes > 11 << 20)).await;
-        cluster.succeeds(0, &["node", "resume"]).await;
-        eventually("the second split waits", || async {
-            let status = cluster.command(0, &["status"]).await.out;
-            if status.contains("second copy of partition 2") { Ok(()) } else { Err(status) }
-        })
-        .await;
-        cluster.succeeds(0, &["partition", "grow", "--cancel"]).await;
+        let mut cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1"]).await;
+        let [at, lost] = cluster.holders().await.leaders[..] else { panic!("two partitions") };
+        cluster.succeeds(at, &["node", "pause"]).await;
+        cluster.succeeds(at, &["partition", "grow", "--to=4", "--rule==keys", "--no-wait"]).await;
+        // Partition 2 is unavailable, so the growth waits after its first split.
+        cluster.kill(lost);
+        let is_noticed = |list: &ListNodesResponse| {
+            list.nodes.iter().any(|node| !node.reachable)
+                && list.nodes.iter().any(|it| it.reachable && it.id == list.leader)
+        };
+        cluster.wait_placement("the node is lost", is_noticed).await;
+        cluster.succeeds(at, &["node", "resume"]).await;
+        cluster.wait_placement("the first split finishes", |list| list.partitions.len() == 3).await;
+        cluster.succeeds(at, &["partition", "grow", "--cancel"]).await;
 
         assert_eq!(
-            cluster.succeeds(0, &["partition", "show", "a/1", "c/k"]).await,
+            cluster.succeeds(at, &["partition", "show", "a/1", "c/k"]).await,
             "a/1: partition 2, with all of a/, by rule =1\nc/k: partition 4, by itself, by rule =keys\n"
         );
-        assert_eq!(cluster.succeeds(0, &["partition", "rule", "list"]).await, "=keys (only in partitions 3, 4)\n");
+        assert_eq!(cluster.succeeds(at, &["partition", "rule", "list"]).await, "=keys (only in partitions 3, 4)\n");
     });
 }
 

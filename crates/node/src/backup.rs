@@ -40,6 +40,15 @@ impl Layout {
         Self { founded: PartitionMap::default(), map, auto: Some(auto) }
     }
 
+    /// The layout that continues a cluster with this topology, and with the rules in its store of group 0.
+    ///
+    /// # Errors
+    /// The stored data is corrupt.
+    pub fn of(founded: &PartitionMap, topology: &Topology, cluster: &dyn View) -> Result<Self, Fault> {
+        let routing = Routing::of(founded, topology, &AddedRules::load(cluster)?)?;
+        Self::saved(founded, routing.map().clone(), topology.auto)
+    }
+
     /// The layout that continues a cluster with this map.
     fn saved(founded: &PartitionMap, map: PartitionMap, auto: Option<Auto>) -> Result<Self, Fault> {
         let founded = founded.clone();
@@ -150,7 +159,7 @@ pub struct Origin {
 impl Origin {
     /// Describes a cluster with several partitions by its store of group 0, for data at `revision`.
     fn of(cluster: &dyn View, founded: &Partitioning, window: u64, revision: Revision) -> Result<Self, Fault> {
-        let layout = Layout::saved(&founded.map, routing(cluster, founded)?.map().clone(), topology(cluster)?.auto)?;
+        let layout = Layout::of(&founded.map, &topology(cluster)?, cluster)?;
         let mark = mvcc::mark(cluster)?.map(kernel::wire::decode_mark).transpose();
         let index = mark.map_err(|error| damaged("mmark", &error))?.unwrap_or_default().position.index;
         let issued_max =

@@ -23,6 +23,9 @@ use crate::store::{Parts, StoreError};
 
 /// The maximum number of attempts for a snapshot whose revision is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
+/// How long a snapshot waits for the first decision of a new cluster's planner, and how often it checks for it.
+const LAYOUT_TIMEOUT: Duration = Duration::from_secs(10);
+const LAYOUT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often pins are checked for their timeout.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -67,6 +70,7 @@ impl Backups {
     }
 
     async fn open_once(&self) -> Result<Contents, Error> {
+        self.wait_for_layout().await?;
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
         let saves_own = self.state.quota.is_corrupt() && self.state.stores.holds_all();
         let is_remote = || self.state.node_status.has_leader() && self.state.locator.is_any_remote();
@@ -82,6 +86,18 @@ impl Backups {
         let host = self.member.host(OnLearner::Reject);
         let download = Download::open(&host, clock::random(), self.state.stores.routing.founded(), WINDOW).await?;
         Ok(Contents::Remote(RemoteBackup { member: Arc::clone(&self.member), download, permit }))
+    }
+
+    /// A snapshot takes the bounds and the settings from group 0, which stores them just after a cluster's first start.
+    async fn wait_for_layout(&self) -> Result<(), Error> {
+        let is_stored = async {
+            while self.state.topology.get().has_unstored_layout() {
+                tokio::time::sleep(LAYOUT_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(LAYOUT_TIMEOUT, is_stored).await.map_err(|_| {
+            Error::unavailable("sinew: cannot save a snapshot: the cluster has not had a leader since it was created")
+        })
     }
 
     async fn open_local(&self) -> Result<Contents, Error> {

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use base::{Fault, GroupId, ReplicaId, limits};
+use base::{ClusterVersion, Fault, GroupId, ReplicaId, limits};
 use kernel::{Protocol, Remains};
 use member::startup::parse_partitioning;
 use member::store::{stored_topology, topology_in};
 use mvcc::{Engine as _, GroupEngine, Machine, MemberRecord, Space, View};
-use node::backup::Backup;
+use node::backup::{Backup, Layout};
 use node::revision_oracle::WINDOW;
-use placement::{PartitionId, PartitionMap, Partitioning};
+use placement::{PartitionId, PartitionMap, Partitioning, Topology};
 use storage::disk::{SyncMode, UnchangedDisk};
 use storage::wal::WalOptions;
 use storage::{DataDir, EngineOptions, FirstMembers, Identity, LsmEngine, OsDisk, Wal, engine, wal_dir};
@@ -98,6 +98,8 @@ impl Survivor {
 /// The most advanced replica of each group that has one, with its log applied.
 pub(super) struct Replayed<'a> {
     partitioning: Partitioning,
+    /// The newest one that any member knows.
+    topology: Topology,
     cluster: &'a Survivor,
     /// The groups other than group 0 that provide keys.
     partitions: BTreeMap<GroupId, &'a Survivor>,
@@ -138,7 +140,11 @@ impl<'a> Replayed<'a> {
         let selection =
             Survey { founded, finished, attempt: attempt.as_ref(), states: &states }.select(map.partitions());
         let (partitions, others) = holders.into_iter().partition(|(group, _)| selection.taken.contains(group));
-        if has_data { Ok(Self { partitioning, cluster, partitions, others, selection }) } else { Err(no_data()) }
+        if has_data {
+            Ok(Self { partitioning, topology, cluster, partitions, others, selection })
+        } else {
+            Err(no_data())
+        }
     }
 
     /// The partitions and rules that the cluster was created with.
@@ -188,6 +194,15 @@ impl<'a> Replayed<'a> {
 
     /// The rows of all groups, as a single store.
     pub(super) fn backup(&self) -> Result<Backup, Fault> {
+        let mut backup = self.backup_by_group_0()?;
+        if topology_in(&*self.cluster_view())?.is_none() && self.topology.since() >= ClusterVersion::KEY_RANGES {
+            // The cluster stopped before group 0 stored its first bounds and settings.
+            backup.origin.layout = Layout::of(&self.partitioning.map, &self.topology, &*self.cluster_view())?;
+        }
+        Ok(backup)
+    }
+
+    fn backup_by_group_0(&self) -> Result<Backup, Fault> {
         if self.selection.taken == [GroupId::META] {
             return Backup::new(self.cluster.engine.stream_view(Space::FIRST), None, &self.partitioning, WINDOW);
         }

@@ -139,7 +139,7 @@ impl Planner {
             self.orders.give(now, &mut next, &observed);
             nodes::complete_removals(&mut next, members, &observed);
         }
-        (next != *topology).then(|| {
+        (next != *topology || topology.has_unstored_layout()).then(|| {
             next.version += 1;
             // The memberships in `next` come from reports, so a malformed one can violate this. In a release build, the
             // panic would then stop one leader after the other.

@@ -67,6 +67,13 @@ impl Topology {
         group != GroupId::META && !self.rows.contains_key(&group) && self.role(group) == Role::Retired
     }
 
+    /// Whether it is the first topology of a cluster, with bounds or automatic splits. Group 0 lacks those until the
+    /// planner has stored a topology, which it therefore does at once.
+    #[must_use]
+    pub const fn has_unstored_layout(&self) -> bool {
+        self.version == 1 && (self.auto.is_some() || !self.splits.is_empty())
+    }
+
     /// The rows of the live partitions.
     pub fn live_rows(&self) -> impl Iterator<Item = (GroupId, &Row)> {
         self.rows.iter().map(|(group, row)| (*group, row)).filter(|(group, _)| self.role(*group) == Role::Live)

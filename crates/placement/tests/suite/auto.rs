@@ -266,6 +266,13 @@ fn a_split_that_keeps_failing_uses_few_attempts() {
 }
 
 #[test]
+fn the_planner_stores_a_first_topology_with_bounds_at_once() {
+    let first = placement::Topology::first([NodeId(1)], &map(1, &[]), None, Some(AUTO)).unwrap();
+    let mut planner = placement::Planner::new(NodeId(1), crate::fake::TIMING, base::Instant(0));
+    assert_eq!(planner.plan(base::Instant(0), &first, &[]), Some(first.next()));
+}
+
+#[test]
 fn a_pause_and_off_freeze_the_layout_and_hashing_is_refused_while_on() {
     let mut ranges = Ranges::automatic(6, Factor::Three, 100_000);
     assert_eq!(ranges.fake.cluster().grow(&map(1, &[]), 4, &[], None), Err(Refusal::Automatic));
