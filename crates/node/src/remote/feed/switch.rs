@@ -99,7 +99,7 @@ mod tests {
     fn merged_cursor(cursors: [i64; 2]) -> Revision {
         let three = PartitionMap::ordered(vec!["m".into(), "z".into()]).unwrap();
         let mut merged = three.splits().to_vec();
-        merged[0].targets = [4, 3].map(placement::PartitionId).to_vec();
+        merged[0].targets = [4, 3].map(PartitionId).to_vec();
         merged[0].division = placement::Division::Bounds(vec!["z".into()]);
         let [before, after] = [three.splits(), &merged]
             .map(|splits| Routing::new(&PartitionMap::default(), splits, &AddedRules::default()).unwrap());
