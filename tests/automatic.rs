@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use api::etcdserverpb::DeleteRangeRequest;
+use api::etcdserverpb::request_op::Request;
+use api::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use api::sinew::v1::ListNodesResponse;
 use serde_json::Value;
 
-use crate::client::{Client, prefix_request};
+use crate::client::{Client, get_request, prefix_request};
 use crate::cluster::{Cluster, has_partitions, is_reference};
 use crate::edge_support::Edge;
 use crate::elastic::{assert_complete, watch_everything};
@@ -107,7 +108,7 @@ fn data_spreads_over_nodes_that_join_and_merges_after_they_leave_without_a_clien
 }
 
 #[test]
-fn a_partition_at_80_percent_of_the_quota_is_split_and_merged_without_an_alarm() {
+fn a_partition_at_80_percent_of_the_quota_is_split_and_merged_without_an_alarm_or_a_client_error() {
     if is_skipped() {
         return;
     }
@@ -123,7 +124,13 @@ fn a_partition_at_80_percent_of_the_quota_is_split_and_merged_without_an_alarm()
                     tokio::time::sleep(std::time::Duration::from_millis(20)).await;
                 }
             };
-            tokio::select! { _ = command => {}, () = write => {} }
+            let read = async {
+                let success = vec![RequestOp { request: Some(Request::RequestRange(get_request("probe"))) }];
+                loop {
+                    client.txn(TxnRequest { success: success.clone(), ..TxnRequest::default() }).await.expect("a read");
+                }
+            };
+            tokio::select! { _ = command => {}, () = write => {}, () = read => {} }
         }
         wait_for_removal(&cluster).await;
         put(&client, "probe", "").await;

@@ -114,13 +114,17 @@ impl Reader {
     ) -> BoxFuture<'a, Result<(Revision, TxnResult), Error>> {
         Box::pin(async move {
             accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
-            let outcome = self.read(context, Subject::Txn(&txn), |source| self.read_txn(context, source, &txn)).await?;
-            match outcome.result {
-                OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
-                OutcomeResult::ResponseTooLarge => Err(errors::response_too_large()),
-                OutcomeResult::Rejected(reject) => Err(reject.into()),
-                _ => Err(errors::mismatched_response()),
-            }
+            // A sealed partition rejects it in its outcome, and that too must be repeated.
+            let read = |source| async {
+                let outcome = self.read_txn(context, source, &txn).await?;
+                match outcome.result {
+                    OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
+                    OutcomeResult::ResponseTooLarge => Err(errors::response_too_large()),
+                    OutcomeResult::Rejected(reject) => Err(reject.into()),
+                    _ => Err(errors::mismatched_response()),
+                }
+            };
+            self.read(context, Subject::Txn(&txn), read).await
         })
     }
 
