@@ -2,12 +2,13 @@
 //!
 //! `cases` lists them, `side` measures one cluster, and `tables` formats the results. The two sides of a comparison
 //! run at the same time and take the load alternately, so that a change in the machine's speed affects both.
-//! `scenario` has the benchmarks that compare no two clusters.
+//! `scenario` has the benchmarks with a method of their own.
 
 mod cases;
 mod edge;
 mod elastic;
 mod figures;
+mod kubernetes;
 mod options;
 mod ranges;
 mod scale_out;

@@ -16,21 +16,24 @@ Without a scenario, it compares pairs of clusters:
   --rounds N           the number of rounds, whose medians are reported (default: 3)
   --output FILE        the results file (default: target/bench/comparison.json)
 A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
-  --data PERCENT       moves, growth, large-store: write only this share of the data (default: 100)
+  --data PERCENT       moves, growth, large-store, kubernetes: write only this share of the data (default: 100)
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
+  --etcd FILE          kubernetes: the etcd binary (default: etcd on the PATH)
+  --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)
 ";
 /// The flags that only the comparisons take.
-const COMPARISON_FLAGS: [&str; 4] = ["--only", "--etcd", "--against", "--library-load"];
+const COMPARISON_FLAGS: [&str; 3] = ["--only", "--against", "--library-load"];
 /// The flags that only scenarios take.
-const SCENARIO_FLAGS: [&str; 3] = ["--data", "--nodes", "--serve"];
+const SCENARIO_FLAGS: [&str; 4] = ["--data", "--apiserver", "--nodes", "--serve"];
 
 pub(super) struct Options {
     pub(super) scenario: Option<&'static Scenario>,
     pub(super) only: Vec<String>,
     pub(super) binary: PathBuf,
     pub(super) etcd: PathBuf,
+    pub(super) apiserver: PathBuf,
     pub(super) against: Option<PathBuf>,
     pub(super) library_load: Option<PathBuf>,
     pub(super) round_seconds: Option<f64>,
@@ -53,6 +56,7 @@ impl Options {
             only: Vec::new(),
             binary: target.join("dist/sinew"),
             etcd: "etcd".into(),
+            apiserver: "kube-apiserver".into(),
             against: None,
             library_load: None,
             round_seconds: None,
@@ -68,6 +72,7 @@ impl Options {
                 ["--only", names] => options.only.extend(names.split(',').map(str::to_owned)),
                 ["--binary", path] => options.binary = path.into(),
                 ["--etcd", path] => options.etcd = path.into(),
+                ["--apiserver", path] => options.apiserver = path.into(),
                 ["--against", path] => options.against = Some(path.into()),
                 ["--library-load", path] => options.library_load = Some(path.into()),
                 ["--output", path] => options.output = path.into(),
@@ -113,7 +118,7 @@ mod tests {
         let options = parse("--duration 1.5s --rounds 5").unwrap();
         assert_eq!((options.round_seconds, options.rounds), (Some(1.5), Some(5)));
         assert_eq!(parse("scale-out --rounds 1").unwrap().output, Path::new("target/bench/scale-out.json"));
-        for line in ["edges", "edge --against old", "--data 5", "moves --data 0"] {
+        for line in ["edges", "edge --against old", "--data 5", "--apiserver file", "moves --data 0"] {
             assert!(parse(line).is_err(), "{line}");
         }
         for line in ["--rounds 0", "--duration NaN", "--duration 500ms", "--binary", "--fast yes"] {

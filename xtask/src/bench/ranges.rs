@@ -7,8 +7,8 @@ use super::scenario::{FACTOR_3, Run, SPREAD, metrics, report};
 use crate::deployment::Deployment;
 
 const KEYS: u64 = 200_000;
-const HASHED: &str = "--partitions=16 --partition-rule==keys --replication-factor=3";
-const ORDERED: &str = "--replication-factor=3";
+pub(super) const HASHED: &str = "--partitions=16 --partition-rule==keys --replication-factor=3";
+pub(super) const ORDERED: &str = "--replication-factor=3";
 const RANGE: &str = "--workload=range --range-keys=50 --clients=16";
 /// The number of prefixes that are deleted.
 const DELETES: u64 = 50;

@@ -1,4 +1,4 @@
-//! The benchmarks that measure Sinew alone, and what they share. They print figures, and fail only if a request fails
+//! The benchmarks with a method of their own, and what they share. They print figures, and fail only if a request fails
 //! or the cluster is not in the state that they measure.
 
 use std::path::{Path, PathBuf, absolute};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::options::Options;
-use super::{edge, elastic, ranges, scale_out};
+use super::{edge, elastic, kubernetes, ranges, scale_out};
 use crate::cluster::{clear, get};
 use crate::conformance::{console, run_command};
 use crate::deployment::Deployment;
@@ -32,6 +32,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "work-per-node", about: "the busiest node's work per put", measure: scale_out::work_per_node },
     Scenario { name: "ranges", about: "requests to ordered and to hashed partitions", measure: ranges::costs },
     Scenario { name: "auto", about: "puts per second in one directory that splits", measure: ranges::throughput },
+    Scenario { name: "kubernetes", about: "CPU time per call of an API server", measure: kubernetes::costs },
     Scenario { name: "moves", about: "latency while a node joins", measure: elastic::moves },
     Scenario { name: "large-store", about: "more data than any node holds", measure: elastic::large_store },
     Scenario { name: "growth", about: "the pauses of writers while partitions split", measure: elastic::growth },

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::cases::Load;
 use super::figures::{Figures, number};
 use super::options::Options;
+use crate::cluster::Cluster;
 use crate::deployment::{Deployment, Setup};
 use crate::output_of;
 
@@ -45,10 +46,10 @@ impl<'a> Side<'a> {
 
     pub(super) fn measure(&self, load: Load, seed: u32, seconds: f64) -> Result<Figures, String> {
         let mut command = self.generator(load, seed, seconds)?;
-        let cpu_before_us = self.cpu_us()?;
+        let cpu_before_us = cpu_us(&self.deployment.cluster)?;
         let output = output_of(&mut command)?;
-        let cpu_during_us = self.cpu_us()? - cpu_before_us;
-        let memory_bytes = self.sum(|stat| stat.rss)? * procfs::page_size();
+        let cpu_during_us = cpu_us(&self.deployment.cluster)? - cpu_before_us;
+        let memory_bytes = sum(&self.deployment.cluster, |stat| stat.rss)? * procfs::page_size();
         let cpu_after_us = self.wait_until_idle()?;
 
         let report: Value = serde_json::from_str(&output).map_err(|cause| format!("{command:?}: {cause}"))?;
@@ -94,11 +95,11 @@ impl<'a> Side<'a> {
 
     /// Returns the CPU time that the members used until they were idle, in microseconds.
     fn wait_until_idle(&self) -> Result<f64, String> {
-        let first = self.cpu_us()?;
+        let first = cpu_us(&self.deployment.cluster)?;
         let mut last = first;
         for _ in 0..POLLS_MAX {
             std::thread::sleep(POLL_INTERVAL);
-            let now = self.cpu_us()?;
+            let now = cpu_us(&self.deployment.cluster)?;
             if now - last <= IDLE_CPU_US_MAX {
                 break;
             }
@@ -106,13 +107,14 @@ impl<'a> Side<'a> {
         }
         Ok(last - first)
     }
+}
 
-    fn cpu_us(&self) -> Result<f64, String> {
-        Ok(self.sum(|stat| stat.utime + stat.stime)? as f64 * 1e6 / procfs::ticks_per_second() as f64)
-    }
+/// The CPU time that all nodes have used, in microseconds.
+pub(super) fn cpu_us(cluster: &Cluster) -> Result<f64, String> {
+    Ok(sum(cluster, |stat| stat.utime + stat.stime)? as f64 * 1e6 / procfs::ticks_per_second() as f64)
+}
 
-    fn sum(&self, field: fn(Stat) -> u64) -> Result<u64, String> {
-        let read = |pid: u32| Process::new(pid.cast_signed())?.stat().map(field);
-        self.deployment.cluster.pids().map(|pid| read(pid).map_err(|cause| format!("process {pid}: {cause}"))).sum()
-    }
+fn sum(cluster: &Cluster, field: fn(Stat) -> u64) -> Result<u64, String> {
+    let read = |pid: u32| Process::new(pid.cast_signed())?.stat().map(field);
+    cluster.pids().map(|pid| read(pid).map_err(|cause| format!("process {pid}: {cause}"))).sum()
 }
