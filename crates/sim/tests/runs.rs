@@ -284,16 +284,20 @@ fn clients_do_not_notice_that_partitions_are_split() {
 /// The runs also check that no client gets an error or an unknown outcome, and that no retired group remains.
 #[test]
 fn clients_do_not_notice_that_ranges_are_split_and_merged_by_an_operator_and_by_the_planner() {
-    let mut counters = Counters::default();
-    let manual =
-        [Goal::SplitAt("k02"), Goal::SplitAt("bank/2"), Goal::SplitAt("lock/0/8"), Goal::Merge(0), Goal::Merge(1)];
-    for (seed, goals) in [(0, &manual[..]), (3, &[Goal::Auto])] {
+    let run = |seed, goals: &[Goal]| {
         let config = config(seed, Profile::Calm, 12).with_growth();
         let faults = goals.iter().map(|goal| PlannedFault { at: 3_000_000, fault: Fault::Grow(*goal) });
         let plan = Plan { faults: faults.collect(), ..sim::plan(&config) };
-        counters.merge(&passes(&Config { plan: Some(plan), ..config }).counters);
-    }
-    met(&counters, &[Counter::Merges, Counter::AutomaticSplits, Counter::AutomaticMerges, Counter::GroupsRemoved]);
+        // Without its faults, an upgrade would never reach the cluster version that has ranges.
+        plan.shape.upgrades_from.is_none().then(|| passes(&Config { plan: Some(plan), ..config }).counters)
+    };
+    let manual =
+        [Goal::SplitAt("k02"), Goal::SplitAt("bank/2"), Goal::SplitAt("lock/0/8"), Goal::Merge(0), Goal::Merge(1)];
+    met(&run(0, &manual).expect("seed 0 has no upgrade"), &[Counter::Merges]);
+    // Clients add partition rules, which abort splits, so some runs end with too few partitions for a merge.
+    let expected = [Counter::AutomaticSplits, Counter::AutomaticMerges, Counter::GroupsRemoved];
+    let mut runs = (3..64).step_by(4).filter_map(|seed| run(seed, &[Goal::Auto]));
+    assert!(runs.any(|counters| expected.iter().all(|counter| counters.get(*counter) > 0)), "no run has {expected:?}");
 }
 
 /// The first attempt is aborted, so that the copier reaches every step.
