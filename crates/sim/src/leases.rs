@@ -95,10 +95,17 @@ impl Leases {
             if outcome.result != OutcomeResult::LeaseRevoke {
                 continue;
             }
+            let Some(at) = self.over.get(&revoke.id) else {
+                // A lost partition has kept the lease from ending. Like an unfinished expiration, that is not in the
+                // history; the keys that were deleted elsewhere are.
+                (operation.reply, *moment) = (ClientReply::NotApplied, None);
+                operation.returned_at.get_or_insert(operation.called_at);
+                continue;
+            };
             outcome.revision =
                 self.touched.get(&revoke.id).map_or(outcome.revision, |last| outcome.revision.max(*last));
             if let Some((_, until)) = moment {
-                *until = self.over.get(&revoke.id).map_or(u64::MAX, |at| (*until).max(at * 1000));
+                *until = (*until).max(at * 1000);
             }
         }
     }

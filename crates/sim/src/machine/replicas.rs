@@ -164,7 +164,10 @@ impl Machine {
     ) -> Result<Mark, Fault> {
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: false };
         let identity = identity(self.id, self.running().incarnation);
-        let (mut wal, log) = Wal::open(Arc::new(self.disk.fork()), identity, options)?;
+        let copy = self.disk.fork();
+        // A power loss that is planned for the machine must not strike the copy.
+        copy.power_off_after(u32::MAX.into());
+        let (mut wal, log) = Wal::open(Arc::new(copy), identity, options)?;
         let Recovered { mark, entries, .. } = log.group(&mut wal, group, self.mark(&self.engine, group, config)?)?;
         let mark = refounding.run(&store(&self.engine, group), mark, entries, &*self.view(GroupId::META))?;
         self.flush()?;
