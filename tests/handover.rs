@@ -1,4 +1,6 @@
-//! Graceful shutdown: a leader transfers leadership before it stops.
+//! A leader whose process ends is replaced without an election timeout, after a graceful shutdown and after a crash.
+
+use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, is_reference};
 use crate::{eventually, run};
@@ -37,6 +39,30 @@ fn leader_hands_over_and_exits_cleanly_on_shutdown() {
             back.get("handover/before").await.map(|_| ()).map_err(|status| status.to_string())
         })
         .await;
+    });
+}
+
+#[test]
+fn a_killed_leader_is_replaced_before_any_election_timer_expires() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let flags = ["--election-timeout", ELECTION_TIMEOUT_MS, "--partitions", "4", "--partition-rule", "=keys"];
+        let mut cluster = Cluster::start_with(3, &flags).await;
+        let leader = cluster.leader().await;
+        let other = cluster.client((leader + 1) % 3);
+        let write_all = async || {
+            for key in 0..16 {
+                let put = || async { other.put(&format!("k{key}"), "v").await.map_err(|status| status.to_string()) };
+                eventually("a put", put).await;
+            }
+        };
+        write_all().await;
+        let killed_at = Instant::now();
+        cluster.kill(leader);
+        write_all().await;
+        assert!(killed_at.elapsed() < Duration::from_secs(7), "{:?}", killed_at.elapsed());
     });
 }
 

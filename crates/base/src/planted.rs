@@ -89,6 +89,8 @@ defects! {
     PreVotesCount = "C21",
     /// Ticks wait for the disk, so a leader whose disk stalls never steps down.
     TicksWaitForDisk = "C22",
+    /// A replica whose leader refuses connections campaigns without a pre-vote.
+    RefusalForcesElection = "C26",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.

@@ -66,6 +66,21 @@ impl Replica {
         self.election_deadline = self.election_deadline.min(unstuck.max(self.now) + interval * delay_heartbeats);
     }
 
+    /// Stops following the leader on `node`, whose process has stopped, as if the election timeout had passed. This
+    /// replica then grants votes, and [campaigns early](Self::campaign_early) without waiting for the others. If the
+    /// host is mistaken, they refuse the pre-vote. Returns whether the leader was on that node.
+    pub fn forget_leader(&mut self, now: Instant, node: NodeId) -> bool {
+        self.advance(now);
+        let is_followed = !self.is_leader() && self.leader() == Some(node);
+        if is_followed {
+            self.become_follower(self.promised, None);
+            if planted(Defect::RefusalForcesElection) {
+                self.campaign(true);
+            }
+        }
+        is_followed
+    }
+
     /// One round above every ballot seen, including those in rejections; the node makes it unique. The pre-vote
     /// responses carried the promises of a quorum, which Zab calls discovery. In a leadership transfer, the old leader
     /// had a quorum's promises for its own ballot.

@@ -35,6 +35,7 @@ mod cluster_version;
 mod config;
 pub mod consistency;
 mod elastic;
+mod failover;
 mod forward;
 mod group;
 mod lease;

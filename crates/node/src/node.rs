@@ -13,6 +13,7 @@ use placement::{Report, Topology};
 use crate::cluster_version::{self, PeerVersions};
 use crate::config::{GroupStart, NodeConfig};
 use crate::elastic::Elastic;
+use crate::failover;
 use crate::group::{Group, Groups, Incoming, LeaderHints, Load, Queued, Reader, compact_logs, reduced_budget};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts, decisions};
@@ -135,6 +136,7 @@ impl Node {
             Event::Tick => self.on_tick(),
             Event::PeerConnected(node) => self.on_peer_connected(node),
             Event::PeerLost(node) => self.on_peer_lost(node),
+            Event::PeerStopped(node) => failover::on_peer_stopped(turn, partitioned.as_deref(), node),
             Event::Peer(from, message) => self.on_peer_message(from, message),
             Event::TopologyChanged(topology) => self.on_topology(topology),
             Event::ReplicaChanged { group, start } => {

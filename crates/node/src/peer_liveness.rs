@@ -1,6 +1,6 @@
 //! Tracks which other nodes are connected, and decides when a silent one is considered dead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{Instant, NodeId};
@@ -17,6 +17,8 @@ struct Connection {
 #[derive(Debug)]
 pub(crate) struct Peers {
     connections: BTreeMap<NodeId, Connection>,
+    /// The nodes that have refused a connection since their last one.
+    stopped: BTreeSet<NodeId>,
     /// A node that sends nothing for this long is considered dead: the longest election timeout of any group.
     pub(crate) silence_max: Duration,
     /// The shortest heartbeat interval of any group.
@@ -25,11 +27,20 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) const fn new(silence_max: Duration, heartbeat_interval: Duration) -> Self {
-        Self { connections: BTreeMap::new(), silence_max, heartbeat_interval }
+        Self { connections: BTreeMap::new(), stopped: BTreeSet::new(), silence_max, heartbeat_interval }
     }
 
     pub(crate) fn on_connected(&mut self, now: Instant, node: NodeId) {
         self.connections.insert(node, Connection { since: now, last_received: now, last_response: None });
+        self.stopped.remove(&node);
+    }
+
+    pub(crate) fn on_stopped(&mut self, node: NodeId) {
+        self.stopped.insert(node);
+    }
+
+    pub(crate) fn has_stopped(&self, node: NodeId) -> bool {
+        self.stopped.contains(&node)
     }
 
     pub(crate) fn on_lost(&mut self, node: NodeId) {

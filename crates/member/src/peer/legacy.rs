@@ -59,7 +59,7 @@ impl Peer {
             Some((stream, _)) => stream,
             None => timeout(CONNECT_TIMEOUT, socket::dial(&self.certificates, &self.url))
                 .await
-                .unwrap_or_else(|_| Err(format!("no connection within {CONNECT_TIMEOUT:?}")))
+                .unwrap_or_else(|_| Err(format!("no connection within {CONNECT_TIMEOUT:?}").into()))
                 .map_err(|error| Error::unavailable(format!("{}: {error}", self.url)))?,
         };
         let request = Request { cluster: self.cluster, method: method.to_owned(), message };

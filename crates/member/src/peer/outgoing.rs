@@ -99,6 +99,13 @@ impl Outgoing {
         self.gone.get()
     }
 
+    /// Nothing listens at the peer's address. Before the first connection, the peer may only be starting.
+    pub(crate) fn mark_refused(&self) {
+        if self.was_reached.get() {
+            self.inbox.push(Event::PeerStopped(self.peer));
+        }
+    }
+
     /// The peer cannot be reached at its known address.
     pub(crate) fn mark_unreachable(&self) {
         self.failed_at.set(Some(Instant::now()));

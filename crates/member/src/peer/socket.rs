@@ -48,19 +48,46 @@ fn wants_tls(_first: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Why a connection or its handshake has failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(crate) struct DialError {
+    pub(crate) reason: String,
+    /// The machine is reachable, and nothing listens at the address.
+    pub(crate) is_refused: bool,
+}
+
+impl From<String> for DialError {
+    fn from(reason: String) -> Self {
+        Self { reason, is_refused: false }
+    }
+}
+
+impl From<std::io::Error> for DialError {
+    fn from(error: std::io::Error) -> Self {
+        Self { reason: error.to_string(), is_refused: error.kind() == ErrorKind::ConnectionRefused }
+    }
+}
+
+impl From<DialError> for String {
+    fn from(error: DialError) -> Self {
+        error.reason
+    }
+}
+
 /// Connects to the member at this URL, with TLS if the URL says so.
-pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socket, String> {
-    let text = |error: std::io::Error| error.to_string();
-    let place = PeerUrl::of(url).ok_or("invalid peer URL")?;
+pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socket, DialError> {
+    let place = PeerUrl::of(url).ok_or_else(|| String::from("invalid peer URL"))?;
     let stream: Stream = match &place {
-        PeerUrl::Tcp(url) => TcpStream::connect(url.authority()).await.map_err(text)?.into(),
-        PeerUrl::Unix(url) => UnixStream::connect(url.path()).await.map_err(text)?.into(),
+        PeerUrl::Tcp(url) => TcpStream::connect(url.authority()).await?.into(),
+        PeerUrl::Unix(url) => UnixStream::connect(url.path()).await?.into(),
     };
-    set_keepalive(&stream).map_err(text)?;
+    set_keepalive(&stream)?;
     if !place.is_secure() {
         return Ok(Socket::Plain(stream));
     }
-    certificates.peer.as_ref().ok_or(NO_CERTIFICATES)?.connect(stream, place.host(), PEERS.protocols).await
+    let tls = certificates.peer.as_ref().ok_or_else(|| String::from(NO_CERTIFICATES))?;
+    Ok(tls.connect(stream, place.host(), PEERS.protocols).await?)
 }
 
 /// Connects, sends one frame, and reads one frame in return.
@@ -68,7 +95,7 @@ pub(crate) async fn exchange(
     certificates: &Certificates,
     url: &str,
     encode: impl FnOnce(&mut Vec<u8>),
-) -> Result<(Socket, bytes::Bytes), String> {
+) -> Result<(Socket, bytes::Bytes), DialError> {
     let mut stream = dial(certificates, url).await?;
     send_frame(&mut stream, encode).await?;
     let response = read_one_frame(&mut stream).await?;

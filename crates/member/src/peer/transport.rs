@@ -33,7 +33,7 @@ use crate::peer::join::JoinRequest;
 use crate::peer::outgoing::Outgoing;
 use crate::peer::remote::handover::{Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
-use crate::peer::socket::{self, PEERS, read_frame, read_rest, set_keepalive};
+use crate::peer::socket::{self, DialError, PEERS, read_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
 use crate::peer::{call_handshake, legacy, referral, support_window, survey};
 use crate::shared::listening::Acceptor;
@@ -44,6 +44,9 @@ use crate::shared::port::Port;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and the maximum backoff between attempts to reach a peer.
 const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The initial backoff after the loss of a connection that outlasted the maximum one. If the peer has stopped, the
+/// refusals start the elections.
+const PROBE_BACKOFF: Duration = Duration::from_millis(5);
 /// The maximum number of inbound connections, including those still in the handshake. Each member keeps one for
 /// messages, and opens others for single calls. A call connection counts only during its handshake.
 const ACCEPTED_MAX: usize = 5 * placement::admin::NODES_MAX;
@@ -168,13 +171,17 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
         match dial(&member, |url| dial_for_messages(&shared, id, url)).await {
             Ok(stream) => {
                 info!(peer = %member.name, id = %format_args!("{:x}", member.id.0), "connected to peer");
-                pause = REDIAL_BACKOFF.0;
                 last_error.clear();
+                let connected_at = tokio::time::Instant::now();
                 let ended = serve_outbound(&shared, &member, stream, &outgoing).await;
+                pause = if connected_at.elapsed() > REDIAL_BACKOFF.1 { PROBE_BACKOFF } else { REDIAL_BACKOFF.0 };
                 warn!(peer = %member.name, id = %format_args!("{:x}", member.id.0), reason = %ended, "lost connection to peer");
             }
-            Err(error) => {
+            Err(DialError { reason: error, is_refused }) => {
                 link.failures.add(1);
+                if is_refused {
+                    outgoing.mark_refused();
+                }
                 outgoing.mark_unreachable();
                 // Logged once per reason, not once per attempt.
                 if error != last_error {
@@ -208,29 +215,29 @@ async fn dial_for_calls(shared: Rc<Shared>, mut dials: mpsc::Receiver<Dial>) {
 }
 
 /// Performs a handshake at the first URL of the member at which it succeeds.
-async fn dial<'a, T, F>(member: &'a Member, handshake: impl Fn(&'a str) -> F) -> Result<T, String>
+async fn dial<'a, T, E: From<String>, F>(member: &'a Member, handshake: impl Fn(&'a str) -> F) -> Result<T, E>
 where
-    F: Future<Output = Result<T, String>>,
+    F: Future<Output = Result<T, E>>,
 {
-    let mut error = String::from("the member has no peer URL");
+    let mut error = String::from("the member has no peer URL").into();
     for url in &member.peer_urls {
         match tokio::time::timeout(HELLO_TIMEOUT, handshake(url)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(reason)) => error = reason,
-            Err(_) => error = format!("{url}: no response within {HELLO_TIMEOUT:?}"),
+            Err(_) => error = format!("{url}: no response within {HELLO_TIMEOUT:?}").into(),
         }
     }
     Err(error)
 }
 
-async fn dial_for_messages(shared: &Rc<Shared>, to: NodeId, url: &str) -> Result<Socket, String> {
+async fn dial_for_messages(shared: &Rc<Shared>, to: NodeId, url: &str) -> Result<Socket, DialError> {
     let (stream, welcome) = send_hello(shared, to, url, &[]).await?;
     let is_refused = matches!(welcome, Welcome::Refused(_));
     let checked = check_welcome(shared, to, url, welcome).await;
     if is_refused || checked.is_ok() {
         referral::send(shared, to, url);
     }
-    checked.map(|()| stream)
+    Ok(checked.map(|()| stream)?)
 }
 
 /// Connects, and sends a hello that follows `prefix`.
@@ -239,12 +246,12 @@ pub(super) async fn send_hello(
     to: NodeId,
     url: &str,
     prefix: &[u8],
-) -> Result<(Socket, Welcome), String> {
+) -> Result<(Socket, Welcome), DialError> {
     let exchange = socket::exchange(&shared.certificates, url, |out| {
         out.extend_from_slice(prefix);
         context::hello(shared, to).encode(out);
     });
-    let (stream, body) = exchange.await.map_err(|error| format!("{url}: {error}"))?;
+    let (stream, body) = exchange.await.map_err(|error| DialError { reason: format!("{url}: {error}"), ..error })?;
     Ok((stream, Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))?))
 }
 

@@ -91,8 +91,13 @@ impl Quiescence {
     fn on_contact_changed(&mut self, turn: &mut Turn, colocation: &Colocation, peer: NodeId) {
         self.wake_partitions(turn, |group| relies_on(group, peer));
         if !self.alive.contains(&peer) {
-            colocation.elect_partition_leaders(turn, &self.alive, |group| group.replica.ballot().node == peer);
+            self.replace_leaders(turn, colocation, peer);
         }
+    }
+
+    /// Starts the elections in the partitions that `peer` has led.
+    pub(crate) fn replace_leaders(&self, turn: &mut Turn, colocation: &Colocation, peer: NodeId) {
+        colocation.elect_partition_leaders(turn, &self.alive, |group| group.replica.ballot().node == peer);
     }
 
     /// Wakes the matching partitions. Those that were awake are reported too: their leader may have quiesced without

@@ -195,6 +195,9 @@ pub enum Event {
     PeerConnected(NodeId),
     /// The connection to this peer is lost, possibly with messages in flight.
     PeerLost(NodeId),
+    /// This peer has refused a new connection after one was lost, so its process has probably stopped. The host reports
+    /// every refused attempt.
+    PeerStopped(NodeId),
     /// A message from a peer, whose identity the connection has authenticated.
     Peer(NodeId, PeerMessage),
     /// The host's condition has changed. Where leaders are spread, a node that is not healthy transfers its

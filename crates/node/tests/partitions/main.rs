@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
+mod failover;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod quiescence;

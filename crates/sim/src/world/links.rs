@@ -310,6 +310,8 @@ impl World<'_> {
             return;
         }
         self.lose_connection(link);
+        // A firewall refuses connections as a stopped process does, so the peer may still be running.
+        self.notify(self.index_of(link.0), Event::PeerStopped(link.1));
     }
 
     fn lose_connection(&mut self, link: Link) {
