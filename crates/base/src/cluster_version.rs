@@ -61,6 +61,10 @@ impl ClusterVersion {
     pub const DIRECT_READS: Self = Self(4);
     /// Partitions can be split at keys and merged, also by the planner, and retired groups are removed.
     pub const KEY_RANGES: Self = Self(4);
+    /// Keys with large values begin count buckets, and a bucket whose first key is deleted joins the previous one.
+    pub const BUCKETS_BY_BYTES: Self = Self(4);
+    /// Group 0 keeps the decisions of batches, so they run whichever nodes hold the partitions.
+    pub const BATCHES_IN_GROUP_0: Self = Self(4);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(4);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

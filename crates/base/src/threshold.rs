@@ -71,6 +71,8 @@ thresholds! {
     QueuedBytes = 64 * 1024, 64..=2048;
     /// Undecided cross-partition transactions that a node coordinates itself; with more, they run in batches.
     ConcurrentTransactions = 4, 0..=1;
+    /// Bytes of large values in the average count bucket. The production value is part of the data format.
+    BucketBytes = 512 * 1024, 16..=256;
 }
 
 const COUNT: usize = Threshold::ALL.len();

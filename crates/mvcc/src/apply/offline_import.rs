@@ -149,6 +149,7 @@ impl Notes {
 impl Store<'_> {
     fn apply<E: From<Fault>>(&mut self, run: impl FnOnce(&mut Apply<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut apply = self.machine.begin(self.engine.view())?;
+        apply.bound_buckets();
         run(&mut apply)?;
         Ok(self.engine.write(apply.finish(self.mark.clone()).0)?)
     }

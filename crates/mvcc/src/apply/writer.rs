@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use base::limits::DELETE_PAIR_BYTES;
-use base::{Fault, LeaseId, Revision};
+use base::{ClusterVersion, Fault, LeaseId, Revision};
 use bytes::Bytes;
 
 use crate::apply::txn::needs_existing;
@@ -56,6 +56,7 @@ pub(crate) struct Written {
 pub(crate) struct Writer<'a> {
     staged: &'a mut Staged,
     state: &'a mut State,
+    version: ClusterVersion,
     revision: i64,
     /// The first event got this sub number.
     first_sub: u32,
@@ -63,6 +64,8 @@ pub(crate) struct Writer<'a> {
     sub: u32,
     /// Collected only when a watch wants them.
     events: Option<Vec<Event>>,
+    /// The deleted keys that began count buckets.
+    bucket_starts: Vec<Bytes>,
 }
 
 impl<'a> Writer<'a> {
@@ -70,10 +73,12 @@ impl<'a> Writer<'a> {
     pub(crate) fn new(
         staged: &'a mut Staged,
         state: &'a mut State,
+        version: ClusterVersion,
         (revision, events): (i64, u32),
         keep_events: bool,
     ) -> Self {
-        Self { staged, state, revision, first_sub: events, sub: events, events: keep_events.then(Vec::new) }
+        let (first_sub, events) = (events, keep_events.then(Vec::new));
+        Self { staged, state, version, revision, first_sub, sub: first_sub, events, bucket_starts: Vec::new() }
     }
 
     const fn has_written(&self) -> bool {
@@ -132,10 +137,8 @@ impl<'a> Writer<'a> {
                 let header = Header { create, modified, version: pair.version, lease: pair.lease, value_at: 0 };
                 let mut row = Vec::with_capacity(pair.value.len() + 32);
                 rows::write_version(&mut row, &header, &pair.value);
-                self.staged.put(row_key, row.into());
                 self.attach(key, LeaseId(0), pair.lease);
-                self.state.keys += 1;
-                key_counts::add(self.staged, key)
+                self.write_current(key, (row_key, row.into()), true)
             }
             ImportEvent::Delete(..) => Ok(()),
         }
@@ -198,18 +201,24 @@ impl<'a> Writer<'a> {
             }
             response = prev_kv.filter(|kv| want_prev && budget.take(stored_bytes(kv)));
         }
-        self.staged.put(buffer.slice(..key_end), row);
-        match prev {
-            Some((_, row)) => self.staged.put(buffer.slice(event_end..), row),
-            None => {
-                self.state.keys += 1;
-                key_counts::add(self.staged, &put.key)?;
-            }
+        self.write_current(&put.key, (buffer.slice(..key_end), row), prev.is_none())?;
+        if let Some((_, row)) = prev {
+            self.staged.put(buffer.slice(event_end..), row);
         }
         self.attach(&put.key, old_lease, header.lease);
         self.staged.put(buffer.slice(row_end..event_key_end), buffer.slice(event_key_end..event_end));
         self.sub += 1;
         Ok(response)
+    }
+
+    fn write_current(&mut self, key: &Bytes, (row_key, row): (Bytes, Bytes), is_new: bool) -> Result<(), Fault> {
+        let is_boundary = self.version >= ClusterVersion::BUCKETS_BY_BYTES && key_counts::is_boundary(key, &row);
+        self.staged.put(row_key, row);
+        if is_new {
+            self.state.keys += 1;
+            key_counts::add(self.staged, key)?;
+        }
+        if is_boundary { key_counts::begin_bucket(self.staged, key) } else { Ok(()) }
     }
 
     /// Moves a key from one lease to another; 0 is none.
@@ -304,7 +313,10 @@ impl<'a> Writer<'a> {
         self.attach(key, header.lease, LeaseId(0));
         assert!(self.state.keys > 0, "deleted {key:?} from a store without keys");
         self.state.keys -= 1;
-        key_counts::remove(self.staged, key)
+        if key_counts::remove(self.staged, key)? && self.version >= ClusterVersion::BUCKETS_BY_BYTES {
+            self.bucket_starts.push(key.clone());
+        }
+        Ok(())
     }
 
     /// The pair as a watcher knew it: events report the state one revision before, not one operation before.
@@ -323,12 +335,14 @@ impl<'a> Writer<'a> {
     }
 
     /// Advances the revision if anything was written.
-    pub(crate) fn finish(self) -> Written {
+    pub(crate) fn finish(self) -> Result<Written, Fault> {
+        // Only now: during a large deletion, each key would search its bucket among those that were joined before.
+        self.bucket_starts.iter().try_for_each(|key| key_counts::end_bucket(self.staged, key))?;
         let events = self.sub;
         if !self.has_written() {
-            return Written { events, change: None };
+            return Ok(Written { events, change: None });
         }
         self.state.revision = Revision(self.revision);
-        Written { events, change: self.events.map(|events| Change { revision: Revision(self.revision), events }) }
+        Ok(Written { events, change: self.events.map(|events| Change { revision: Revision(self.revision), events }) })
     }
 }

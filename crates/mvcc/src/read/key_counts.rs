@@ -9,6 +9,9 @@
 //! keys in the latest state, never 0, and no key precedes the first bucket. Bucket boundaries depend only on the
 //! commands applied, so all members have the same buckets.
 //!
+//! Visiting a key reads its value. So a key with a large value may begin a bucket, with a probability that is
+//! proportional to its size; see [`is_boundary`].
+//!
 //! The count at a past revision is the latest count, corrected by the events since then: each records whether a key was
 //! created, deleted or only modified.
 
@@ -18,7 +21,7 @@ use std::sync::Arc;
 
 use base::codec::put_varint;
 use base::planted::{Defect, planted};
-use base::{DecodeError, Fault, Reader, Threshold};
+use base::{DecodeError, Fault, Prng, Reader, Threshold};
 use bytes::Bytes;
 
 use crate::model::outcome::EventKind;
@@ -127,10 +130,9 @@ pub(crate) struct BucketBuilder {
 }
 
 impl BucketBuilder {
-    /// Adds the next key. Returns the row of the previous bucket if a new one starts here.
-    pub(crate) fn take(&mut self, key: &[u8]) -> Option<(Bytes, Bytes)> {
-        // As many as are left when a bucket is cut in two.
-        let full = if self.keys == Threshold::BucketKeys.get() as u64 / 2 { self.finish() } else { None };
+    /// Adds the next key, with its current row. Returns the row of the previous bucket if a new one starts here.
+    pub(crate) fn take(&mut self, key: &[u8], row: &[u8]) -> Option<(Bytes, Bytes)> {
+        let full = if self.keys == half_bucket() || is_boundary(key, row) { self.finish() } else { None };
         let start = if full.is_some() { key } else { b"" };
         self.row_key.get_or_insert_with(|| keys::bucket(start).into());
         self.keys += 1;
@@ -141,6 +143,22 @@ impl BucketBuilder {
     pub(crate) fn finish(&mut self) -> Option<(Bytes, Bytes)> {
         self.row_key.take().map(|row_key| (row_key, encode(std::mem::take(&mut self.keys))))
     }
+}
+
+/// As many keys as are left when a bucket is cut in two.
+fn half_bucket() -> u64 {
+    Threshold::BucketKeys.get() as u64 / 2
+}
+
+/// Whether a key with this current row begins a bucket. The hash of the key decides, so that a bucket needs no record
+/// of its bytes, and a key that is overwritten with a similar value stays what it is.
+pub(crate) fn is_boundary(key: &[u8], row: &[u8]) -> bool {
+    /// Rows below this part of a bucket's bytes never do, so that small values cause no work.
+    const SHARE_MIN: usize = 512;
+    let bucket_bytes = Threshold::BucketBytes.get();
+    let hash = || Prng::new(crc32c::crc32c(key).into()).next_u64();
+    Threshold::BucketBytes
+        .record(row.len() >= bucket_bytes / SHARE_MIN && hash() % (bucket_bytes as u64) < row.len() as u64)
 }
 
 /// All buckets: the first possible key of each, and how many keys it has.
@@ -181,17 +199,57 @@ fn nth_key(view: &dyn View, (from, to): (Bound<Bytes>, Bound<Bytes>), before: u6
     })
 }
 
-/// Removes a deleted key from its bucket's count.
-pub(crate) fn remove(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
-    match bucket_with(staged, key)? {
-        Some((row_key, 1)) => staged.delete(row_key),
-        Some((row_key, keys)) if keys > 0 => staged.put(row_key, encode(keys - 1)),
-        found => {
-            let detail = format!("deleted key {key:?} is not counted in bucket {found:?}");
-            return Err(Fault::Corrupt { place: "buckets of keys".into(), detail });
-        }
+/// Makes a key that is already counted the first of a bucket.
+pub(crate) fn begin_bucket(staged: &mut Staged, key: &Bytes) -> Result<(), Fault> {
+    let (row_key, keys) = bucket_with(staged, key)?.ok_or_else(|| not_counted(key))?;
+    if keys::bucket_start(&row_key) == key {
+        return Ok(());
+    }
+    // The keys after it are counted, because a bucket often begins with its largest value.
+    let successor = Bytes::from([&key[..], &[0]].concat());
+    let (from, to) = keys::bucket_bounds(&Span::From(successor.clone()));
+    let after = match staged.scan(from, to).next().transpose()? {
+        Some((next, _)) => Span::Range(successor, keys::bucket_start(&next)),
+        None => Span::From(successor),
+    };
+    let rest = 1 + visited(staged, &after, None)?;
+    let before = keys.checked_sub(rest).ok_or_else(|| not_counted(key))?;
+    match before {
+        0 => staged.delete(row_key),
+        _ => staged.put(row_key, encode(before)),
+    }
+    staged.put(keys::bucket(key).into(), encode(rest));
+    Ok(())
+}
+
+/// Joins the bucket that begins at a deleted key, if it still exists, to the previous one if both are small. Otherwise
+/// large values that come and go would leave a bucket for each key that stays.
+pub(crate) fn end_bucket(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
+    let (from, to) = (keys::bucket(b"").into(), Bytes::from(keys::bucket(key)));
+    let mut rows = staged.scan(Bound::Included(from), Bound::Included(to.clone())).rev().map(|row| read(row?));
+    let Some((_, keys)) = rows.next().transpose()?.filter(|(row_key, _)| *row_key == to) else { return Ok(()) };
+    let previous = rows.next().transpose()?;
+    drop(rows);
+    if let Some((row_key, before)) = previous.filter(|(_, before)| before + keys <= half_bucket()) {
+        staged.put(row_key, encode(before + keys));
+        staged.delete(to);
     }
     Ok(())
+}
+
+fn not_counted(key: &[u8]) -> Fault {
+    Fault::Corrupt { place: "buckets of keys".into(), detail: format!("key {key:?} is not counted in its bucket") }
+}
+
+/// Removes a deleted key from its bucket's count. Returns whether the bucket begins at that key, and has others.
+pub(crate) fn remove(staged: &mut Staged, key: &[u8]) -> Result<bool, Fault> {
+    let (row_key, keys) = bucket_with(staged, key)?.filter(|(_, keys)| *keys > 0).ok_or_else(|| not_counted(key))?;
+    let is_left_behind = keys > 1 && keys::bucket_start(&row_key) == key;
+    match keys {
+        1 => staged.delete(row_key),
+        _ => staged.put(row_key, encode(keys - 1)),
+    }
+    Ok(is_left_behind)
 }
 
 /// How many keys of `span` there are in the latest state, or were at the revision `at`. Stores that are read together
@@ -270,6 +328,16 @@ fn grown_since(view: &dyn View, span: &Span, at: i64, events_max: u64) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The choice is part of the data format.
+    #[test]
+    fn the_hash_of_a_key_and_the_size_of_its_row_decide_whether_it_begins_a_bucket() {
+        let chosen = |bytes| (0..1_000_000).filter(move |key| is_boundary(format!("k{key}").as_bytes(), &ROW[..bytes]));
+        static ROW: [u8; 512 * 1024] = [0; _];
+        assert_eq!(chosen(1023).next(), None);
+        assert_eq!(chosen(100_000).take(4).collect::<Vec<_>>(), [0, 11, 19, 21]);
+        assert!(chosen(ROW.len()).take(100).eq(0..100));
+    }
 
     #[test]
     fn a_bucket_with_an_impossible_count_is_corrupt() {

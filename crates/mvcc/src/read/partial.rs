@@ -163,7 +163,7 @@ fn page(view: &dyn View, request: &RangeRequest, counts: bool, bytes_max: usize)
     let mut tally = Tally::default();
     scan::visit(view, &span, at, &mut |key, row| {
         if builder.is_full() {
-            return Ok(if known_count.is_some() { ControlFlow::Break(()) } else { tally.pass(key) });
+            return Ok(if known_count.is_some() { ControlFlow::Break(()) } else { tally.pass(key, &row) });
         }
         tally.count += 1;
         if let Some(kv) = selected(request, key, &row)? {

@@ -103,7 +103,7 @@ pub(super) fn collect(
                 return Ok(ControlFlow::Continue(()));
             }
             let enough = known_count.is_some() || (whole && collector.stopped_at.is_some());
-            Ok(if enough { ControlFlow::Break(()) } else { tally.pass(key) })
+            Ok(if enough { ControlFlow::Break(()) } else { tally.pass(key, &row) })
         })?;
     }
     let count = tally.finish(view, &span, at)?;
@@ -116,7 +116,7 @@ pub(super) fn collect(
 #[derive(Default)]
 pub(crate) struct Tally {
     pub(crate) count: u64,
-    /// Keys that were visited only to be counted.
+    /// Keys that were visited only to be counted. A large value counts as several.
     passed: usize,
     /// From here on nothing is counted yet.
     rest: Option<Bytes>,
@@ -124,12 +124,12 @@ pub(crate) struct Tally {
 
 impl Tally {
     /// A key of which nothing but its existence matters. Breaks when the others are better counted together.
-    pub(crate) fn pass(&mut self, key: Bytes) -> ControlFlow<()> {
-        if Threshold::CountedKeys.is_exceeded_by(self.passed + 1) {
+    pub(crate) fn pass(&mut self, key: Bytes, row: &[u8]) -> ControlFlow<()> {
+        self.passed += 1 + row.len() / (Threshold::BucketBytes.production() / Threshold::CountedKeys.production());
+        if Threshold::CountedKeys.is_exceeded_by(self.passed) {
             self.rest = Some(key);
             return ControlFlow::Break(());
         }
-        self.passed += 1;
         self.count += 1;
         ControlFlow::Continue(())
     }

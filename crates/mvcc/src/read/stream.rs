@@ -95,7 +95,7 @@ impl RangeStream {
         scan::visit(view, &span, at, &mut |key, row| {
             if self.request.count_only || self.sent == limit {
                 more |= self.sent == limit;
-                return Ok(tally.pass(key));
+                return Ok(tally.pass(key, &row));
             }
             let size = key.len() + if self.request.keys_only { 0 } else { row.len() };
             if !kvs.is_empty() && (kvs.len() >= keys_max || bytes.saturating_add(size) > bytes_max) {

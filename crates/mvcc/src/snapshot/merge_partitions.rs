@@ -53,7 +53,8 @@ impl Saved {
             let (mut bucket_builder, mut rows) = (BucketBuilder::default(), Rows::new());
             let (from, to) = keys::current_bounds(&Span::all());
             for found in self.keys.scan(from, to) {
-                rows.extend(bucket_builder.take(&keys::user_key(&found?.0)));
+                let (row_key, row) = found?;
+                rows.extend(bucket_builder.take(&keys::user_key(&row_key), &row));
             }
             rows.extend(bucket_builder.finish());
             Ok(rows)

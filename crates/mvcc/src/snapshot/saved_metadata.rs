@@ -26,15 +26,15 @@ pub struct KeySummary {
 }
 
 impl KeySummary {
-    /// Takes the key of the next row, in ascending order. Rows other than keys and attachments are ignored.
+    /// Takes the next row, in ascending order. Rows other than keys and attachments are ignored.
     ///
     /// # Errors
     /// The row key is malformed.
-    pub fn take(&mut self, row_key: &Bytes) -> Result<(), Fault> {
+    pub fn take(&mut self, row_key: &Bytes, row: &[u8]) -> Result<(), Fault> {
         match row_key.first() {
             Some(&keys::CURRENT) => {
                 self.keys += 1;
-                self.buckets.extend(self.bucket_builder.take(&row_key[1..]));
+                self.buckets.extend(self.bucket_builder.take(&row_key[1..], row));
             }
             Some(&keys::ATTACHMENT) => {
                 let id = keys::read_attached_lease(row_key)?;
@@ -97,7 +97,7 @@ impl SavedMetadata {
                 merged([self.of_cluster(from.clone(), to.clone()), by_kind::of(&self.made, from, to)])
             }
             keys::BUCKET => by_kind::of(&self.made, from, to),
-            keys::CURRENT | keys::ATTACHMENT | keys::HISTORY | keys::EVENT => by_kind::nothing(),
+            keys::CURRENT | keys::ATTACHMENT | keys::HISTORY | keys::EVENT | keys::TRANSACTION => by_kind::nothing(),
             _ => self.cluster.scan(from, to),
         }
     }
@@ -105,7 +105,8 @@ impl SavedMetadata {
     /// The leases and store metadata of group 0, as far as they apply to a single store.
     fn of_cluster(&self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
         let is_own = |row_key: &Bytes| {
-            matches!(&row_key[..], keys::MARK | keys::SWEEP | keys::RETIRED) || self.made.contains_key(row_key)
+            matches!(&row_key[..], keys::MARK | keys::SWEEP | keys::RETIRED | keys::TXN_FLOOR)
+                || self.made.contains_key(row_key)
         };
         let rows = self.cluster.scan(from, to).filter(move |row| !matches!(row, Ok((row_key, _)) if is_own(row_key)));
         Box::new(rows.map(|row| {

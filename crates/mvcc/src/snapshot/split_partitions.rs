@@ -144,7 +144,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
         let space = self.space_of(&key)?;
         let part = self.parts.get_mut(&space).expect("every key is placed in one of the partitions");
         part.keys += 1;
-        let full = part.bucket_builder.take(&key);
+        let full = part.bucket_builder.take(&key, &row);
         if let Some((bucket, count)) = full {
             self.write(space, &bucket, count);
         }

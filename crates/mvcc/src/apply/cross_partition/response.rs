@@ -183,8 +183,9 @@ fn store<'a>(pairs: impl Iterator<Item = &'a KeyValue>, revision: Revision) -> R
     let pairs: BTreeMap<&Bytes, &KeyValue> = pairs.map(|kv| (&kv.key, kv)).collect();
     let (mut rows, mut bucket_builder) = (BTreeMap::new(), BucketBuilder::default());
     for (key, kv) in &pairs {
-        rows.insert(keys::current(key).into(), row(kv));
-        rows.extend(bucket_builder.take(key));
+        let row = row(kv);
+        rows.extend(bucket_builder.take(key, &row));
+        rows.insert(keys::current(key).into(), row);
     }
     rows.extend(bucket_builder.finish());
     let state = State { revision, keys: pairs.len() as u64, ..State::FRESH };

@@ -138,15 +138,16 @@ impl Settings {
     pub(super) fn raise_cluster_version(&mut self, store: &mut StagedStore, to: ClusterVersion) -> Result<(), Fault> {
         let mut versions = VersionHistory::clone(&self.versions);
         if versions.raise(to, store.state().revision)? {
-            self.set_versions(&mut store.rows, versions);
+            self.set_versions(store, versions);
         }
         Ok(())
     }
 
-    pub(super) fn set_versions(&mut self, rows: &mut Staged, versions: VersionHistory) {
+    pub(super) fn set_versions(&mut self, store: &mut StagedStore, versions: VersionHistory) {
         let (before, after) = (self.cluster_version(), versions.current());
         assert!(after >= before, "the cluster version fell from {before} to {after}");
-        rows.put(Bytes::from_static(keys::CLUSTER_VERSION), versions.encode());
+        store.rows.put(Bytes::from_static(keys::CLUSTER_VERSION), versions.encode());
+        store.version = after;
         self.versions = Arc::new(versions);
     }
 
@@ -183,15 +184,15 @@ mod tests {
     use base::Revision;
 
     use super::*;
-    use crate::store::engine::{Engine as _, MemEngine};
+    use crate::store::state::State;
 
     #[test]
     #[should_panic(expected = "the cluster version fell")]
     fn the_cluster_version_never_falls() {
-        let mut rows = Staged::new(MemEngine::new().view());
-        let (mut settings, mut versions) = (Settings::load(&rows).unwrap(), VersionHistory::default());
+        let mut store = StagedStore::empty(State::FRESH);
+        let (mut settings, mut versions) = (Settings::load(&store.rows).unwrap(), VersionHistory::default());
         versions.raise(ClusterVersion::SECOND, Revision(1)).unwrap();
-        settings.set_versions(&mut rows, versions);
-        settings.set_versions(&mut rows, VersionHistory::default());
+        settings.set_versions(&mut store, versions);
+        settings.set_versions(&mut store, VersionHistory::default());
     }
 }

@@ -161,8 +161,9 @@ impl Machine {
     pub fn begin(&mut self, view: Box<dyn View>) -> Result<Apply<'_>, Fault> {
         let shown = state(&*view)?;
         assert!(shown == self.state, "the view shows {shown:?}, the machine is at {:?}", self.state);
+        let view = self.buckets.over(view);
         Ok(Apply {
-            store: StagedStore::new(self.buckets.over(view), self.space, self.state, self.prepared.clone()),
+            store: StagedStore::new(view, self.cluster_version(), self.space, self.state, self.prepared.clone()),
             settings: self.settings.clone(),
             leases: Leases::default(),
             members: Members::default(),
@@ -313,6 +314,11 @@ impl Apply<'_> {
     /// until the cursor has reached it.
     pub fn begin_import(&mut self, floor: Revision) -> Result<(), Fault> {
         self.importer.begin(&mut self.store, &mut self.settings, floor)
+    }
+
+    /// Divides count buckets by bytes at any cluster version. It is for a batch that is in no log.
+    pub(crate) const fn bound_buckets(&mut self) {
+        self.store.version = ClusterVersion::BUCKETS_BY_BYTES;
     }
 
     /// Applies a step of an import without the checks of a command. Returns the cursor after it.

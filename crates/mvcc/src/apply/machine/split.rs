@@ -143,7 +143,7 @@ pub(super) fn open_target(
     }
     let (rules, mut versions) = inherited(opening)?;
     versions.raise(settings.cluster_version().max(versions.current()), opening.revision)?;
-    settings.set_versions(&mut store.rows, versions);
+    settings.set_versions(store, versions);
     if rules.count() > 0 {
         settings.set_rules(&mut store.rows, rules);
     }

@@ -4,7 +4,7 @@
 //! at which it prepared, so the store's revision stays below that until the transaction finishes. Other commands
 //! continue meanwhile, and [`State::ahead`] records how far. No batch lowers a revision or the compaction floor.
 
-use base::{Fault, Revision};
+use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 use txn::Record;
 
@@ -24,6 +24,8 @@ use crate::store::state::State;
 pub(super) struct StagedStore {
     /// The rows about keys change only through a [`Writer`]. The other parts of a batch write their own rows here.
     pub(super) rows: Staged,
+    /// The cluster version, which the settings keep up to date.
+    pub(super) version: ClusterVersion,
     space: Space,
     state: State,
     /// The revision of the stamped command in progress, and the number of events at it so far.
@@ -46,14 +48,20 @@ pub(super) struct Finished {
 }
 
 impl StagedStore {
-    pub(super) fn new(view: Box<dyn View>, space: Space, state: State, prepared: Prepared) -> Self {
+    pub(super) fn new(
+        view: Box<dyn View>,
+        version: ClusterVersion,
+        space: Space,
+        state: State,
+        prepared: Prepared,
+    ) -> Self {
         let mut rows = Staged::new(view);
         if state.is_retired() {
             rows.hide_keys();
         }
         // Changes that are held back must be reported later.
         let changes = (!prepared.is_empty()).then(Vec::new);
-        Self { rows, space, state, stamp: None, prepared, changes }
+        Self { rows, version, space, state, stamp: None, prepared, changes }
     }
 
     pub(super) const fn space(&self) -> Space {
@@ -83,11 +91,14 @@ impl StagedStore {
     }
 
     /// Runs the writes of one command, at the revision that the store has entered, or else at the next one.
-    pub(super) fn write<T, E>(&mut self, run: impl FnOnce(&mut Writer<'_>) -> Result<T, E>) -> Result<T, E> {
+    pub(super) fn write<T, E: From<Fault>>(
+        &mut self,
+        run: impl FnOnce(&mut Writer<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
         let place = self.stamp.unwrap_or((self.state.revision.0 + 1, 0));
-        let mut writer = Writer::new(&mut self.rows, &mut self.state, place, self.changes.is_some());
+        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, place, self.changes.is_some());
         let result = run(&mut writer)?;
-        let written = writer.finish();
+        let written = writer.finish()?;
         self.keep(written);
         Ok(result)
     }
@@ -99,7 +110,7 @@ impl StagedStore {
         floor: Revision,
         first_sub: u32,
     ) -> Result<(), Fault> {
-        let mut writer = Writer::new(&mut self.rows, &mut self.state, (floor.0, first_sub), false);
+        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, (floor.0, first_sub), false);
         events.iter().try_for_each(|event| writer.import_compacted(event))
     }
 
@@ -109,9 +120,9 @@ impl StagedStore {
         let place = (revision.0, if last.revision == revision { last.events } else { 0 });
         // Watches have received these events from the source of the split.
         let is_watched = self.changes.is_some() && !self.is_receiving();
-        let mut writer = Writer::new(&mut self.rows, &mut self.state, place, is_watched);
+        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, place, is_watched);
         events.iter().try_for_each(|event| writer.import(event))?;
-        let written = writer.finish();
+        let written = writer.finish()?;
         *last = LastWritten { revision, events: written.events };
         self.keep(written);
         Ok(())
@@ -190,7 +201,7 @@ impl StagedStore {
 
     /// Ends a batch that began in the state `before`. Its changes pass through `held_back`.
     pub(super) fn finish(self, before: &State, held_back: &mut HeldBack) -> Finished {
-        let Self { mut rows, space, state, stamp, prepared, changes } = self;
+        let Self { mut rows, space, state, stamp, prepared, changes, version: _ } = self;
         assert!(stamp.is_none(), "a batch ends within the revision {stamp:?}");
         assert!(state.revision >= before.revision, "the revision went backwards from {before:?} to {state:?}");
         assert!(state.newest() >= before.newest(), "the newest write went backwards from {before:?} to {state:?}");
@@ -219,13 +230,16 @@ mod tests {
     use super::*;
     use crate::store::engine::{Engine as _, MemEngine};
 
-    fn store(state: State) -> StagedStore {
-        StagedStore::new(MemEngine::new().view(), Space::of(GroupId(1)).unwrap(), state, Prepared::default())
+    impl StagedStore {
+        pub(in crate::apply::machine) fn empty(state: State) -> Self {
+            let space = Space::of(GroupId(1)).unwrap();
+            Self::new(MemEngine::new().view(), ClusterVersion::FIRST, space, state, Prepared::default())
+        }
     }
 
     /// Finishes a batch that has taken a store from `before` to `after`.
     fn check(before: State, after: State) {
-        store(after).finish(&before, &mut HeldBack::default());
+        StagedStore::empty(after).finish(&before, &mut HeldBack::default());
     }
 
     #[test]
@@ -261,7 +275,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "a batch ends within the revision")]
     fn a_batch_cannot_end_before_it_has_left_a_revision() {
-        let mut store = store(State::FRESH);
+        let mut store = StagedStore::empty(State::FRESH);
         let _entered = store.enter(Revision(7), 0);
         store.finish(&State::FRESH, &mut HeldBack::default());
     }

@@ -1,9 +1,12 @@
 //! Counts of large ranges are exact at every readable revision, and do not visit every key.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use base::{Fault, Prng};
-use mvcc::{Batch, Engine as _, Machine, RangeRequest, RangeStream};
+use base::{ClusterVersion, Fault, Prng};
+use bytes::Bytes;
+use mvcc::{Batch, Command, Engine as _, Machine, RangeRequest, RangeStream, Scan, View};
 
 use crate::store::{Store, at, delete, put, span};
 
@@ -27,7 +30,9 @@ impl Counted {
         let to = KEYS.min(from + 1 + random.below(8000));
         let block: BTreeSet<u64> = (from..to).step_by(stride as usize).collect();
         if random.below(5) > 1 {
-            self.store.apply_all(block.iter().map(|key| put(&name(*key), "v")));
+            let (stride, large) = (20 + random.below(50), "v".repeat(50_000));
+            self.store
+                .apply_all(block.iter().map(|key| put(&name(*key), if key % stride == 0 { &large } else { "v" })));
             self.keys.extend(&block);
         } else if stride == 1 {
             self.store.apply(&delete(&name(from), &name(to)));
@@ -66,15 +71,70 @@ fn the_count_is_exact_however_many_keys_come_and_go() {
     for seed in 0..8 {
         let mut random = Prng::new(seed);
         let mut counted = Counted { store: Store::new(), keys: BTreeSet::new(), past: Vec::new() };
-        for _ in 0..12 {
+        for step in 0..12 {
+            // The first seeds never reach the version at which large values begin buckets.
+            if seed >= 4 && step == seed - 4 {
+                counted.store.apply(&Command::ClusterVersion(ClusterVersion::BUCKETS_BY_BYTES));
+            }
             counted.step(&mut random);
             (0..30).for_each(|_| counted.check(&mut random));
         }
-        let rows = counted.store.engine.rows();
-        let buckets = rows.iter().filter(|(key, _)| key[0] == b's').count();
-        let keys = counted.keys.len();
-        assert!(buckets > keys / 2048 && buckets <= 1 + KEYS as usize / 1024, "{buckets} for {keys} keys");
+        let (buckets, keys) = (buckets(&counted.store), counted.keys.len());
+        let buckets_max = 1 + KEYS as usize / if seed >= 4 { 32 } else { 1024 };
+        assert!(buckets > keys / 2048 && buckets <= buckets_max, "{buckets} for {keys} keys");
     }
+}
+
+fn buckets(store: &Store) -> usize {
+    store.engine.rows().iter().filter(|(key, _)| key[0] == mvcc::BUCKET_ROWS).count()
+}
+
+/// Adds up the bytes that scans return.
+struct Metered(Box<dyn View>, AtomicUsize);
+
+impl View for Metered {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.0.get(key)
+    }
+
+    fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
+        Box::new(
+            self.0.scan(from, to).inspect(|row| _ = self.1.fetch_add(row.as_ref().unwrap().1.len(), Ordering::Relaxed)),
+        )
+    }
+}
+
+/// The most values of 100 kB that a count or a first page of some range reads, in a store with 1,000 of them.
+fn values_read(store: &Store) -> usize {
+    let read = |(from, count_only)| {
+        let view = Metered(store.engine.view(), AtomicUsize::new(0));
+        let request = RangeRequest { limit: 1, count_only, ..span(&name(from), &name(1000 - from)) };
+        assert_eq!(mvcc::range(&view, &request).unwrap().result.count, 1000 - 2 * from as i64);
+        view.1.into_inner() / 100_000
+    };
+    (0..500).flat_map(|from| [(from, false), (from, true)]).map(read).max().unwrap()
+}
+
+#[test]
+fn a_count_reads_few_large_values_once_they_are_written_at_cluster_version_4() {
+    let (mut store, value) = (Store::new(), "v".repeat(100_000));
+    let fill = |store: &mut Store| store.apply_all((0..1000).map(|key| put(&name(key), &value)));
+    store.apply(&Command::ClusterVersion(ClusterVersion::THIRD));
+    fill(&mut store);
+    assert_eq!(buckets(&store), 1, "release 0.3 applies the same log");
+    store.apply(&Command::ClusterVersion(ClusterVersion::BUCKETS_BY_BYTES));
+    fill(&mut store);
+    assert!(values_read(&store) <= 50, "{} values", values_read(&store));
+}
+
+#[test]
+fn large_values_that_come_and_go_leave_no_buckets_behind() {
+    let (mut store, value) = (Store::new(), "v".repeat(100_000));
+    store.apply(&Command::ClusterVersion(ClusterVersion::BUCKETS_BY_BYTES));
+    store.apply_all((0..200).map(|key| put(&name(key), if key % 2 == 0 { "v" } else { &value })));
+    assert!(buckets(&store) > 10);
+    store.apply_all((1..200).step_by(2).map(|key| delete(&name(key), "")));
+    assert_eq!(buckets(&store), 1);
 }
 
 #[test]

@@ -154,7 +154,7 @@ impl Merge {
         while let Some(row) = self.received.first_entry()
             && slowest.as_ref().is_none_or(|cursor| *row.key() <= cursor.after)
         {
-            self.summary.take(row.key()).map_err(Error::Fault)?;
+            self.summary.take(row.key(), row.get()).map_err(Error::Fault)?;
             rows.push(row.remove_entry());
         }
         if let Some(Cursor { holder, partitions, routing, after, .. }) = slowest {
