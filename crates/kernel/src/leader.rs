@@ -48,6 +48,8 @@ pub(crate) struct Leadership {
     pub(crate) preferred: u8,
     /// The earliest time for the next transfer to a preferred voter.
     pub(crate) prefer_at: Instant,
+    /// The last entry that learners get at once. Those after it wait for the next heartbeat.
+    pub(crate) urgent: Index,
 }
 
 /// A transfer of leadership in progress. Meanwhile proposals are refused, not queued.
@@ -96,6 +98,28 @@ impl Replica {
         Ok((self.append_own(EntryKind::Command, payload), self.promised))
     }
 
+    /// Like [`Self::propose`], for a command that learners need not get before the next heartbeat. They count in no
+    /// quorum, so that delays nothing but their own state machines. A learner gets it earlier with any later command,
+    /// with a read index, or after [`Self::expedite`].
+    pub fn propose_deferred(&mut self, now: Instant, payload: Bytes) -> Result<(Index, Ballot), Refusal> {
+        let RoleState::Leader(leadership) = &self.role else { return Err(self.not_leader()) };
+        let (urgent, position) = (leadership.urgent, self.propose(now, payload));
+        if let RoleState::Leader(leadership) = &mut self.role {
+            leadership.urgent = urgent;
+        }
+        position
+    }
+
+    /// The replica on `node` waits for the entries up to `index`, so it gets them and their commit at once.
+    pub fn expedite(&mut self, node: NodeId, index: Index) {
+        let membership = self.timeline.effective();
+        let RoleState::Leader(leadership) = &mut self.role else { return };
+        let learner = membership.learners.iter().find(|learner| membership.nodes.get(learner) == Some(&node));
+        if let Some(peer) = learner.and_then(|learner| leadership.peers.get_mut(*learner)) {
+            peer.awaited = peer.awaited.max(index);
+        }
+    }
+
     /// Adds an own entry to the log. It goes to disk and followers with all others of the turn: see [`Self::seal`].
     pub(crate) fn append_own(&mut self, kind: EntryKind, payload: Bytes) -> Index {
         self.wake_leader();
@@ -103,6 +127,9 @@ impl Replica {
         let entry = Entry { index, stamp: self.promised, origin: self.promised, kind, payload };
         let changed = self.timeline.append(&entry);
         self.log.push(entry);
+        if let RoleState::Leader(leadership) = &mut self.role {
+            leadership.urgent = index;
+        }
         if changed {
             self.sync_peers();
         }
@@ -126,6 +153,7 @@ impl Replica {
             reads: ReadRounds::default(),
             preferred: self.config.leader_priority,
             prefer_at: self.now + self.config.election_timeout,
+            urgent: epoch_start,
         }));
         let payload = epoch_start_payload(epoch_start, self.timeline.effective());
         self.append_own(EntryKind::EpochStart, payload);

@@ -233,7 +233,12 @@ impl Replica {
         for reader in readers {
             match *reader {
                 Reader::Local(id) => self.out.reads.push(ReadDone { id, at }),
-                Reader::Remote(to, id) => self.send(to, self.promised, Body::ReadIndexReply { id, at }),
+                Reader::Remote(to, id) => {
+                    if let (Ok(index), Some(node)) = (at, self.node_of(to)) {
+                        self.expedite(node, index);
+                    }
+                    self.send(to, self.promised, Body::ReadIndexReply { id, at });
+                }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! What a leader sends at the end of a turn. Each follower gets the new entries that fit its window, so all proposals
 //! of a turn travel in one message. An empty append is sent only if there is information to send but no entry.
+//! A learner gets [deferred](Replica::propose_deferred) entries only with its heartbeats.
 
 use base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use base::planted::{Defect, planted};
@@ -10,6 +11,7 @@ use crate::entries::Entries;
 use crate::entry::{Entry, Position};
 use crate::leader::Leadership;
 use crate::log::Log;
+use crate::membership::Membership;
 use crate::message::{Body, Message, NO_REPLY};
 use crate::progress::{Load, Mode, Progress};
 use crate::ready::LoadRequest;
@@ -22,7 +24,7 @@ impl Replica {
     /// Sends what is due to every follower.
     pub(crate) fn flush_appends(&mut self) {
         let RoleState::Leader(leadership) = &mut self.role else { return };
-        let Leadership { peers, confirm_seq, epoch_start, preferred, .. } = leadership.as_mut();
+        let Leadership { peers, confirm_seq, epoch_start, preferred, urgent, .. } = leadership.as_mut();
         let mut turn = Turn {
             log: &self.log,
             commit: self.commit,
@@ -37,14 +39,19 @@ impl Replica {
             slice: None,
         };
         for (id, peer) in peers.iter_mut() {
-            turn.serve(id, peer);
+            if !can_wait(self.timeline.effective(), id, peer, *urgent, self.commit) {
+                turn.serve(id, peer);
+            }
         }
     }
 
     /// Whether the next turn has something for a follower.
     pub(crate) fn has_appends(&self) -> bool {
         let RoleState::Leader(leadership) = &self.role else { return false };
-        leadership.peers.iter().any(|(_, peer)| {
+        leadership.peers.iter().any(|(id, peer)| {
+            if can_wait(self.timeline.effective(), id, peer, leadership.urgent, self.commit) {
+                return false;
+            }
             let waits_for_load = peer.load != Load::Idle && peer.loaded.is_empty();
             let behind = peer.next <= self.log.last() && !waits_for_load;
             peer.heartbeat_due
@@ -116,6 +123,14 @@ impl Replica {
             self.maybe_hand_over();
         }
     }
+}
+
+/// Whether a follower is a learner that lacks only deferred entries and their commit, and needs no other message.
+fn can_wait(membership: &Membership, id: ReplicaId, peer: &Progress, urgent: Index, commit: Index) -> bool {
+    let needed = urgent.max(peer.awaited);
+    let has_needed = peer.next > needed && peer.commit_sent >= commit.min(needed);
+    let is_due = peer.heartbeat_due || peer.confirm_due;
+    has_needed && !is_due && peer.mode == Mode::Replicate && !membership.learners.is_empty() && !membership.is_voter(id)
 }
 
 /// Whether to send the commit index to the follower. It is useless during a probe or a snapshot.

@@ -54,7 +54,9 @@ pub use model::command::{
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, TopologyChange, Txn,
 };
-pub use model::command_codec::{changes_users, is_import, is_split, reserves, since, stamp, stamp_of, weigh};
+pub use model::command_codec::{
+    changes_users, is_bookkeeping, is_import, is_split, reserves, since, stamp, stamp_of, weigh,
+};
 pub use model::import::{
     Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,
 };

@@ -26,6 +26,7 @@ const PUT: u8 = 1;
 const DELETE_RANGE: u8 = 2;
 const TXN: u8 = 3;
 const RANGE: u8 = 5;
+const LEASE_CHECKPOINT: u8 = 9;
 const AUTH: u8 = 13;
 const BY_USER: u8 = 14;
 const STAMPED: u8 = 15;
@@ -44,7 +45,7 @@ codec!(enum Command {
     6 => LeaseGrant(grant),
     7 => LeaseRevoke(revoke),
     8 => LeaseExpire(expire),
-    9 => LeaseCheckpoint(checkpoint),
+    LEASE_CHECKPOINT => LeaseCheckpoint(checkpoint),
     10 => Alarm(change),
     11 => Member(change),
     12 => ClusterVersion(version),
@@ -96,6 +97,13 @@ pub fn since(entry: &Bytes) -> ClusterVersion {
 #[must_use]
 pub fn changes_users(entry: &Bytes) -> bool {
     matches!(unwrapped(entry), [AUTH, ..] | [IMPORT, import::codec::USERS, ..])
+}
+
+/// Whether an entry of group 0 changes nothing that a learner shows to clients: the decision of a batch, or a
+/// checkpoint of leases. The command is not decoded.
+#[must_use]
+pub fn is_bookkeeping(entry: &Bytes) -> bool {
+    matches!(unwrapped(entry), [TRANSACTION | LEASE_CHECKPOINT, ..])
 }
 
 /// Whether a log entry is a step of an import. The command is not decoded.

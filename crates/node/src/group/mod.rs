@@ -181,6 +181,9 @@ impl Group {
         if supported < ClusterVersion::LATEST && mvcc::since(&payload) > supported {
             return Err(Refusal::NotReady);
         }
+        if self.id == GroupId::META && mvcc::is_bookkeeping(&payload) {
+            return self.replica.propose_deferred(now, payload);
+        }
         self.replica.propose(now, payload)
     }
 
@@ -223,6 +226,7 @@ impl Group {
                 assert!(added, "the kernel assigned {index}@{origin} twice");
             }
             ReplyTo::Remote(node, id) => {
+                self.replica.expedite(node, index);
                 // It follows this turn's append on the same connection, and arrives before the index can be applied.
                 let reply = ForwardResult::Accepted { index, origin };
                 effects.push(Effect::Send(node, PeerMessage::ForwardReply { id, reply }));

@@ -76,6 +76,32 @@ fn a_new_node_gets_the_data_then_votes_and_an_old_one_leaves() {
 }
 
 #[test]
+fn a_learner_gets_bookkeeping_with_the_next_heartbeat_unless_it_waits_for_it() {
+    let mut cluster = Cluster::new(3);
+    let learner = cluster.add_host(4);
+    assert_eq!(cluster.change(Reconfiguration::AddLearner(learner)), Response::Done);
+    cluster.run_for(Duration::from_secs(1));
+    let leader = cluster.leads();
+    let payload = Command::Transaction(Box::new(txn::Entry::Forget(Vec::new()))).encode();
+    let forget = || Request::Propose { group: GROUP, payload: payload.clone() };
+    // No time passes, so there is no heartbeat.
+    let lag = |cluster: &mut Cluster, on, request| {
+        cluster.request(on, request);
+        while cluster.deliver_one() {}
+        let applied = |node| cluster.node(node).status(GROUP).unwrap().applied.0;
+        applied(leader) - applied(learner)
+    };
+    let put =
+        Request::Propose { group: GROUP, payload: Command::Put(Put { key: "k".into(), ..Put::default() }).encode() };
+    for (on, request) in [(learner, Request::Read { group: GROUP }), (learner, forget()), (leader, put)] {
+        assert_eq!(lag(&mut cluster, leader, forget()), 1);
+        assert_eq!(lag(&mut cluster, on, request), 0);
+    }
+    assert_eq!(lag(&mut cluster, leader, forget()), 1);
+    cluster.catch_up();
+}
+
+#[test]
 fn a_learner_that_never_started_gets_no_vote() {
     let mut cluster = Cluster::new(3);
     let new = cluster.add_host(4);
