@@ -239,6 +239,36 @@ fn every_member_lists_waiting_transactions() {
 }
 
 #[test]
+fn partitions_on_different_nodes_run_batches_except_for_requests_that_name_a_protocol() {
+    run(async {
+        let cluster = Cluster::start_with(4, &[&SIXTEEN[..], &["--replication-factor=3"]].concat()).await;
+        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
+        let client = cluster.client(0);
+        // Explains the last of many concurrent transactions.
+        let explain = async |protocol: Option<&str>| {
+            let request = || match protocol {
+                Some(protocol) => with_metadata("sinew-commit", protocol, both.clone()),
+                None => tonic::Request::new(both.clone()),
+            };
+            let send = async |_| Ok::<_, ()>(client.kv().txn(request()).await);
+            let responses = futures((0..24).map(send)).await.into_iter().flatten();
+            let last = responses.map(|response| revision(response.get_ref().header.as_ref())).max();
+            let query = ListTransactionsRequest { revision: last.ok_or("none has committed")?, ..Default::default() };
+            let found = PartitionsClient::new(client.channel()).transactions(query).await;
+            let found = found.map_err(|status| status.to_string())?.into_inner().transactions;
+            Ok::<_, String>(typed(&cluster, "explain", &[&found.first().ok_or("no record")?.id], "").output)
+        };
+        eventually("a batch", || async {
+            let output = explain(None).await?;
+            if output.contains("two-phase commit of a batch, decided in group 0") { Ok(()) } else { Err(output) }
+        })
+        .await;
+        let named = eventually("a transaction", || explain(Some("parallel"))).await;
+        assert!(named.contains("parallel commit\n"), "{named}");
+    });
+}
+
+#[test]
 fn interactive_transactions_are_serializable() {
     run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;

@@ -345,6 +345,8 @@ defects! {
     BatchIgnoresOwnWrites = "X26",
     /// A transaction runs again when the connection to the coordinator of its batch is lost.
     LostDelegationRetried = "X27",
+    /// A batch uses parallel commit although its partitions have different voters.
+    BatchDecidedInPartitions = "X28",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.

@@ -176,7 +176,8 @@ fn describe_local(
 
 /// Describes a cross-partition transaction.
 fn describe(txn: &Transaction) -> String {
-    let mut out = format!("transaction {}, {} commit\n", txn.id, txn.commit_protocol);
+    let batch = if subcommands::is_batch(txn) { " of a batch, decided in group 0" } else { "" };
+    let mut out = format!("transaction {}, {} commit{batch}\n", txn.id, txn.commit_protocol);
     // Writing to a `String` cannot fail.
     let _ = match txn.tries {
         0 => writeln!(out, "member {:x} has no record of the coordinator's timings", txn.coordinator),

@@ -17,9 +17,9 @@ const DEFECT_WALKS: u64 = 20_000;
 const DEFECT_WALK_STEPS: usize = 120;
 
 #[track_caller]
-fn must_exhaust(protocol: CommitProtocol) {
+fn must_exhaust(searches: Vec<Config>) {
     let mut states = 0;
-    for config in small(protocol) {
+    for config in searches {
         let report = run(&config);
         if let Some(counterexample) = &report.counterexample {
             panic!("{}:\n{counterexample}", config.name);
@@ -27,22 +27,27 @@ fn must_exhaust(protocol: CommitProtocol) {
         assert!(report.is_exhausted && report.missed.is_empty(), "{}: {report:?}", config.name);
         states += report.states;
     }
-    assert!(states > STATES_MIN, "{protocol}: {states} states in all");
+    assert!(states > STATES_MIN, "{states} states in all");
+}
+
+#[test]
+fn small_searches_of_batches_are_exhausted_without_a_violation() {
+    must_exhaust(explore::txn::batches());
 }
 
 #[test]
 fn small_searches_of_parallel_commit_are_exhausted_without_a_violation() {
-    must_exhaust(CommitProtocol::Parallel);
+    must_exhaust(small(CommitProtocol::Parallel));
 }
 
 #[test]
 fn small_searches_of_two_phase_commit_are_exhausted_without_a_violation() {
-    must_exhaust(CommitProtocol::TwoPhase);
+    must_exhaust(small(CommitProtocol::TwoPhase));
 }
 
 #[test]
 fn small_searches_of_three_phase_commit_are_exhausted_without_a_violation() {
-    must_exhaust(CommitProtocol::ThreePhase);
+    must_exhaust(small(CommitProtocol::ThreePhase));
 }
 
 #[test]

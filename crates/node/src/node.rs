@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Ballot, Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, ReplicaId, Synced};
-use kernel::{Message, ReadId, Ready, Record, Refusal, Replica, Status};
+use bytes::Bytes;
+use kernel::{Entry, Message, ReadId, Ready, Record, Refusal, Replica, Status};
 use placement::{Report, Topology};
 
 use crate::cluster_version::{self, PeerVersions};
@@ -330,12 +331,18 @@ impl Node {
         }
     }
 
-    fn on_group_message(&mut self, from: NodeId, message: Message) {
+    fn on_group_message(&mut self, from: NodeId, mut message: Message) {
         let turn = &mut self.turn;
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.quiescence.wake_for_message(turn, from, message.group);
-            if matches!(message.body, kernel::Body::AppendReply { .. }) {
-                turn.peers.on_response(turn.now, from);
+            match &mut message.body {
+                kernel::Body::AppendReply { .. } => turn.peers.on_response(turn.now, from),
+                // Group 0 caches its few entries for long, and each would keep a buffer of the partitions' alive.
+                kernel::Body::Append { entries, .. } if message.group == GroupId::META && !entries.is_empty() => {
+                    let copy = |entry: &Entry| Entry { payload: Bytes::copy_from_slice(&entry.payload), ..*entry };
+                    *entries = entries.iter().map(copy).collect();
+                }
+                _ => {}
             }
         }
         let Some(group) = turn.groups.touch(message.group) else { return };

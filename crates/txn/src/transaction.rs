@@ -153,7 +153,13 @@ impl Txn {
         Ok(Self { id, begin, age: Age { begin, id }, participants, acceptors })
     }
 
-    /// Reassembles a decoded transaction. Returns `None` if [`Txn::new`] cannot have produced it.
+    /// The same transaction under two-phase commit, with its decision record in a group that need not participate.
+    #[must_use]
+    pub fn decided_in(self, group: GroupId) -> Self {
+        Self { acceptors: [group][..].into(), ..self }
+    }
+
+    /// Reassembles a decoded transaction. Returns `None` if its groups are invalid.
     pub(crate) fn from_parts(
         id: TxnId,
         begin: Revision,

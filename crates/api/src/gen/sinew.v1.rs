@@ -3955,6 +3955,9 @@ pub struct Transaction {
     /// The time from the request to the decision, or until now if it is undecided, in microseconds.
     #[prost(uint64, tag = "9")]
     pub took_us: u64,
+    /// The groups that store its decision; none under parallel commit. Only a batch is decided in group 0.
+    #[prost(uint64, repeated, tag = "10")]
+    pub deciding_groups: ::prost::alloc::vec::Vec<u64>,
 }
 /// The progress of a transaction in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -217,6 +217,7 @@ fn transaction(view: TxnView, me: NodeId) -> pb::Transaction {
         coordinator: view.txn.id.node.0,
         age_ms: view.age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX).max(1)),
         commit_protocol: view.txn.protocol().to_string(),
+        deciding_groups: view.txn.acceptors().iter().map(|group| group.0).collect(),
         waiting: waiting(&parts),
         parts,
         tries,

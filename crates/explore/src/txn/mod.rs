@@ -27,7 +27,7 @@ use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{early_release, large, lock_cycle, lost_end, phantom, removal, small, stage};
+pub use sets::{batches, early_release, large, lock_cycle, lost_end, phantom, removal, small, stage};
 pub use walk::{WalkCoverage, walk};
 pub use world::Situation;
 
@@ -46,6 +46,8 @@ pub struct Config {
     /// The name of the search.
     pub name: String,
     protocol: CommitProtocol,
+    /// The group that has the decision records instead of those that the protocol chooses, as group 0 has for batches.
+    decider: Option<usize>,
     nodes: usize,
     partitions: usize,
     requests: Vec<Request>,

@@ -40,6 +40,7 @@ fn base(name: &str, protocol: CommitProtocol, requests: Vec<Request>, budget: Bu
     Config {
         name: format!("{protocol}-{name}"),
         protocol,
+        decider: None,
         nodes: 2,
         partitions: if protocol == CommitProtocol::ThreePhase { 3 } else { 2 },
         requests,
@@ -82,6 +83,14 @@ pub fn small(protocol: CommitProtocol) -> Vec<Config> {
         search("conflict", vec![batch(0), both(1)], NOTHING, &[Committed]),
         search("reads", vec![both(0), read(0, 2), read(1, 2)], NOTHING, &[Committed, Situation::Read]),
     ]
+}
+
+/// The small searches of two-phase commit, with the decision records in a group that does not participate.
+#[must_use]
+pub fn batches() -> Vec<Config> {
+    let decided_apart =
+        |config: Config| Config { name: format!("{}-apart", config.name), partitions: 3, decider: Some(2), ..config };
+    small(CommitProtocol::TwoPhase).into_iter().map(decided_apart).collect()
 }
 
 /// Larger exhaustive searches, which take minutes.

@@ -125,6 +125,7 @@ fn config(protocol: CommitProtocol, has_log_matching: bool, random: &mut Prng) -
     Config {
         name: "walk".into(),
         protocol,
+        decider: (protocol == CommitProtocol::TwoPhase && random.below(2) == 0).then_some(PARTITIONS - 1),
         nodes: NODES,
         partitions: PARTITIONS,
         requests,

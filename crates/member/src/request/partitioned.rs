@@ -120,7 +120,7 @@ impl Host for ServerHost<'_> {
         parts: BTreeMap<GroupId, TxnPart>,
     ) -> impl Future<Output = Result<Decision, Error>> {
         let protocol = self.commit_protocol.unwrap_or(self.member.state.config.commit_protocol);
-        self.member.node.transact(Transact { protocol, parts })
+        self.member.node.transact(Transact { protocol, may_batch: self.commit_protocol.is_none(), parts })
     }
 
     fn lease(&self, lease: LeaseId, request: LeaseRequestKind) -> impl Future<Output = Result<bool, Error>> {

@@ -266,6 +266,12 @@ impl Command {
             | Self::LeaseStep(LeaseStep::Note(_) | LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Remove(_)) => {
                 ClusterVersion::PARTITIONS
             }
+            Self::Transaction(entry)
+                if matches!(&**entry, txn::Entry::Promise(txn, _) | txn::Entry::Accept(txn, ..)
+                    if txn.acceptors() == [GroupId::META]) =>
+            {
+                ClusterVersion::BATCHES_IN_GROUP_0
+            }
             Self::Transaction(entry) => {
                 let is_batch = matches!(&**entry, txn::Entry::Prepare(part) if part.operations.starts_with(&[BATCH]));
                 if is_batch { ClusterVersion::TRANSACTION_BATCHES } else { ClusterVersion::PARTITIONS }

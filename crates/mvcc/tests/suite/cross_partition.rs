@@ -216,6 +216,7 @@ fn only_values_in_the_response_count_against_the_bound() {
 fn a_lone_member_salvages_whole_transactions() {
     use CommitProtocol::{Parallel, TwoPhase};
     // P: prepares, A: the commit is accepted, F: finishes; in capitals in the first store, else in the second.
+    // 0: group 0 has the decision record, as for a batch, and accepts the commit.
     for (protocol, steps, expected) in [
         (Parallel, "P", "z"),
         (Parallel, "Pp", "abz"),
@@ -225,20 +226,26 @@ fn a_lone_member_salvages_whole_transactions() {
         (TwoPhase, "PA", "z"),
         (TwoPhase, "PpA", "abz"),
         (TwoPhase, "Ppf", "abz"),
+        (TwoPhase, "Pp0", "abz"),
+        (TwoPhase, "P0", "z"),
     ] {
         let (mut world, groups) = (World::new(2), [GroupId(1), GroupId(2)]);
         let whole = Command::Txn(success(vec![Op::Put(put_of("a", "1")), Op::Put(put_of("b", "1"))]));
         let parts = split(&whole, &|span, _| vec![groups[usize::from(span.contains(b"b"))]]);
         let txn = txn::Txn::new(TxnId::default(), Revision(1), groups, protocol, &groups).unwrap();
+        let txn = if steps.contains('0') { txn.decided_in(GroupId::META) } else { txn };
+        let mut first = crate::group::Group::open(world.parts[0].engine.shared(), 0);
         let commit = txn::Outcome::Committed { revision: Revision(11), branch: choose_branches([]).unwrap().encode() };
         let command = |entry| Command::Transaction(Box::new(entry));
         for step in steps.chars() {
             let at = usize::from(step.is_lowercase());
-            let (store, part) = (&mut world.parts[at], &parts[&groups[at]]);
+            let (store, part) = (if step == '0' { &mut first } else { &mut world.parts[at] }, &parts[&groups[at]]);
             let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
             match step.to_ascii_uppercase() {
                 'P' => store.apply_at(10 + at as i64, command(Entry::Prepare(prepare))),
-                'A' => store.apply(&command(Entry::Accept(txn.clone(), txn::Attempt::FIRST, commit.clone(), false))),
+                'A' | '0' => {
+                    store.apply(&command(Entry::Accept(txn.clone(), txn::Attempt::FIRST, commit.clone(), false)))
+                }
                 _ => store.apply(&command(Entry::Finish(txn.clone(), commit.clone()))),
             };
         }
@@ -248,6 +255,8 @@ fn a_lone_member_salvages_whole_transactions() {
             mvcc::range(&mvcc::cross_partition::salvage(&shared, &groups, &[]).unwrap(), &span("a", "zz")).unwrap();
         let keys: String = found.result.kvs.iter().map(|kv| char::from(kv.key[0])).collect();
         assert_eq!(keys, expected, "{protocol}: {steps}");
+        let saved = mvcc::Saved::new(first.view(), mvcc::cross_partition::salvage(&shared, &groups, &[]).unwrap());
+        assert!(!mvcc::has_txn_records(&saved.unwrap()).unwrap(), "a snapshot has no decision records");
         // A partition that is given up does not roll the others back.
         let alone = mvcc::cross_partition::salvage(&shared, &groups[..1], &[]).unwrap();
         assert_eq!(mvcc::range(&alone, &get("z")).unwrap().result.count, 1, "{protocol}: {steps}");

@@ -60,10 +60,10 @@ impl Partitioned {
         // The next turn visits every group to learn its leadership.
         turn.groups.update_all(|_| true);
         let partitions = || turn.groups.partitions().map(|group| group.id);
-        let first_number = turn.config.seed >> 1;
+        let (groups, first_number) = (turn.groups.iter().map(|group| group.id), turn.config.seed >> 1);
         Self {
             oracle: OracleDriver::new(&turn.groups, allocator, first_number),
-            transactions: Transactions::new(&turn.config, partitions(), first_number, Instant::default()),
+            transactions: Transactions::new(&turn.config, groups, first_number, Instant::default()),
             lease_copies: LeaseCopies::new(partitions()),
             quiescence: Quiescence::default(),
             pings: Pings::default(),

@@ -10,8 +10,10 @@ use txn::{CommitProtocol, Footprint, Txn, TxnId};
 /// A cross-partition transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transact {
-    /// How its decision is recorded.
+    /// How its decision is recorded, if it runs alone.
     pub protocol: CommitProtocol,
+    /// Whether it may run in a batch instead; not if its client has named the protocol.
+    pub may_batch: bool,
     /// What each partition executes.
     pub parts: BTreeMap<GroupId, TxnPart>,
 }

@@ -59,18 +59,120 @@ fn version(cluster: &mut Cluster, key: &'static str) -> i64 {
 
 #[test]
 fn hundreds_of_transactions_on_one_key_need_a_few_records() {
-    for (protocol, on) in CommitProtocol::ALL.into_iter().zip([GATEWAY, LEADER, NodeId(3)]) {
-        let mut cluster = started(ClusterVersion::LATEST);
+    let cases = CommitProtocol::ALL.into_iter().zip([GATEWAY, LEADER, NodeId(3)]);
+    for ((protocol, on), supported) in
+        cases.flat_map(|case| [(case, ClusterVersion::THIRD), (case, ClusterVersion::LATEST)])
+    {
+        let mut cluster = started(supported);
         assert_eq!(commit_many(&mut cluster, on, protocol, 300), 296, "{protocol}");
         assert_eq!(version(&mut cluster, "hot"), 300);
         assert!(cluster.remembered(partition(1)) < 20, "{protocol}: {}", cluster.remembered(partition(1)));
+        assert_eq!(decisions(&cluster), 0, "partitions with the same voters need no decision record");
         cluster.agree();
     }
 }
 
+/// The number of decision records in group 0.
+fn decisions(cluster: &Cluster) -> usize {
+    mvcc::txn_records(&*cluster.hosts[&LEADER].stores[&GroupId::META].engine.view()).unwrap().decisions.len()
+}
+
+/// Six nodes, of which the leader of group 0 holds no partition, and whose gateway delegates the next transactions.
+fn busy_with_different_voters() -> Cluster {
+    let mut cluster = absent::settled(3);
+    // The first requests run alone, until this node and then the leader of group 0 know the leaders of the partitions.
+    cluster.commit(LEADER, CommitProtocol::Parallel, "first");
+    let tickets: Vec<_> = (0..5).map(|_| cluster.transact(LEADER, CommitProtocol::Parallel, "hot", &[1, 2])).collect();
+    tickets.into_iter().for_each(|ticket| _ = committed(&mut cluster, ticket));
+    cluster.run_for(seconds(1) / 10);
+    cluster
+}
+
 #[test]
-fn there_are_no_batches_with_older_members_or_with_different_voters() {
-    for mut cluster in [started(ClusterVersion::SECOND), absent::settled(2)] {
+fn a_node_without_partitions_runs_batches_and_forgets_their_decisions() {
+    let mut cluster = busy_with_different_voters();
+    assert_eq!(commit_many(&mut cluster, GATEWAY, CommitProtocol::Parallel, 300), 296);
+    assert_eq!(version(&mut cluster, "hot"), 305);
+    assert!((1..10).contains(&decisions(&cluster)), "{}", decisions(&cluster));
+    cluster.run_for(seconds(35));
+    assert_eq!(decisions(&cluster), 0);
+}
+
+/// Partition 1 loses its majority while a batch has locked a key in the others. Returns whether that can be written
+/// within two seconds.
+fn is_free_after_the_loss_of_a_partition() -> bool {
+    let mut cluster = busy_with_different_voters();
+    cluster.deaf = Some(partition(1));
+    let start = cluster.now;
+    let requests = [("first", [2, 3]), ("lost", [1, 2]), ("free", [2, 3])];
+    let [.., free] = requests.map(|(key, ids)| cluster.transact(LEADER, CommitProtocol::Parallel, key, &ids));
+    cluster.run_for(seconds(1) / 2);
+    assert!(cluster.open_transactions() > 0 && cluster.completion(free).is_none());
+    cluster.run_until("two seconds", |cluster| cluster.now >= start + seconds(2));
+    matches!(cluster.completion(free), Some(Completion::Node(Response::Committed { .. })))
+}
+
+#[test]
+fn a_lost_partition_keeps_no_other_key_of_its_batch_locked_and_x28_parallel_commit_is_found() {
+    assert!(is_free_after_the_loss_of_a_partition());
+    plant(Some(Defect::BatchDecidedInPartitions));
+    assert!(!is_free_after_the_loss_of_a_partition());
+}
+
+#[test]
+fn a_batch_does_not_wait_for_a_key_that_a_lost_partition_keeps_locked() {
+    let mut cluster = absent::settled(3);
+    cluster.commit(LEADER, CommitProtocol::Parallel, "first");
+    cluster.deaf = Some(partition(1));
+    cluster.transact(LEADER, CommitProtocol::Parallel, "locked", &[1, 2]);
+    cluster.run_for(seconds(2));
+    // The first round runs alone, until the leader of group 0 knows the leaders of the partitions.
+    for _ in 0..3 {
+        cluster.run_for(seconds(1) / 10);
+        let start = cluster.now;
+        let keys = ["a", "b", "c", "d", "e", "f", "locked", "free"];
+        let [.., free] = keys.map(|key| cluster.transact(GATEWAY, CommitProtocol::Parallel, key, &[2, 3]));
+        committed(&mut cluster, free);
+        assert!(cluster.now.since(start) < seconds(1) / 2, "{:?}", cluster.now.since(start));
+    }
+}
+
+#[test]
+fn a_batch_is_resolved_through_group_0_after_its_coordinator_has_crashed() {
+    for is_decided in [false, true] {
+        let mut cluster = busy_with_different_voters();
+        cluster.loses = Box::new(move |it| match it {
+            PeerMessage::Transaction(Message::Propose(_, Entry::Finish(..))) => true,
+            PeerMessage::Transaction(Message::Response(..)) => !is_decided,
+            _ => false,
+        });
+        cluster.transact(LEADER, CommitProtocol::Parallel, "k", &[1, 2]);
+        cluster.run_for(seconds(1) / 10);
+        cluster.crash(absent::EMPTY);
+        cluster.loses = Box::new(|_| false);
+        for node in (1..=5).map(NodeId) {
+            cluster.event(node, Event::PeerStopped(absent::EMPTY));
+        }
+        cluster.run_for(seconds(1) / 4);
+        assert_eq!((cluster.open_transactions(), version(&mut cluster, "k")), (0, i64::from(is_decided)));
+    }
+}
+
+#[test]
+fn a_request_that_names_its_protocol_runs_alone() {
+    let mut cluster = busy();
+    let Request::Transact(mut transact) = both("k", ALWAYS) else { unreachable!("it is a transaction") };
+    transact.may_batch = false;
+    let ticket = cluster.request(GATEWAY, Request::Transact(transact));
+    committed(&mut cluster, ticket);
+    assert_eq!(cluster.node(GATEWAY).transaction_counts().unwrap().batched, 1);
+}
+
+#[test]
+fn there_are_no_batches_at_cluster_version_2_or_at_3_with_different_voters() {
+    let placed = Setup { version: ClusterVersion::THIRD, placed: Some((6, 3)), ..Setup::new(Protocol::Raft, 2) };
+    for mut cluster in [started(ClusterVersion::SECOND), Cluster::start(placed, 6)] {
+        cluster.run_for(seconds(7));
         assert_eq!(commit_many(&mut cluster, GATEWAY, CommitProtocol::Parallel, 10), 0);
         assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Batch(_))));
     }

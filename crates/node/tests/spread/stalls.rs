@@ -42,7 +42,10 @@ fn stall_with(cluster: &mut Cluster, command: &Command) {
     cluster.deaf = Some(partition(1));
     let parts = split(command, &|_, _| vec![partition(1), partition(2)]);
     let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
-    cluster.request(ON, Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, parts })));
+    cluster.request(
+        ON,
+        Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, may_batch: true, parts })),
+    );
     cluster.run_for(seconds(1) / 10);
 }
 

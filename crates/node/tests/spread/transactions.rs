@@ -17,7 +17,11 @@ pub(crate) fn both(key: &str, authorized: Index) -> Request {
     let parts = parts.iter().map(|(group, part)| {
         (*group, TxnPart { footprint: part.footprint(), operations: authorized_at(authorized, &part.encode()) })
     });
-    Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, parts: parts.collect() }))
+    Request::Transact(Box::new(Transact {
+        protocol: CommitProtocol::Parallel,
+        may_batch: true,
+        parts: parts.collect(),
+    }))
 }
 
 #[test]

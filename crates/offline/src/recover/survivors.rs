@@ -209,7 +209,8 @@ impl<'a> Replayed<'a> {
         let engines = |groups: &BTreeMap<GroupId, &Survivor>| {
             groups.iter().map(|(group, holder)| (*group, holder.engine.view().into())).collect()
         };
-        let partitions = mvcc::cross_partition::salvage_from(&engines(&self.partitions), &engines(&self.others))?;
+        let (cluster, live) = (self.cluster.engine.view().into(), engines(&self.partitions));
+        let partitions = mvcc::cross_partition::salvage_from(&cluster, &live, &engines(&self.others))?;
         Backup::new(self.cluster_view(), Some(partitions), &self.partitioning, WINDOW)
     }
 

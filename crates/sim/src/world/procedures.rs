@@ -204,7 +204,8 @@ impl World<'_> {
                 sent.values().for_each(|operations| self.revisions.on_command(operations));
                 self.transactions.on_command(sent, &command);
                 let in_turn = CommitProtocol::ALL[procedure as usize % CommitProtocol::ALL.len()];
-                Request::Transact(Box::new(Transact { protocol: self.config.commit.unwrap_or(in_turn), parts }))
+                let (protocol, may_batch) = (self.config.commit.unwrap_or(in_turn), self.config.commit.is_none());
+                Request::Transact(Box::new(Transact { protocol, may_batch, parts }))
             }
         };
         match &request {

@@ -23,27 +23,29 @@ use crate::store::staged::Staged;
 use crate::store::state::{State, state};
 
 /// The partitions in a view of their engine, with all open transactions ended, at the highest revision that shows no
-/// transaction in part. The `retired` sources of splits contribute only what they know about transactions. A partition
-/// that is sealed for an unfinished split is read like any other.
+/// transaction in part. Group 0 and the `retired` sources of splits contribute only what they know about
+/// transactions. A partition that is sealed for an unfinished split is read like any other.
 ///
 /// # Errors
 /// The store is corrupt, or one of the `partitions` is retired or is the incomplete target of a split.
 pub fn salvage(shared: &Arc<dyn View>, partitions: &[GroupId], retired: &[GroupId]) -> Result<Joined, Fault> {
     let engines = |groups: &[GroupId]| groups.iter().map(|group| (*group, Arc::clone(shared))).collect();
-    salvage_from(&engines(partitions), &engines(retired))
+    salvage_from(shared, &engines(partitions), &engines(retired))
 }
 
-/// Like [`salvage`], with each partition in a view of the engine that holds it. A transaction keeps its writes in these
-/// partitions even if it had others in a partition that is not among them.
+/// Like [`salvage`], with each group in a view of the engine that holds it; `cluster` has group 0. A transaction keeps
+/// its writes in these partitions even if it had others in a partition that is not among them.
 ///
 /// # Errors
 /// As [`salvage`].
 pub fn salvage_from(
+    cluster: &Arc<dyn View>,
     engines: &BTreeMap<GroupId, Arc<dyn View>>,
     retired: &BTreeMap<GroupId, Arc<dyn View>>,
 ) -> Result<Joined, Fault> {
     let read = |(group, engine): (&GroupId, _)| Ok((*group, txn_records(&*Space::of(*group)?.part_of(engine))?));
-    let kept = RecordsByGroup(retired.iter().chain(engines).map(read).collect::<Result<_, Fault>>()?);
+    let groups = [(&GroupId::META, cluster)].into_iter().chain(retired).chain(engines);
+    let kept = RecordsByGroup(groups.map(read).collect::<Result<_, Fault>>()?);
     let (mut stores, mut newest, mut floor) = (Vec::new(), State::FRESH.revision, State::FRESH.revision);
     // On a standby, a transaction has no record, and is whole up to the revision that every partition has imported.
     let mut imported = Revision(i64::MAX);

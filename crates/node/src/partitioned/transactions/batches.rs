@@ -3,11 +3,16 @@
 //! A batch is one transaction to the commit protocol (see [`mvcc::cross_partition::batch`]). Its requests share its
 //! locks, entries and messages, so conflicts among them cost nothing.
 //!
+//! A lost partition must not keep the keys of unrelated requests locked. So a batch has its decision record in group 0,
+//! on which every write depends anyway. Partitions that all have the same voters are lost together, and save that round
+//! with parallel commit.
+//!
 //! Invariant: a request is returned to its node only if it was never started, was skipped, or its batch was aborted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Index, Instant, NodeId};
 use bytes::Bytes;
 use mvcc::cross_partition::batch::{BatchPart, Replayed, replay};
@@ -28,7 +33,7 @@ const REQUEST_BYTES_MAX: usize = 8 * 1024;
 /// The most undecided batches. Further requests are returned.
 const RUNNING_MAX: usize = 64;
 /// A batch that is undecided for this long is aborted, so that a blocked request does not delay the others further.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node that has delegated a request, and the id that it gave it.
 type Origin = (NodeId, u64);
@@ -45,7 +50,6 @@ pub(super) struct RequestPart {
 #[derive(Debug)]
 struct Request {
     origin: Origin,
-    protocol: CommitProtocol,
     parts: Vec<RequestPart>,
 }
 
@@ -79,16 +83,25 @@ impl Batches {
         self.pace.due()
     }
 
+    /// Whether a batch that begins now has its decision record in group 0.
+    pub(super) fn are_decided_in_group_0(&mut self, turn: &Turn) -> bool {
+        can_group_0_decide(turn) && !self.is_uniform(turn) && !planted(Defect::BatchDecidedInPartitions)
+    }
+
+    fn is_uniform(&mut self, turn: &Turn) -> bool {
+        *self.is_uniform.get_or_insert_with(|| has_same_voters(turn))
+    }
+
     /// Decodes a transaction, if it can run in a batch now.
-    ///
-    /// A batch that has lost one partition may keep the keys of all its requests locked. So there are batches only
-    /// while all partitions have the same voters, and thus lose their majority together.
     pub(super) fn admit(&mut self, turn: &Turn, parts: &[(GroupId, Bytes)]) -> Option<Vec<RequestPart>> {
         let is_ready = |id: GroupId| {
+            if turn.is_absent(id) {
+                return can_group_0_decide(turn);
+            }
             let is_supported = turn.groups.get(id).is_some_and(|it| it.version >= ClusterVersion::TRANSACTION_BATCHES);
-            is_supported && turn.groups.leader(id).is_some() && !turn.is_absent(id) && !turn.load.refuses_writes(id)
+            is_supported && turn.groups.leader(id).is_some() && !turn.load.refuses_writes(id)
         };
-        let is_admitted = *self.is_uniform.get_or_insert_with(|| has_same_voters(turn))
+        let is_admitted = (can_group_0_decide(turn) || self.is_uniform(turn))
             && parts.iter().map(|(_, operations)| operations.len()).sum::<usize>() <= REQUEST_BYTES_MAX
             && parts.first().is_some_and(|(group, _)| *group != GroupId::META)
             && parts.is_sorted_by(|one, next| one.0 < next.0)
@@ -109,44 +122,41 @@ impl Batches {
 
 impl Transactions {
     /// Queues a request for the next batch, or returns it.
-    pub(super) fn enqueue(
-        &mut self,
-        turn: &mut Turn,
-        origin: Origin,
-        protocol: CommitProtocol,
-        parts: &[(GroupId, Bytes)],
-    ) {
+    pub(super) fn enqueue(&mut self, turn: &mut Turn, origin: Origin, parts: &[(GroupId, Bytes)]) {
         let accepts = turn.groups.leader(GroupId::META) == Some(self.me) && self.batches.running.len() < RUNNING_MAX;
+        // A request without a leader would delay all others of its batch.
+        let accepts = accepts && parts.iter().all(|(group, _)| has_reachable_leader(turn, *group));
         let Some(parts) = self.batches.admit(turn, parts).filter(|_| accepts) else {
             return self.send_result(turn, origin, BatchResult::Returned);
         };
-        self.batches.queue.push(Request { origin, protocol, parts });
+        self.batches.queue.push(Request { origin, parts });
         self.batches.pace.wait(turn.now);
         if self.batches.queue.len() == SIZE_MAX {
-            self.start_batches(turn);
+            self.start_batch(turn);
         }
     }
 
-    pub(super) fn maybe_start_batches(&mut self, turn: &Turn) {
+    pub(super) fn maybe_start_batch(&mut self, turn: &Turn) {
         if self.batches.pace.due().is_some_and(|due| due <= turn.now) {
-            self.start_batches(turn);
+            self.start_batch(turn);
         }
     }
 
-    /// Turns the queue into one transaction for each commit protocol.
-    fn start_batches(&mut self, turn: &Turn) {
+    /// Turns the queue into one transaction.
+    fn start_batch(&mut self, turn: &Turn) {
         let Batches { queue, pace, running, next_number, .. } = &mut self.batches;
         pace.start(turn.now, queue.len());
-        while let Some(protocol) = queue.first().map(|request| request.protocol) {
-            let requests: Vec<_> = queue.extract_if(.., |request| request.protocol == protocol).collect();
-            *next_number += 1;
-            running.insert(*next_number, requests.iter().map(|request| request.origin).collect());
-            let transact = Transact { protocol, parts: merge(requests) };
-            let mut client = Client::new(Requester::Batch(*next_number), turn.now, turn.request_deadline(), transact);
-            client.deadline = client.deadline.min(turn.now + DECISION_TIMEOUT);
-            self.unlocated.push(client);
-            self.must_locate = true;
+        let requests = std::mem::take(queue);
+        if requests.is_empty() {
+            return;
         }
+        *next_number += 1;
+        running.insert(*next_number, requests.iter().map(|request| request.origin).collect());
+        let transact = Transact { protocol: CommitProtocol::Parallel, may_batch: false, parts: merge(requests) };
+        let mut client = Client::new(Requester::Batch(*next_number), turn.now, turn.request_deadline(), transact);
+        client.deadline = client.deadline.min(turn.now + DECISION_TIMEOUT);
+        self.unlocated.push(client);
+        self.must_locate = true;
     }
 
     /// Sends each request of a batch its result.
@@ -174,6 +184,15 @@ impl Transactions {
     fn send_result(&mut self, turn: &mut Turn, (node, id): Origin, result: BatchResult) {
         self.send_batch_message(turn, node, BatchMessage::Response { id, result });
     }
+}
+
+fn can_group_0_decide(turn: &Turn) -> bool {
+    turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::BATCHES_IN_GROUP_0)
+}
+
+fn has_reachable_leader(turn: &mut Turn, group: GroupId) -> bool {
+    let leader = turn.find_leader(group).filter(|_| !turn.is_absent(group) || turn.hints.is_current(turn.now, group));
+    leader.is_some_and(|leader| leader == turn.config.id || turn.peers.is_connected(leader))
 }
 
 fn has_same_voters(turn: &Turn) -> bool {

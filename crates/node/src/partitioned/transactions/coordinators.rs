@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base::{GroupId, Instant, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::batch::BatchPart;
+use mvcc::cross_partition::batch::{BatchPart, is_batch};
 use txn::coordinator::Effect;
 use txn::{Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
 
@@ -201,6 +201,13 @@ impl Coordinators {
         actions: &mut Vec<Action>,
     ) {
         let Some(running) = self.running.get_mut(&id) else { return };
+        if let (Some(client), txn::Response::Prepared(vote)) = (&mut running.client, &response)
+            && matches!(client.requester, Requester::Batch(_))
+            && !is_batch(&vote.evaluation)
+        {
+            // The batch is refused, so it does not wait for the other votes.
+            client.deadline = now;
+        }
         let mut effects = Vec::new();
         running.coordinator.receive(group, response, choose_branches, &mut effects);
         self.collect(now, id, effects, actions);

@@ -37,6 +37,9 @@ impl Delegation {
 impl Transactions {
     /// Delegates a transaction to the leader of group 0, or returns it if this node is to coordinate it.
     pub(super) fn maybe_delegate(&mut self, turn: &mut Turn, client: Client) -> Option<Client> {
+        if !client.transact.may_batch {
+            return Some(client);
+        }
         let threshold = Threshold::ConcurrentTransactions;
         let undecided = self.parked.len() + self.coordinators.undecided().take(threshold.get() + 1).count();
         if threshold.is_exceeded_by(1 + undecided + self.delegation.clients.len()) {
@@ -67,7 +70,8 @@ impl Transactions {
 
     pub(crate) fn on_batch_message(&mut self, turn: &mut Turn, from: NodeId, message: BatchMessage) {
         match message {
-            BatchMessage::Request { id, protocol, parts } => self.enqueue(turn, (from, id), protocol, &parts),
+            // Only release 0.3 runs a batch with the protocol of its requests.
+            BatchMessage::Request { id, protocol: _, parts } => self.enqueue(turn, (from, id), &parts),
             BatchMessage::Response { id, result } => {
                 let Some(Forwarded { request: client, .. }) = self.delegation.clients.take(id, from) else { return };
                 match result {

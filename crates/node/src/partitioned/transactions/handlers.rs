@@ -42,7 +42,7 @@ impl Transactions {
         ends: BTreeMap<GroupId, Vec<LeaseInstance>>,
     ) {
         let parts = ends.into_iter().map(|(group, ends)| (group, TxnPart::from(&Part::ending(ends)))).collect();
-        let transact = Transact { protocol: CommitProtocol::ThreePhase, parts };
+        let transact = Transact { protocol: CommitProtocol::ThreePhase, may_batch: false, parts };
         self.begin(turn, Client::new(Requester::Node, turn.now, deadline, transact));
     }
 
@@ -58,7 +58,11 @@ impl Transactions {
         }
         let (id, protocol) = (self.new_id(), client.transact.protocol);
         let mut actions = Vec::new();
-        match Txn::new(id, self.newest, participants, protocol, &partitions) {
+        let mut txn = Txn::new(id, self.newest, participants, protocol, &partitions);
+        if matches!(client.requester, Requester::Batch(_)) && self.batches.are_decided_in_group_0(turn) {
+            txn = txn.map(|txn| txn.decided_in(GroupId::META));
+        }
+        match txn {
             // A retired group would vote for this.
             Ok(txn) if txn.participants().iter().any(|group| turn.is_removed(*group)) => {
                 let evaluations = vec![Evaluation::moved().encode()];
@@ -115,6 +119,7 @@ impl Transactions {
             if site.stall().is_some() {
                 stalls::refuse_joint_end(part);
             }
+            stalls::refuse_blocked_batch(site, turn.now, part);
         }
         let mut effects = Vec::new();
         site.participant.receive(from, message, &site.known, &mut effects);
@@ -247,7 +252,7 @@ impl Transactions {
             self.coordinators.resend(turn.now, true, &mut actions);
             self.run_actions(turn, actions);
         }
-        self.maybe_start_batches(turn);
+        self.maybe_start_batch(turn);
         if std::mem::take(&mut self.must_locate) && turn.can_reach_oracle() {
             std::mem::take(&mut self.unlocated).into_iter().for_each(|client| self.begin(turn, client));
         }

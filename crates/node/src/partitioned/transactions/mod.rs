@@ -57,7 +57,8 @@ pub(crate) struct Transactions {
     me: NodeId,
     /// Whether there is a placement table, under which a coordinator may hold none of the participants.
     is_placed: bool,
-    /// The partitions of which this node has a replica, even one that counts as absent.
+    /// The groups of which this node has a replica, even one that counts as absent. Group 0 has only the decision
+    /// records of batches.
     sites: BTreeMap<GroupId, Site>,
     /// The partitions in which a request waits for locks, or holds them while this node leads.
     active: BTreeSet<GroupId>,
@@ -96,14 +97,14 @@ impl Transactions {
     /// The node has never used a transaction number from `first_number` on.
     pub(super) fn new(
         config: &NodeConfig,
-        partitions: impl Iterator<Item = GroupId>,
+        groups: impl Iterator<Item = GroupId>,
         first_number: u64,
         now: Instant,
     ) -> Self {
         Self {
             me: config.id,
             is_placed: !config.topology.rows.is_empty(),
-            sites: partitions.map(|group| (group, Site::new(group, now))).collect(),
+            sites: groups.map(|group| (group, Site::new(group, now))).collect(),
             active: BTreeSet::new(),
             coordinators: Coordinators::default(),
             delegation: Delegation::new(config.seed),

@@ -1,5 +1,5 @@
-//! Keeps the ends of leases from waiting for a *stalled* transaction: one that stays open, usually because another of
-//! its partitions is lost.
+//! Keeps batches and the ends of leases from waiting for a *stalled* transaction: one that stays open, usually because
+//! another of its partitions is lost.
 //!
 //! The end of a lease locks its whole partition, because the leader does not know the lease's keys. While it waits, so
 //! does every later write, and a joint end also holds the locks of its other partitions. So a partition with a stalled
@@ -13,12 +13,14 @@
 use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, GroupId};
+use base::{ClusterVersion, GroupId, Instant};
+use mvcc::cross_partition::batch::is_batch;
 use mvcc::cross_partition::{Evaluation, Part, choose_branches};
 use mvcc::{Command, LeaseStep, Reject};
-use txn::{Entry, Footprint, Message, Prepare, TxnId, Vote};
+use txn::{Entry, Footprint, Message, Prepare, Progress, Record, TxnId, Vote};
 
 use super::Transactions;
+use super::batches::DECISION_TIMEOUT;
 use super::site::Site;
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::revision_oracle::split_authorized;
@@ -85,11 +87,29 @@ pub(super) fn is_end(write: &Write) -> bool {
         && matches!(Command::decode(payload.clone()), Ok(Command::LeaseStep(LeaseStep::End(_))))
 }
 
-/// Replaces the part of a joint end by one that locks nothing and votes against it.
 pub(super) fn refuse_joint_end(part: &mut Prepare) {
     if is_joint_end(part) {
-        (part.footprint, part.operations) = (Footprint::default(), Part::unauthorized().encode());
+        refuse(part);
     }
+}
+
+/// Refuses a batch that needs the locks of a transaction that is older than a batch can be. It would wait for its
+/// timeout, with the keys of unrelated requests locked in other partitions. Now its requests run alone at once.
+pub(super) fn refuse_blocked_batch(site: &Site, now: Instant, part: &mut Prepare) {
+    let blocks = |Record { txn, progress, .. }: &Record| {
+        txn.id != part.txn.id
+            && matches!(progress, Progress::Open { footprint, .. } if footprint.conflicts(&part.footprint))
+    };
+    if is_batch(&split_authorized(&part.operations).1)
+        && site.known.open.values().any(|(since, record)| now >= *since + DECISION_TIMEOUT && blocks(record))
+    {
+        refuse(part);
+    }
+}
+
+/// Replaces a part by one that locks nothing and votes against its transaction.
+fn refuse(part: &mut Prepare) {
+    (part.footprint, part.operations) = (Footprint::default(), Part::unauthorized().encode());
 }
 
 /// The partitions whose votes come from [`refuse_joint_end`]. A joint end has no client that could lose a permission.
