@@ -7,6 +7,7 @@
 mod cases;
 mod edge;
 mod elastic;
+mod failover;
 mod figures;
 mod kubernetes;
 mod options;
@@ -97,7 +98,7 @@ fn measure_group(
 ) -> Result<(), String> {
     let (reference, server, setup) = match (&options.against, group.reference) {
         (Some(other), _) => ("other binary", other, group.setup),
-        (None, Reference::Etcd) => ("etcd", &options.etcd, Setup { arguments: "", ..group.setup }),
+        (None, Reference::Etcd) => ("etcd", &options.etcd, Setup { arguments: "", size: 3, ..group.setup }),
         (None, Reference::Sinew(name, setup)) => (name, &options.binary, setup),
     };
     let (ours, theirs) = std::thread::scope(|scope| {

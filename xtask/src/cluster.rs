@@ -95,9 +95,9 @@ impl Cluster {
         self.wait_ready()
     }
 
-    /// Kills the last node, which remains a member.
-    pub fn kill_last(&mut self) {
-        self.nodes.pop();
+    /// Kills the node at this position, which remains a member.
+    pub fn kill(&mut self, at: usize) {
+        self.nodes.remove(at);
     }
 
     /// `host:port` of each node, comma separated.
@@ -192,18 +192,24 @@ impl Cluster {
     }
 }
 
-/// The body of a GET on a loopback port. Any status but 200 is an error.
+/// The body of a successful GET on a loopback port.
 pub fn get(port: u16, path: &str) -> Result<String, String> {
+    send(port, "GET", path, "", Duration::from_secs(5))
+}
+
+/// Sends JSON to a loopback port, and returns the body of a successful response. HTTP/1.0 rules out chunked encoding.
+pub fn send(port: u16, method: &str, path: &str, body: &str, timeout: Duration) -> Result<String, String> {
     let exchange = || {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes())?;
+        stream.set_read_timeout(Some(timeout))?;
+        let headers = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+        stream.write_all(format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes())?;
         std::io::read_to_string(stream)
     };
-    let response = exchange().map_err(|cause| format!("GET {path} on port {port}: {cause}"))?;
+    let response = exchange().map_err(|cause| format!("{method} {path} on port {port}: {cause}"))?;
     match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
-        _ => Err(format!("GET {path} on port {port}: {response}")),
+        Some((head, body)) if head.starts_with("HTTP/1.0 2") => Ok(body.to_owned()),
+        _ => Err(format!("{method} {path} on port {port}: {response}")),
     }
 }
 

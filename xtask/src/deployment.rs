@@ -10,11 +10,13 @@ use serde_json::Value;
 use crate::cluster::{Cluster, clear};
 use crate::output_of;
 
-/// The configuration of three members.
+/// The configuration of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Setup {
     /// The arguments of each member, separated by spaces.
     pub(crate) arguments: &'static str,
+    /// The number of members.
+    pub(crate) size: usize,
     /// Whether members and clients use TLS, and clients authenticate as `root` with a certificate.
     pub(crate) is_secured: bool,
 }
@@ -31,7 +33,7 @@ const QUOTA: &str = "--quota-backend-bytes=8589934592";
 
 impl Setup {
     pub(crate) const fn plain(arguments: &'static str) -> Self {
-        Self { arguments, is_secured: false }
+        Self { arguments, size: 3, is_secured: false }
     }
 }
 
@@ -44,7 +46,7 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    /// Starts three members of `server`, which is Sinew or etcd, with their files below `folder`.
+    /// Starts the members of `server`, which is Sinew or etcd, with their files below `folder`.
     pub(crate) fn start(server: &Path, client: &Path, setup: Setup, folder: &Path) -> Result<Self, String> {
         clear(folder)?;
         let mut arguments: Vec<OsString> = setup.arguments.split_whitespace().chain([QUOTA]).map(Into::into).collect();
@@ -61,7 +63,7 @@ impl Deployment {
             arguments.push("--client-cert-auth".into());
             client_flags = vec![flag("cacert", "ca.crt"), flag("cert", "root.crt"), flag("key", "root.key")];
         }
-        let cluster = Cluster::start(server, &folder.join("members"), 3, &arguments, setup.is_secured)?;
+        let cluster = Cluster::start(server, &folder.join("members"), setup.size, &arguments, setup.is_secured)?;
         let deployment = Self { cluster, client: client.to_owned(), client_flags };
         if setup.is_secured {
             deployment.run("user add root:benchmark --command-timeout=1m")?;

@@ -59,6 +59,9 @@ const MANY_PARTITIONS: Setup = Setup::plain("serve --partitions=256 --partition-
 const DIRECTORIES: &str = "--directories=64";
 const TWO_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys --commit-protocol=two-phase");
 const THREE_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys --commit-protocol=three-phase");
+const FOUR_NODES: Setup =
+    Setup { size: 4, ..Setup::plain("serve --partitions=16 --partition-rule==keys --replication-factor=3") };
+const ZIPF: Load = Bench("txn --keys=1000 --key-pattern=zipf");
 const SHORT_RANGE: Load = Bench("range --range-keys=50 --clients=16");
 const BOUNDED: Load = WithMetadata("get", "sinew-consistency=bounded=1s");
 const SESSION: Load = WithMetadata("get", "sinew-consistency=session=1");
@@ -78,7 +81,11 @@ pub(super) const GROUPS: &[Group] = &[
     ] },
     Group { table: "targets", setup: BY_KEY, reference: Etcd, data: "", cases: &[
         case("txn-16", "cross-partition transaction", Bench("txn"), &[Rate(1.5)]),
-        case("txn-zipf", "cross-partition, Zipf 0.99", Bench("txn --keys=1000 --key-pattern=zipf"), &[Rate(1.0)]),
+        case("txn-zipf", "cross-partition, Zipf 0.99", ZIPF, &[Rate(1.0)]),
+    ] },
+    Group { table: "targets", setup: FOUR_NODES, reference: Etcd, data: "", cases: &[
+        case("txn-4-nodes", "cross-partition, four nodes", Bench("txn"), &[Rate(1.0)]),
+        case("txn-4-nodes-zipf", "cross-partition, four nodes, Zipf 0.99", ZIPF, &[Rate(1.0)]),
     ] },
     Group { table: "targets", setup: ONE_PARTITION, reference: Etcd, data: "--keys=40 --value-size=1000000", cases: &[
         case("put-1mb", "put of 1 MB", Bench("put --clients=8"), &[Cpu(0.7)]),
@@ -107,14 +114,14 @@ pub(super) const GROUPS: &[Group] = &[
     ] },
     Group { table: "protocols", setup: BY_KEY, reference: Etcd, data: "--keys=1000", cases: &[
         case("single-parallel", "`parallel`, one client", Bench("txn --clients=1"), &[P50(1.5)]),
-        case("zipf-0.8", "`parallel`, Zipf 0.8", Bench("txn --key-pattern=zipf --zipf-skew=0.8"), &[]),
+        case("parallel", "`parallel`", WithMetadata("txn --keys=10000", "sinew-commit=parallel"), &[]),
     ] },
     Group { table: "protocols", setup: TWO_PHASE, reference: Etcd, data: "", cases: &[
-        case("two-phase", "`two-phase`", Bench("txn"), &[Rate(1.0)]),
+        case("two-phase", "`two-phase`", WithMetadata("txn", "sinew-commit=two-phase"), &[]),
         case("single-two-phase", "`two-phase`, one client", Bench("txn --clients=1"), &[]),
     ] },
     Group { table: "protocols", setup: THREE_PHASE, reference: Etcd, data: "", cases: &[
-        case("three-phase", "`three-phase`", Bench("txn"), &[]),
+        case("three-phase", "`three-phase`", WithMetadata("txn", "sinew-commit=three-phase"), &[]),
         case("single-three-phase", "`three-phase`, one client", Bench("txn --clients=1"), &[]),
     ] },
     Group { table: "tls", setup: SECURED, reference: Etcd, data: "", cases: &[

@@ -65,7 +65,7 @@ pub(super) fn large_store(run: &Run) -> Result<(), String> {
     report_sizes(run, &deployment.cluster)?;
 
     deployment.run("node set --grace-period=10s --no-wait")?;
-    deployment.cluster.kill_last();
+    deployment.cluster.kill(deployment.cluster.pids().count() - 1);
     let killed = Instant::now();
     wait("the rebuild", REBUILD_TIMEOUT, || {
         let list = run.json(&endpoints, "node list")?;

@@ -5,8 +5,6 @@
 
 use std::fs;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::io::{self, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
@@ -300,18 +298,6 @@ fn resource_version(response: &str) -> Result<String, String> {
     version.map(str::to_owned).ok_or_else(|| format!("no resource version in {response}"))
 }
 
-/// Returns the body of a successful response. HTTP/1.0 rules out chunked encoding.
 fn send(port: u16, method: &str, path: &str, body: &str) -> Result<String, String> {
-    let exchange = || {
-        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        let headers = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
-        stream.write_all(format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes())?;
-        io::read_to_string(stream)
-    };
-    let response = exchange().map_err(|cause| format!("{method} {path}: {cause}"))?;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.starts_with("HTTP/1.0 2") => Ok(body.to_owned()),
-        _ => Err(format!("{method} {path}: {response}")),
-    }
+    crate::cluster::send(port, method, path, body, TIMEOUT)
 }

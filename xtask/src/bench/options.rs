@@ -18,7 +18,7 @@ Without a scenario, it compares pairs of clusters:
 A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
   --data PERCENT       moves, growth, large-store, kubernetes: write only this share of the data (default: 100)
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
-  --etcd FILE          kubernetes: the etcd binary (default: etcd on the PATH)
+  --etcd FILE          counts, failover, kubernetes: the etcd binary (default: etcd on the PATH)
   --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)

@@ -1,10 +1,11 @@
-//! The scenarios that compare partitions that are key ranges with hashed partitions, and with a single one.
+//! The scenarios about key ranges: partitions that are ranges against hashed partitions and a single one, and counts.
 
 use super::elastic::report_pauses;
 use super::figures::{median, number};
 use super::scale_out::throttled_rate;
 use super::scenario::{FACTOR_3, Run, SPREAD, metrics, report};
-use crate::deployment::Deployment;
+use super::side::cpu_us;
+use crate::deployment::{Deployment, Setup};
 
 const KEYS: u64 = 200_000;
 pub(super) const HASHED: &str = "--partitions=16 --partition-rule==keys --replication-factor=3";
@@ -91,6 +92,27 @@ pub(super) fn costs(run: &Run) -> Result<(), String> {
     let (hashed, ordered) = (start(run, "hashed", (9, HASHED), 1)?, start(run, "ordered", (9, ORDERED), 16)?);
     let watch = format!("--keys={KEYS} --workload=watch --watchers=9 --rate=20");
     compare(run, "event for one of nine watchers on 9 nodes", &watch, &[("hashed", &hashed), ("ordered", &ordered)])
+}
+
+/// Compares the CPU time of a count and of a first page over 1,000 values of 100 kB with etcd's.
+pub(super) fn large_counts(run: &Run) -> Result<(), String> {
+    const READS: u32 = 300;
+    let sinew = &run.options.binary;
+    for (label, server, arguments) in [("etcd", &run.options.etcd, ""), ("Sinew", sinew, "serve")] {
+        let store =
+            Deployment::start(server, sinew, Setup { size: 1, ..Setup::plain(arguments) }, &run.data.join(label))?;
+        store
+            .run("bench --keys=1000 --value-size=100000 --prefill --workload=get --total=1 --warmup=0 --timeout=1m")?;
+        for flags in ["--count-only -w fields", "--limit=1 --keys-only"] {
+            let read = |_| store.run(&format!("get bench/ --prefix {flags}")).map(drop);
+            // The first reads outlast the flushes of the writes.
+            (0..READS).try_for_each(read)?;
+            let before_us = cpu_us(&store.cluster)?;
+            (0..READS).try_for_each(read)?;
+            report(&format!("{label}, {flags}: {:.0} us", (cpu_us(&store.cluster)? - before_us) / f64::from(READS)))?;
+        }
+    }
+    Ok(())
 }
 
 /// Compares automatic splits of one directory with 64 hashed partitions and many directories, under CPU quotas.

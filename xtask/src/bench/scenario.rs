@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::options::Options;
-use super::{edge, elastic, kubernetes, ranges, scale_out};
+use super::{edge, elastic, failover, kubernetes, ranges, scale_out};
 use crate::cluster::{clear, get};
 use crate::conformance::{console, run_command};
 use crate::deployment::Deployment;
@@ -33,6 +33,8 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "ranges", about: "requests to ordered and to hashed partitions", measure: ranges::costs },
     Scenario { name: "auto", about: "puts per second in one directory that splits", measure: ranges::throughput },
     Scenario { name: "kubernetes", about: "CPU time per call of an API server", measure: kubernetes::costs },
+    Scenario { name: "counts", about: "CPU time of a count over large values", measure: ranges::large_counts },
+    Scenario { name: "failover", about: "the pause of writes after the leader is killed", measure: failover::pauses },
     Scenario { name: "moves", about: "latency while a node joins", measure: elastic::moves },
     Scenario { name: "large-store", about: "more data than any node holds", measure: elastic::large_store },
     Scenario { name: "growth", about: "the pauses of writers while partitions split", measure: elastic::growth },

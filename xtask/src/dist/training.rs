@@ -32,7 +32,7 @@ const LOADS: &[(Setup, &[&str])] = &[
         ],
     ),
     (REMOTE, &["--workload=put,get --directories=64 --keys=1000 --duration=1s"]),
-    // Most partitions are absent from each member, as in a large cluster, and transactions run without batches.
+    // Most partitions are absent from each member, as in a large cluster.
     (
         Setup::plain("serve --partitions=16 --partition-rule==keys --replication-factor=1"),
         &["--workload=put,get --clients=256 --duration=2s", "--workload=txn,range --range-keys=50 --duration=1s"],
