@@ -300,6 +300,13 @@ fn clients_do_not_notice_that_ranges_are_split_and_merged_by_an_operator_and_by_
     assert!(runs.any(|counters| expected.iter().all(|counter| counters.get(*counter) > 0)), "no run has {expected:?}");
 }
 
+/// In this run, a lock request waits for the copy of its lease in a partition that is then sealed.
+#[test]
+fn a_write_that_waits_for_the_copy_of_a_lease_survives_a_split() {
+    let hunt = sim::HUNTS.iter().find(|hunt| hunt.defect == base::Defect::SealedPrepares).expect("it has a hunt");
+    passes(&Config { defect: None, ..hunt.config(0) });
+}
+
 /// The first attempt is aborted, so that the copier reaches every step.
 #[test]
 fn a_split_finishes_although_its_copier_crashes_at_every_step() {

@@ -11,7 +11,7 @@ use mvcc::{Lease, Need, Outcome, OutcomeResult, Reject};
 
 use super::host::Host;
 use crate::LeaseRequestKind;
-use crate::member::Failure;
+use crate::member::{Failure, if_leader_responds};
 
 /// Attempts at a write when only some of its leases exist.
 const ATTEMPTS_WITH_MISSING_LEASE: usize = 3;
@@ -72,7 +72,7 @@ impl LeaseCopies {
     pub(super) async fn make<H: Host>(&self, host: &H) -> Result<(), H::Error> {
         for &(lease, partition) in &self.0 {
             if local_copy(host, lease, partition)?.is_none() {
-                host.lease(lease, LeaseRequestKind::EnsureCopy { partition, newer_than: 0 }).await?;
+                ensure_copy(host, lease, partition, 0).await?;
             }
         }
         Ok(())
@@ -91,11 +91,20 @@ impl LeaseCopies {
         }
         let mut existing = 0;
         for (&(lease, partition), sealed) in self.0.iter().zip(sealed) {
-            let request = LeaseRequestKind::EnsureCopy { partition, newer_than: sealed.unwrap_or(0) };
-            existing += usize::from(host.lease(lease, request).await?);
+            existing += usize::from(ensure_copy(host, lease, partition, sealed.unwrap_or(0)).await?);
         }
         Ok(existing)
     }
+}
+
+/// Returns whether the lease exists. If a split has replaced the partition meanwhile, the write is routed again.
+async fn ensure_copy<H: Host>(host: &H, lease: LeaseId, partition: GroupId, newer_than: u64) -> Result<bool, H::Error> {
+    let ensured = host.lease(lease, LeaseRequestKind::EnsureCopy { partition, newer_than }).await;
+    // The leader of group 0 may have applied the switch before this member.
+    if ensured.is_err() && if_leader_responds(host, Box::pin(host.catch_up())).await.is_some() {
+        host.partitions().contains(&partition).then_some(()).ok_or(Failure::Rejected(Reject::Moved))?;
+    }
+    ensured
 }
 
 fn local_copy<H: Host>(host: &H, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, H::Error> {
