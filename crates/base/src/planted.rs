@@ -71,6 +71,10 @@ defects! {
     SnapshotsSentUnbounded = "N1",
     /// A node receives any number of snapshots at a time.
     SnapshotsReceivedUnbounded = "N2",
+    /// Background work does not slow down when it delays clients.
+    BudgetIgnoresDelays = "N3",
+    /// A repair is slowed down as far as a move.
+    RepairYields = "N4",
     /// The applied position is written in another step than the state.
     MarkApart = "C16",
     /// After a restart entries are applied a second time.
@@ -221,6 +225,10 @@ defects! {
     EndWaitsForStalled = "K11",
     /// The end of a lease that takes no locks deletes keys that an open transaction uses.
     EndIgnoresLocks = "K12",
+    /// The keys that a joint end locks are listed while the copies still accept keys.
+    ListedWithoutSeal = "K13",
+    /// That list is used although an open transaction may attach a key.
+    ListIgnoresTransactions = "K14",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.
@@ -241,6 +249,8 @@ defects! {
     PartitionMissing = "V2",
     /// A member that misses its pings keeps its calls and forwarded writes until they time out.
     SilentPeerTrusted = "V3",
+    /// A member counts as silent while it is not its turn to be pinged.
+    UnpingedPeerSuspected = "V5",
     /// A holder serves a linearizable read that was authorized by outdated users and roles.
     OldUsersRead = "V4",
     /// The cluster version is raised although some members have not announced support for it.

@@ -60,7 +60,7 @@ thresholds! {
     /// Leases in one entry that expires them.
     LeasesPerExpiry = limits::LEASE_BATCH_MAX, 1..=2;
     /// Leases with keys in several partitions that end in one transaction.
-    LeasesPerTransaction = 64, 1..=2;
+    LeasesPerTransaction = limits::LEASE_BATCH_MAX, 1..=2;
     /// Changes that one call for a watch stream examines before other streams get their turn.
     WatchChanges = 4096, 1..=4;
     /// Finished transactions that one entry forgets.

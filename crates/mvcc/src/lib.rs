@@ -41,7 +41,7 @@ pub use apply::txn::{check_range, read_txn};
 pub use metadata::alarm::alarms;
 pub use metadata::auth::{Auth, ROOT, User, is_secret};
 pub use metadata::import::{ImportState, import_state, imported_revision, recorded_changes, without_import};
-pub use metadata::lease::{Lease, LeaseChange, attached, attached_leases, lease, lease_hash, leases};
+pub use metadata::lease::{Lease, LeaseChange, SealedCopies, attached, attached_leases, lease, lease_hash, leases};
 pub use metadata::member::members;
 pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, meets as prefix_overlaps};
 pub use metadata::reserved_revisions::reserved_revisions;

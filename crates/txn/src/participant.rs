@@ -208,6 +208,12 @@ impl<W> Participant<W> {
         writes.collect()
     }
 
+    /// Whether this leader holds locks for a transaction.
+    #[must_use]
+    pub fn holds_locks(&self, id: TxnId) -> bool {
+        self.locks.held_by(id).is_some()
+    }
+
     /// Queues a single-partition request. If this node is not the leader, the next [`Participant::lead`] returns it.
     pub fn write(&mut self, age: Age, footprint: Footprint, write: W) {
         self.wait((age, age.id), Waiting::new(Work::Write(footprint, write)));

@@ -1,4 +1,5 @@
-//! Model checker for the end of leases that takes no locks, in a partition with cross-partition transactions.
+//! Model checker for the ends of leases that lock nothing or only their keys, in a partition with cross-partition
+//! transactions.
 //!
 //! Invariant: the locks are those of `txn::Participant`, and the store is the state machine of `mvcc`. `world` has the
 //! transitions and the invariants, and this file the searches.
@@ -55,6 +56,8 @@ enum Kind {
     Write,
     UnlockedEnd,
     Transaction,
+    /// A joint end that locks the keys that its seal has listed.
+    SealedEnd,
 }
 
 /// The result of a search. Its coverage goals are all situations, which only the searches together reach.
@@ -81,6 +84,30 @@ pub fn small() -> Vec<Config> {
     let mut searches: Vec<_> = all.iter().flat_map(|txn| [search(&[txn, &write], 0), search(&[txn], 1)]).collect();
     let [unrelated, attach, fence, ..] = &all;
     searches.extend([search(&[unrelated, fence], 0), search(&[attach], 2)]);
+    searches
+}
+
+/// The searches in which a joint end of the first lease, with its seal, races with one or two other requests.
+#[must_use]
+pub fn sealed() -> Vec<Config> {
+    let request = |name, kind, command, uses| Request { name, kind, commands: vec![command], uses };
+    // If its keys cannot be listed, it locks those of both leases.
+    let sealed = request("sealed-end", Kind::SealedEnd, end(&COPIES[..1]), &[FIRST, SECOND]);
+    let writes = [
+        request("put-attach", Kind::Write, Command::Put(put("e", FIRST)), &[]),
+        request("put-detach", Kind::Write, Command::Put(put("b", NO_LEASE)), &[]),
+        request("end", Kind::UnlockedEnd, end(&COPIES), &[]),
+    ];
+    let search = |others: &[&Request], elections| Config {
+        name: format!("{:?}, {elections} elections", others.iter().map(|it| it.name).collect::<Vec<_>>()),
+        requests: others.iter().copied().chain([&sealed]).cloned().collect(),
+        elections,
+    };
+    let all = transactions();
+    let mut searches: Vec<_> = all.iter().map(|txn| search(&[txn], 0)).collect();
+    searches.extend(writes.iter().map(|write| search(&[write], 1)));
+    let [_, attach, ..] = &all;
+    searches.extend([search(&[attach], 1), search(&[attach, &writes[0]], 0)]);
     searches
 }
 

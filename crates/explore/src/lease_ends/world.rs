@@ -13,7 +13,7 @@ use base::{Ballot, ClusterVersion, GroupId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::batch::{BatchPart, replay};
 use mvcc::cross_partition::{self, Evaluation, Part};
-use mvcc::{Change, Command, Joined, KeyValue, LeaseStep, RangeRequest};
+use mvcc::{Change, Command, Joined, KeyValue, LeaseChange, LeaseStep, OutcomeResult, RangeRequest};
 use txn::participant::Effect;
 use txn::{
     Age, CommitProtocol, Footprint, Memory, Message, Outcome, Participant, Prepare, Role, Txn, TxnId, Vote, Work,
@@ -39,6 +39,10 @@ situations! {
     CommittedAboveEnd,
     /// A transaction is rejected, because a lease or a key is gone.
     Rejected,
+    /// A seal lists the keys of a joint end.
+    Listed,
+    /// It cannot, because an open transaction may attach one.
+    NotListed,
 }
 
 /// A request's number, and the payload of one of its log entries.
@@ -212,6 +216,9 @@ impl State {
             Kind::Write => self.participant.write(age, cross_partition::footprint(&commands[0]), request),
             Kind::UnlockedEnd => self.participant.write(age, Footprint::default(), request),
             Kind::Transaction => self.propose(txn::Entry::Prepare(prepare(txn, commands))),
+            Kind::SealedEnd => {
+                self.log.append(NODE, (request, Command::LeaseStep(LeaseStep::SealAll(COPIES[..1].to_vec())).encode()));
+            }
         }
     }
 
@@ -280,12 +287,17 @@ impl State {
 
     fn execute(&mut self, config: &Config, request: usize, payload: Bytes) -> Result<(), String> {
         let (revision, vote) = (mvcc::stamp_of(&payload).unwrap_or_default(), self.open_vote(request).cloned());
-        let (_, changes, steps) = self.store.execute(&Command::decode(payload).map_err(fault)?)?;
-        let commands = &config.requests[request].commands;
+        let (command, commands) = (Command::decode(payload).map_err(fault)?, &config.requests[request].commands);
+        if matches!(command, Command::LeaseStep(LeaseStep::SealAll(_))) {
+            return self.seal(request, &command, commands);
+        }
+        let (outcome, changes, steps) = self.store.execute(&command)?;
         match config.requests[request].kind {
+            // The serial store has no seal, so it would accept a key that the partition refuses.
+            Kind::Write if matches!(outcome.result, OutcomeResult::Rejected(_)) && self.is_sealed()? => {}
             Kind::Write => drop(self.pending.insert(revision, (commands[0].encode(), None))),
             Kind::UnlockedEnd => self.on_end(config, revision)?,
-            Kind::Transaction => {}
+            Kind::Transaction | Kind::SealedEnd => {}
         }
         for step in steps {
             self.records.records.extend(step.record.map(|record| (record.txn.id, record)));
@@ -297,6 +309,22 @@ impl State {
             }
         }
         self.check_serial(&changes)
+    }
+
+    /// Applies the seal of a joint end. A leader that holds its prepare back then admits it.
+    fn seal(&mut self, request: usize, seal: &Command, commands: &[Command]) -> Result<(), String> {
+        let changes = self.store.change_leases(seal)?;
+        let Some(LeaseChange::Sealed(sealed)) = changes.last() else { return Err(fault("the seal reports nothing")) };
+        self.see(true, if sealed.keys.is_some() { Situation::Listed } else { Situation::NotListed });
+        if self.received.contains(&(request, false)) && !self.records.records.contains_key(&id_of(request)) {
+            let part = Prepare { footprint: sealed.footprint(), ..prepare(txn_of(request), commands) };
+            self.propose(txn::Entry::Prepare(part));
+        }
+        Ok(())
+    }
+
+    fn is_sealed(&self) -> Result<bool, String> {
+        Ok(mvcc::leases(&*self.store.view()).map_err(fault)?.iter().any(|copy| copy.is_sealed))
     }
 
     fn on_end(&mut self, config: &Config, revision: Revision) -> Result<(), String> {

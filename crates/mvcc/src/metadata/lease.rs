@@ -27,6 +27,7 @@ use base::codec::put_varint;
 use base::{DecodeError, Fault, GroupId, LeaseId, Reader, limits};
 use bytes::Bytes;
 
+use crate::model::command::LeaseInstance;
 use crate::model::reject::ReadError;
 use crate::read::hash;
 use crate::read::scan;
@@ -85,6 +86,29 @@ pub enum LeaseChange {
     Closing(Lease),
     /// In a partition: leases up to this number have ended, and no copy with such a number is made any more.
     Ended(u64),
+    /// In a partition: a [`LeaseStep::SealAll`](crate::LeaseStep::SealAll) was applied.
+    Sealed(SealedCopies),
+}
+
+/// The copies that a joint end is about to end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SealedCopies {
+    /// The copies.
+    pub copies: Vec<LeaseInstance>,
+    /// All keys that they have, and can ever have. `None` if there are too many, or if more may be attached.
+    pub keys: Option<Vec<Bytes>>,
+}
+
+impl SealedCopies {
+    /// What their end must lock.
+    #[must_use]
+    pub fn footprint(&self) -> txn::Footprint {
+        let exclusive = match &self.keys {
+            Some(keys) => keys.iter().cloned().map(txn::Span::Key).collect(),
+            None => vec![txn::Span::Range(Bytes::new(), None)],
+        };
+        txn::Footprint { shared: Vec::new(), exclusive }
+    }
 }
 
 impl Lease {

@@ -195,6 +195,8 @@ pub enum LeaseStep {
     Seal(LeaseInstance),
     /// In group 0: a [`LeaseRevoke`] that is rejected if the lease, or a copy of it, has a number above this one.
     Revoke(LeaseInstance),
+    /// In a partition: seals the copies before their end, and reports their keys as [`crate::SealedCopies`].
+    SealAll(Vec<LeaseInstance>),
 }
 
 /// Writes one key.
@@ -277,6 +279,7 @@ impl Command {
                 if is_batch { ClusterVersion::TRANSACTION_BATCHES } else { ClusterVersion::PARTITIONS }
             }
             Self::LeaseStep(LeaseStep::Seal(_) | LeaseStep::Revoke(_)) => ClusterVersion::SEALED_LEASES,
+            Self::LeaseStep(LeaseStep::SealAll(_)) => ClusterVersion::SEALED_ENDS,
             Self::ReserveRevisions(_) => ClusterVersion::RESERVED_REVISIONS,
             // The first byte of a topology is its format.
             Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
@@ -348,7 +351,7 @@ impl Command {
             | Self::DeleteRange(_)
             | Self::Txn(_)
             | Self::Compact(_)
-            | Self::LeaseStep(LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_))
+            | Self::LeaseStep(LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) | LeaseStep::SealAll(_))
             | Self::ClusterVersion(_)
             | Self::Rule(_)
             | Self::Transaction(_)

@@ -217,9 +217,12 @@ impl Command {
             Self::LeaseExpire(expire) => expire.leases.len() * 16 + 8,
             Self::LeaseCheckpoint(checkpoint) => checkpoint.leases.len() * 20 + 8,
             Self::LeaseStep(LeaseStep::Note(notes)) => notes.len() * 18 + 8,
-            Self::LeaseStep(LeaseStep::Copy(leases) | LeaseStep::End(leases) | LeaseStep::Remove(leases)) => {
-                leases.len() * 16 + 8
-            }
+            Self::LeaseStep(
+                LeaseStep::Copy(leases)
+                | LeaseStep::End(leases)
+                | LeaseStep::Remove(leases)
+                | LeaseStep::SealAll(leases),
+            ) => leases.len() * 16 + 8,
         }
     }
 }
@@ -263,6 +266,7 @@ codec!(enum LeaseStep {
     4 => Remove(leases),
     5 => Seal(copy),
     6 => Revoke(checked),
+    7 => SealAll(copies),
 });
 
 codec!(struct AlarmChange { raise, alarm });

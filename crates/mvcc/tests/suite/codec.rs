@@ -58,7 +58,9 @@ fn lease_commands_have_these_bytes() {
     check_command(&Command::LeaseCheckpoint(checkpoint), b"\x01\x09\x01\x0e\xac\x02\x0a");
     let note = LeaseStep::Note(vec![(one, GroupId(300))]);
     check_command(&Command::LeaseStep(note), b"\x01\x10\x01\x01\x0e\xac\x02\xac\x02");
-    for (code, step) in [(2, LeaseStep::Copy as fn(_) -> _), (3, LeaseStep::End), (4, LeaseStep::Remove)] {
+    for (code, step) in
+        [(2, LeaseStep::Copy as fn(_) -> _), (3, LeaseStep::End), (4, LeaseStep::Remove), (7, LeaseStep::SealAll)]
+    {
         let golden = [&[1, 0x10, code], &b"\x02\x0e\xac\x02\x10\x01"[..]].concat();
         check_command(&Command::LeaseStep(step(vec![one, two])), &golden);
     }

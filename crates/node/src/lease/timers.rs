@@ -136,7 +136,7 @@ impl LeaseTimers {
                 }
             }
             LeaseChange::Gone(id) | LeaseChange::Closing(Lease { id, .. }) => self.forget(id),
-            LeaseChange::Noted(_) | LeaseChange::Ended(_) => {}
+            LeaseChange::Noted(_) | LeaseChange::Ended(_) | LeaseChange::Sealed(_) => {}
         }
     }
 

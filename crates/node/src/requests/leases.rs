@@ -50,7 +50,12 @@ impl LeaseRequests {
         changes: Vec<LeaseChange>,
     ) {
         if let Some(partitioned) = partitioned {
-            changes.iter().for_each(|change| partitioned.lease_copies.change(group, change));
+            for change in &changes {
+                partitioned.lease_copies.change(group, change);
+                if let LeaseChange::Sealed(sealed) = change {
+                    partitioned.transactions.on_sealed(group, sealed);
+                }
+            }
         }
         if group == GroupId::META {
             self.leases.change(turn.now, changes);

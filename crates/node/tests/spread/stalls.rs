@@ -6,7 +6,7 @@ use base::{ClusterVersion, GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::cross_partition::split;
 use mvcc::{Command, DeleteRange, LeaseRevoke, OutcomeResult};
-use node::{PeerMessage, Request, Transact, TxnPart};
+use node::{Event, PeerMessage, Request, Transact, TxnPart};
 use txn::CommitProtocol;
 
 use crate::harness::Setup;
@@ -82,6 +82,55 @@ fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
         recover(cluster);
         assert!(!cluster.all_keys().contains(&"leased".to_owned()), "{version}");
     }
+}
+
+#[test]
+fn an_open_joint_end_delays_only_writes_to_the_keys_of_its_leases() {
+    // The previous release cannot apply the seal.
+    for (version, is_narrow) in [(ClusterVersion::LATEST, true), (ClusterVersion::THIRD, false)] {
+        let cluster = &mut cluster(version);
+        attach(cluster, LEASE, "leased", &[1, 2]);
+        attach(cluster, OTHER, "other", &[2]);
+        cluster.deaf = Some(partition(1));
+        [LEASE, OTHER].into_iter().for_each(|lease| start_revocation(cluster, lease));
+        cluster.run_for(seconds(1) / 10);
+        let puts = ["free", "leased"].map(|key| cluster.propose(ON, partition(2), &put(key, LeaseId(0))));
+        cluster.run_for(seconds(1) / 10);
+        assert_eq!(puts.map(|ticket| cluster.completion(ticket).is_some()), [is_narrow, false], "{version}");
+        recover(cluster);
+    }
+}
+
+#[test]
+fn many_leases_expire_in_few_transactions_and_no_unrelated_put_waits() {
+    let cluster = &mut cluster(ClusterVersion::LATEST);
+    for number in 0..600 {
+        // Every tenth has its keys in one partition, and ends without a transaction.
+        let (lease, partitions) = (LeaseId(100 + number), if number % 10 == 0 { &[2][..] } else { &[2, 3] });
+        assert!(matches!(cluster.grant(ON, lease, 5), OutcomeResult::LeaseGrant(_)));
+        partitions.iter().for_each(|it| cluster.put(ON, partition(*it), &format!("leased/{number}"), lease).unwrap());
+    }
+    cluster.leads_at(GroupId::META, NodeId(2));
+    cluster.run_for(seconds(9) / 2);
+    for _ in 0..100 {
+        cluster.now = cluster.now + seconds(1) / 100;
+        cluster.ids().into_iter().for_each(|id| cluster.event(id, Event::Tick));
+        for delivered in 0.. {
+            if !cluster.deliver_one() {
+                break;
+            }
+            if delivered % 40 == 39 && cluster.leases(partition(2)).iter().any(|copy| copy.is_sealed) {
+                cluster.propose(ON, partition(2), &put("free", LeaseId(0)));
+            }
+        }
+    }
+    assert_eq!(cluster.leases(GroupId::META), []);
+    assert!(cluster.deleted_at(partition(3)).len() <= 2, "{:?}", cluster.deleted_at(partition(3)));
+    assert_eq!(cluster.keys(partition(2)), ["free"]);
+    assert_eq!(
+        cluster.ids().into_iter().map(|id| cluster.node(id).transaction_counts().unwrap().waits).sum::<u64>(),
+        0
+    );
 }
 
 /// Whether partition 2 keeps a lease that is revoked while this put is stalled there.

@@ -138,7 +138,8 @@ impl Importers {
             LeaseChange::Granted(_)
             | LeaseChange::Checkpointed { .. }
             | LeaseChange::Noted(_)
-            | LeaseChange::Ended(_) => None,
+            | LeaseChange::Ended(_)
+            | LeaseChange::Sealed(_) => None,
         });
         let Some((id, ttl_s)) = early else { return Ok(()) };
         Err(format!("lease {id} with a TTL of {ttl_s} s ends {elapsed_us} microseconds after the finish"))

@@ -17,6 +17,10 @@ use crate::model::reject::{ReadError, Reject};
 use crate::store::keys;
 use crate::store::staged::Staged;
 
+/// The most keys that a joint end locks one by one in a partition, and their total size.
+const LISTED_KEYS_MAX: usize = 4096;
+const LISTED_BYTES_MAX: usize = 512 * 1024;
+
 /// Revokes a lease, unless keys may have been attached to it since the user's permissions were checked.
 pub(super) fn revoke_checked(
     store: &mut StagedStore,
@@ -39,6 +43,26 @@ pub(super) fn seal(rows: &mut Staged, leases: &mut Leases, noted: &LeaseInstance
     };
     rows.put(keys::lease(copy.id).into(), Lease { is_sealed: true, ..copy }.encode());
     Ok(true)
+}
+
+/// Seals copies, and returns their keys unless there are too many.
+pub(super) fn seal_and_list(
+    rows: &mut Staged,
+    leases: &mut Leases,
+    copies: &[LeaseInstance],
+) -> Result<Option<Vec<Bytes>>, ReadError> {
+    let (mut keys, mut bytes_left) = (Vec::new(), LISTED_BYTES_MAX);
+    for copy in copies {
+        if planted(Defect::ListedWithoutSeal) || seal(rows, leases, copy)? {
+            let attached = lease::attached(rows, copy.id, bytes_left)?;
+            let Some(attached) = attached.filter(|it| keys.len() + it.len() <= LISTED_KEYS_MAX) else {
+                return Ok(None);
+            };
+            bytes_left -= attached.iter().map(Bytes::len).sum::<usize>();
+            keys.extend(attached);
+        }
+    }
+    Ok(Some(keys))
 }
 
 pub(super) fn note_partitions(

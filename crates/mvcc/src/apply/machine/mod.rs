@@ -471,13 +471,16 @@ impl Apply<'_> {
             }
             LeaseStep::Revoke(checked) => lease_copies::revoke_checked(store, leases, checked)?,
             // Group 0 has the leases themselves, and no copies.
-            LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) if store.space().is_first() => {
+            LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) | LeaseStep::SealAll(_)
+                if store.space().is_first() =>
+            {
                 return Err(Reject::LeaseNotFound.into());
             }
             LeaseStep::Copy(noted) => {
                 OutcomeResult::LeaseCheckpoint(lease_copies::copy(&mut store.rows, leases, noted)?)
             }
             LeaseStep::Seal(noted) => OutcomeResult::LeaseSeal(lease_copies::seal(&mut store.rows, leases, noted)?),
+            LeaseStep::SealAll(copies) => OutcomeResult::LeaseSeal(self.participant().seal_copies(copies)?),
             LeaseStep::End(ends) => OutcomeResult::LeaseExpire(self.participant().end_unused_copies(ends)?),
         })
     }

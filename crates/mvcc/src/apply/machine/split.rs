@@ -46,6 +46,7 @@ pub(super) fn is_sealed_against(store: &StagedStore, command: &Command) -> bool 
         | Command::Rule(_) => !(is_retired && store.space().is_first()),
         // A prepare gets a refusing vote instead, which its coordinator can learn from any replica.
         Command::Transaction(_)
+        | Command::LeaseStep(LeaseStep::SealAll(_))
         | Command::LeaseGrant(_)
         | Command::LeaseCheckpoint(_)
         | Command::Auth(_)

@@ -18,7 +18,7 @@ use super::{lease_copies, split};
 use crate::apply::cross_partition::batch::{self, BatchPart, Branches, is_batch};
 use crate::apply::cross_partition::{self, Chosen, Evaluation, Part};
 use crate::apply::writer::Writer;
-use crate::metadata::lease;
+use crate::metadata::lease::{self, LeaseChange, SealedCopies};
 use crate::model::auth::Need;
 use crate::model::command::{LeaseInstance, Op};
 use crate::model::reject::{ReadError, Reject};
@@ -89,8 +89,22 @@ impl Participant<'_> {
         lease_copies::end(self.store, self.leases, &unused, limits::LEASE_EXPIRE_KEYS_MAX)
     }
 
-    /// Those of these leases to which an open transaction may attach a key, or of which it has locked one.
-    fn used_by_transactions(&self, leases: &[LeaseInstance]) -> Result<BTreeSet<LeaseId>, Fault> {
+    /// Seals copies before their joint end, and reports their keys. Returns whether they could be listed.
+    pub(super) fn seal_copies(&mut self, copies: &[LeaseInstance]) -> Result<bool, ReadError> {
+        let attaching = self.open_transactions()?.0;
+        let may_gain_keys = copies.iter().any(|copy| attaching.contains(&copy.id));
+        // The source of a split changes no more, and votes against the end.
+        let is_listed =
+            !split::refuses_prepares(self.store) && (!may_gain_keys || planted(Defect::ListIgnoresTransactions));
+        let keys =
+            if is_listed { lease_copies::seal_and_list(&mut self.store.rows, self.leases, copies)? } else { None };
+        let is_listed = keys.is_some();
+        self.leases.report(LeaseChange::Sealed(SealedCopies { copies: copies.to_vec(), keys }));
+        Ok(is_listed)
+    }
+
+    /// The leases to which an open transaction may attach a key, and the spans that are locked, by their starts.
+    fn open_transactions(&self) -> Result<(BTreeSet<LeaseId>, Vec<txn::Span>), Fault> {
         let (mut attaching, mut locked) = (BTreeSet::new(), Vec::new());
         for id in self.store.prepared().ids() {
             let record = self.record(id)?;
@@ -106,7 +120,12 @@ impl Participant<'_> {
             attaching.extend(needs.filter_map(|need| if let Need::Attached(_, id) = need { Some(id) } else { None }));
         }
         locked.sort_unstable_by(|one, other| lease::start_of(one).cmp(lease::start_of(other)));
-        let mut used = BTreeSet::new();
+        Ok((attaching, locked))
+    }
+
+    /// Those of these leases to which an open transaction may attach a key, or of which it has locked one.
+    fn used_by_transactions(&self, leases: &[LeaseInstance]) -> Result<BTreeSet<LeaseId>, Fault> {
+        let ((attaching, locked), mut used) = (self.open_transactions()?, BTreeSet::new());
         for LeaseInstance { id, .. } in leases {
             if attaching.contains(id) || lease::has_key_in(&self.store.rows, *id, &locked)? {
                 used.insert(*id);

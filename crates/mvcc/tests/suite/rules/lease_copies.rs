@@ -87,6 +87,20 @@ impl Groups {
 }
 
 #[test]
+fn the_seal_before_a_joint_end_lists_a_bounded_number_of_keys() {
+    for (count, key_bytes, is_listed) in [(4096, 4, true), (4097, 4, false), (128, 4096, true), (129, 4096, false)] {
+        let (mut groups, copies) = (Groups::new(), vec![instance(7, 1), instance(8, 2)]);
+        groups.at_next(Command::LeaseStep(LeaseStep::Copy(copies.clone())));
+        for number in 0..count {
+            let key = number.to_string() + &"-".repeat(key_bytes - number.to_string().len());
+            groups.at_next(Command::Put(Put { key: key.into(), lease: LeaseId(7 + number % 2), ..Put::default() }));
+        }
+        let sealed = groups.at_next(Command::LeaseStep(LeaseStep::SealAll(copies)));
+        assert_eq!(sealed.result, OutcomeResult::LeaseSeal(is_listed), "{count} keys");
+    }
+}
+
+#[test]
 fn a_key_attached_after_the_seal_stops_the_revocation() {
     let seal = |number| Command::LeaseStep(LeaseStep::Seal(instance(7, number)));
     let checked = |number| Command::LeaseStep(LeaseStep::Revoke(instance(7, number)));

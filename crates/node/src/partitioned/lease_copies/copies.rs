@@ -60,6 +60,7 @@ impl Copies {
                 self.ended = self.ended.max(*number);
                 self.has_new_ends = true;
             }
+            LeaseChange::Sealed(_) => {}
             // Of group 0 alone.
             LeaseChange::Checkpointed { .. } | LeaseChange::Noted(_) | LeaseChange::Closing(_) => {}
         }

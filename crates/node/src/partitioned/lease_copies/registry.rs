@@ -43,7 +43,10 @@ impl Registry {
                 // The requests that wait for its end can be served.
                 self.arrived.extend(self.waiting.extract_if(.., |request| request.lease == *id));
             }
-            LeaseChange::Granted(_) | LeaseChange::Checkpointed { .. } | LeaseChange::Ended(_) => {}
+            LeaseChange::Granted(_)
+            | LeaseChange::Checkpointed { .. }
+            | LeaseChange::Ended(_)
+            | LeaseChange::Sealed(_) => {}
         }
     }
 

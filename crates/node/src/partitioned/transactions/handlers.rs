@@ -34,7 +34,7 @@ impl Transactions {
     }
 
     /// Ends leases in several partitions at one revision. There is no response: the state machines show the result.
-    /// The transaction locks whole partitions, so it uses the protocol whose decision survives the loss of any group.
+    /// The transaction may lock whole partitions, so its protocol must survive the loss of any group.
     pub(crate) fn end_leases(
         &mut self,
         turn: &mut Turn,
@@ -120,7 +120,16 @@ impl Transactions {
                 stalls::refuse_joint_end(part);
             }
             stalls::refuse_blocked_batch(site, turn.now, part);
+            if site.maybe_seal(turn, group, from, part) {
+                return;
+            }
         }
+        self.deliver(group, from, message);
+    }
+
+    /// Passes a message to the participant of a partition.
+    pub(super) fn deliver(&mut self, group: GroupId, from: NodeId, message: Message) {
+        let Some(site) = self.sites.get_mut(&group) else { return };
         let mut effects = Vec::new();
         site.participant.receive(from, message, &site.known, &mut effects);
         self.participant_effects.extend(effects.into_iter().map(|effect| (group, effect)));
@@ -158,7 +167,7 @@ impl Transactions {
         let Some(site) = self.sites.get_mut(&group).filter(|site| is_due(site)) else { return Vec::new() };
         site.role = role;
         site.requested.clear();
-        site.last_stall = None;
+        (site.last_stall, site.held_end) = (None, None);
         site.unapplied = Unapplied::default();
         self.active.insert(group);
         site.participant.lead(role)
@@ -181,6 +190,7 @@ impl Transactions {
         let age = self.new_age();
         let site = self.sites.get_mut(&group).expect("only a partition with a site has locks");
         let locks = match site.stall().filter(|_| stalls::is_end(&write)) {
+            None if site.is_ending_leases() && stalls::is_end(&write) => Footprint::default(),
             None => footprint(&command),
             Some(stall) if stall.allows_ends => Footprint::default(),
             // The leader of group 0 resubmits it.

@@ -7,6 +7,7 @@
 //! - `delegation`, `batches`: under load, the leader of group 0 runs many small transactions as one.
 //! - `finish_batching`: appends outcomes together with the next prepares.
 //! - `recovery`: ends abandoned transactions.
+//! - `sealed_ends`: narrows the locks of a transaction that ends leases.
 //! - `stalls`: keeps the ends of leases from waiting for those that cannot be ended.
 //! - `forgetting`: deletes the records of finished ones.
 //! - `unapplied`: keeps repeated requests out of the log.
@@ -29,6 +30,7 @@ mod handlers;
 mod planted;
 mod records;
 mod recovery;
+mod sealed_ends;
 mod site;
 mod stalls;
 mod unapplied;

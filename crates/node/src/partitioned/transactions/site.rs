@@ -12,6 +12,7 @@ use txn::{Lookup, Participant, Role, Status, TxnId};
 
 use super::coordinators::COURSES_MAX;
 use super::records::Records;
+use super::sealed_ends::HeldEnd;
 use super::stalls::Stall;
 use super::unapplied::Unapplied;
 use crate::partitioned::oracle_driver::Write;
@@ -33,6 +34,9 @@ pub(super) struct Site {
     pub(super) blocking: BTreeMap<TxnId, Instant>,
     /// As of this leader's last check; see [`Site::stall`].
     pub(super) last_stall: Option<Stall>,
+    /// The joint end of leases that waits for its seal, and the last one that has had it.
+    pub(super) held_end: Option<HeldEnd>,
+    pub(super) last_end: Option<TxnId>,
     /// When a transaction took its steps here, while this node led the partition.
     pub(super) steps: BTreeMap<TxnId, (Instant, TxnSteps)>,
     /// The finished transactions in `steps`, oldest first.
@@ -53,6 +57,8 @@ impl Site {
             requested: BTreeMap::new(),
             blocking: BTreeMap::new(),
             last_stall: None,
+            held_end: None,
+            last_end: None,
             steps: BTreeMap::new(),
             timed: VecDeque::new(),
             known,

@@ -1,10 +1,10 @@
 //! Keeps batches and the ends of leases from waiting for a *stalled* transaction: one that stays open, usually because
 //! another of its partitions is lost.
 //!
-//! The end of a lease locks its whole partition, because the leader does not know the lease's keys. While it waits, so
-//! does every later write, and a joint end also holds the locks of its other partitions. So a partition with a stalled
-//! transaction refuses joint ends. The leader of group 0 then ends the lease in each partition separately, and here
-//! that takes no locks: the state machine skips the leases that open transactions use.
+//! The end of a lease may lock its whole partition, because the leader does not know the lease's keys. While it waits,
+//! so does every later write, and a joint end also holds the locks of its other partitions. So a partition with a
+//! stalled transaction refuses joint ends. The leader of group 0 then ends the lease in each partition separately, and
+//! here that takes no locks: the state machine skips the leases that open transactions use.
 //!
 //! Invariant: an end without locks is still ordered by revision with every transaction that uses its keys. One that
 //! prepares later has a higher revision and sees the end. One that has finished earlier committed below it, because no
@@ -16,7 +16,7 @@ use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Instant};
 use mvcc::cross_partition::batch::is_batch;
 use mvcc::cross_partition::{Evaluation, Part, choose_branches};
-use mvcc::{Command, LeaseStep, Reject};
+use mvcc::{Command, LeaseInstance, LeaseStep, Reject};
 use txn::{Entry, Footprint, Message, Prepare, Progress, Record, TxnId, Vote};
 
 use super::Transactions;
@@ -121,7 +121,12 @@ pub(super) fn refusing(votes: &BTreeMap<GroupId, Vote>) -> Vec<GroupId> {
     votes.iter().filter(|(_, vote)| is_refusal(vote)).map(|(group, _)| *group).collect()
 }
 
+/// The copies of leases that a prepare ends, if it is a joint end.
+pub(super) fn joint_ends(part: &Prepare) -> Option<Vec<LeaseInstance>> {
+    let decoded = split_authorized(&part.operations).0.is_none().then(|| Part::decode(part.operations.clone()));
+    Some(decoded?.ok()?.ends().to_vec()).filter(|ends| !ends.is_empty())
+}
+
 fn is_joint_end(part: &Prepare) -> bool {
-    split_authorized(&part.operations).0.is_none()
-        && Part::decode(part.operations.clone()).is_ok_and(|part| !part.ends().is_empty())
+    joint_ends(part).is_some()
 }
