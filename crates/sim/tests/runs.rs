@@ -56,6 +56,38 @@ fn without_faults_every_request_succeeds() {
     assert_eq!(counters.get(Counter::Elections), 4, "a calm cluster keeps its first leader");
 }
 
+/// Compares the messages and flushes of two numbers of nodes, and prints them.
+fn check_linear_growth(sizes: [u64; 2], partitions: u16, clients: u64) {
+    let [small, large] = sizes.map(|nodes| {
+        // The difference between two runs leaves out the start and the final checks.
+        let [short, long] = [3, 5].map(|seconds| {
+            let placed = config(0, Profile::Calm, seconds).with_partitions(partitions).with_placement();
+            let config = Config { nodes, clients, operations_per_second: 200, ..placed };
+            // With its own plan, a run without operations is not refused as vacuous.
+            passes(&Config { plan: Some(sim::plan(&config)), ..config }).counters
+        });
+        let [messages, flushes, requests] = [Counter::Delivered, Counter::Syncs, Counter::DoneDuring]
+            .map(|counter| (long.get(counter) - short.get(counter)) / 2);
+        println!("{nodes} nodes: {requests} requests, {messages} messages and {flushes} flushes per second");
+        assert!(requests >= 5 * clients && messages > nodes);
+        [messages, flushes]
+    });
+    assert!(small.into_iter().zip(large).all(|(small, large)| 2 * large <= 5 * small), "{small:?}, {large:?}");
+}
+
+#[test]
+fn idle_messages_do_not_grow_with_the_square_of_the_nodes() {
+    check_linear_growth([17, 34], 16, 0);
+}
+
+#[test]
+#[ignore = "takes six minutes"]
+fn messages_and_flushes_of_50_nodes_do_not_grow_with_their_square() {
+    for clients in [0, 20] {
+        check_linear_growth([25, 50], 256, clients);
+    }
+}
+
 #[test]
 fn the_recorded_history_exercises_every_checker() {
     let report = passes(&Config { read_levels: true, ..config(1, Profile::Calm, 20) });

@@ -28,16 +28,14 @@ impl Reports {
         }
     }
 
-    /// Sends the reports that are owed, and requests those of all peers if the search is due for a round.
+    /// Sends the reports that are owed, and requests others if the search is due for a round.
     pub(super) fn send(&mut self, turn: &mut Turn, newest: Revision) {
         let owed = std::mem::take(&mut self.0);
         if turn.placement.is_none() {
             return;
         }
-        if turn.hints.take_due_round(turn.now, turn.peers.heartbeat_interval) {
-            for peer in turn.peers.connected().collect::<Vec<_>>() {
-                turn.send(peer, PeerMessage::Holder(HolderMessage::FindLeaders));
-            }
+        for peer in turn.hints.take_due_round(turn.now, turn.peers.heartbeat_interval, turn.peers.connected()) {
+            turn.send(peer, PeerMessage::Holder(HolderMessage::FindLeaders));
         }
         if owed.is_empty() {
             return;

@@ -4,18 +4,23 @@
 //! ping shows the peer that this node is alive, and the pong shows that the link works in both directions. With a
 //! placement table it monitors all members, and requests avoid those that are unresponsive.
 //!
+//! In a large cluster the peers take turns, so that the pings do not grow with the square of the nodes. Those with
+//! which this node shares a partition are still pinged several times per election timeout.
+//!
 //! Invariant: a node sends each peer at most one ping per heartbeat interval, whatever the number of partitions. The
 //! leader of group 0 relies on that group's heartbeats, so a cluster with colocated leaders sends none.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::time::micros;
-use base::{ClusterVersion, GroupId, Instant, NodeId};
+use base::{ClusterVersion, GroupId, Instant, NodeId, ReplicaId};
 
 use super::colocation::Colocation;
 use super::transactions::Transactions;
+use crate::group::Group;
+use crate::peer_liveness::PEERS_PER_ROUND;
 use crate::protocol::PeerMessage;
 use crate::turn::Turn;
 
@@ -43,10 +48,19 @@ impl Pings {
         self.next_round = now + interval - Duration::from_micros(now.0 % micros(interval).max(1));
         let mut peers = monitored(turn, transactions);
         self.is_needed = !peers.is_empty();
-        peers.retain(|peer| turn.peers.last_response(*peer).is_none_or(|at| now.since(at) >= interval / 2));
-        peers.extend(colocation.balance.candidates());
-        for peer in peers {
-            if turn.peers.is_connected(peer) {
+        peers.retain(|peer, _| turn.peers.last_response(*peer).is_none_or(|at| now.since(at) >= interval / 2));
+        peers.extend(colocation.balance.candidates().map(|peer| (peer, Duration::ZERO)));
+        let with_urgency = |(peer, gap_max): (NodeId, Duration)| {
+            let last_ping = turn.peers.last_ping(peer).unwrap_or_default();
+            (self.next_round <= last_ping + gap_max, last_ping, peer)
+        };
+        let mut peers: Vec<_> =
+            peers.into_iter().filter(|it| turn.peers.is_connected(it.0)).map(with_urgency).collect();
+        peers.sort_unstable();
+        for (nth, (can_wait, _, peer)) in peers.into_iter().enumerate() {
+            let is_pinged = nth < PEERS_PER_ROUND || !can_wait;
+            turn.peers.on_round(now, peer, is_pinged);
+            if is_pinged {
                 turn.send(peer, PeerMessage::Ping);
             }
         }
@@ -89,16 +103,24 @@ const fn monitors_all(turn: &Turn) -> bool {
     turn.placement.is_some()
 }
 
-/// The peers with which only pings keep up the contact.
-fn monitored(turn: &Turn, transactions: &Transactions) -> BTreeSet<NodeId> {
-    let mut peers = BTreeSet::new();
+/// The peers with which only pings keep up the contact, each with the longest time between two of them.
+fn monitored(turn: &Turn, transactions: &Transactions) -> BTreeMap<NodeId, Duration> {
+    let (mut peers, timeout) = (BTreeMap::new(), turn.peers.silence_max);
     let Some(meta) = turn.groups.get(GroupId::META).filter(|meta| has_pings(turn) && !meta.leads()) else {
         return peers;
     };
-    let meta = monitors_all(turn).then_some(meta);
-    let groups = turn.groups.partitions().filter(|group| group.leads()).chain(meta);
-    peers.extend(groups.flat_map(|group| group.replica.membership().nodes.values()));
-    peers.extend(transactions.open_coordinators());
+    // A shorter time replaces a longer one.
+    let mut add = |group: &Group, gap_max, is_wanted: &dyn Fn(ReplicaId) -> bool| {
+        let members = group.replica.membership().nodes.iter().filter(|(replica, _)| is_wanted(**replica));
+        peers.extend(members.map(|(_, node)| (*node, gap_max)));
+    };
+    if monitors_all(turn) {
+        add(meta, 2 * timeout, &|_| true);
+        turn.groups.partitions().for_each(|group| add(group, timeout * 2 / 3, &|_| true));
+        add(meta, timeout / 3, &|replica| meta.replica.membership().is_voter(replica));
+    }
+    turn.groups.partitions().filter(|group| group.leads()).for_each(|group| add(group, timeout / 3, &|_| true));
+    peers.extend(transactions.open_coordinators().map(|node| (node, Duration::ZERO)));
     peers.remove(&turn.config.id);
     peers
 }

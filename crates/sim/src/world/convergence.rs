@@ -44,7 +44,7 @@ impl World<'_> {
             if self.machines[machine].is_working(now) {
                 self.complete_replicas(machine);
                 self.start_copiers(machine);
-                if now / MONITOR_INTERVAL_US % 10 == machine as u64 {
+                if now / MONITOR_INTERVAL_US % 10 == machine as u64 % 10 {
                     self.measure_usage(machine);
                 }
             }

@@ -80,6 +80,7 @@ impl EndState<'_> {
         let expected = match topology.factor.unwrap_or(Factor::All) {
             Factor::All => usize::MAX,
             Factor::Five => 5,
+            _ if self.serving_zones().values().flatten().count() >= 7 => 5,
             Factor::One | Factor::Three => 3,
         };
         if !members.iter().map(|member| member.node).eq(topology.nodes.keys().copied()) {

@@ -16,6 +16,9 @@ const PROGRESS_TIMEOUT_US: u64 = 10_000_000;
 /// A node counts as healthy after it has worked for this long.
 const SETTLED_US: u64 = 2_000_000;
 
+/// In a larger cluster, the subsets of the nodes are too many to search. All healthy ones count as the only quorum.
+const SEARCHED_NODES_MAX: u64 = 16;
+
 /// The groups whose writes a quorum is responsible for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
@@ -106,10 +109,12 @@ impl Monitor {
         let healthy: Vec<NodeId> = self.healthy_since.keys().copied().collect();
         let scopes: BTreeSet<Scope> = cluster.groups().map(|group| scope_of(cluster, group)).collect();
         let mut quorums = BTreeMap::new();
-        for set in 1u64..1 << healthy.len() {
+        let (all, is_searched) = ((1u64 << healthy.len()) - 1, cluster.config.nodes <= SEARCHED_NODES_MAX);
+        for set in if is_searched { 1 } else { all }..=all {
             let chosen: Vec<NodeId> =
                 healthy.iter().enumerate().filter(|(index, _)| set >> index & 1 == 1).map(|(_, node)| *node).collect();
-            let mut served = scopes.iter().filter(|scope| is_least_quorum(cluster, **scope, &chosen)).peekable();
+            let mut served =
+                scopes.iter().filter(|scope| has_quorum(cluster, **scope, &chosen, is_searched)).peekable();
             if served.peek().is_none() || !cluster.network.are_connected(&chosen) {
                 continue;
             }
@@ -166,8 +171,8 @@ fn reaches_oracle(cluster: ClusterView<'_>, scope: Scope, nodes: &[NodeId]) -> b
     holders.any(|holder| cluster.network.are_connected(&[*holder, cluster.machines[leader].id]))
 }
 
-/// Whether these nodes are a minimal quorum of all memberships that may be in effect in a scope.
-fn is_least_quorum(cluster: ClusterView<'_>, scope: Scope, nodes: &[NodeId]) -> bool {
+/// Whether these nodes are a quorum of all memberships that may be in effect in a scope.
+fn has_quorum(cluster: ClusterView<'_>, scope: Scope, nodes: &[NodeId], must_be_minimal: bool) -> bool {
     let is_needed = |group| group == GroupId::META || scope == scope_of(cluster, group);
     let decide = |without: Option<&NodeId>| {
         let holds = |node: &NodeId| nodes.contains(node) && Some(node) != without;
@@ -175,5 +180,5 @@ fn is_least_quorum(cluster: ClusterView<'_>, scope: Scope, nodes: &[NodeId]) -> 
         let mut current = needed.flat_map(|(_, checker)| checker.memberships.current());
         current.all(|membership| is_quorum(membership, |replica| holds(&membership.nodes[&replica])))
     };
-    decide(None) && !nodes.iter().any(|node| decide(Some(node)))
+    decide(None) && !(must_be_minimal && nodes.iter().any(|node| decide(Some(node))))
 }

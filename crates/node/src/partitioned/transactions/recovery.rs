@@ -45,7 +45,7 @@ impl Transactions {
             let last = [GroupId::META, partition]
                 .into_iter()
                 .find_map(|group| turn.groups.get(group)?.replica.last_response(id.node))
-                .map(|last| last.max(turn.peers.last_response(id.node).unwrap_or(last)));
+                .map(|last| last.max(turn.peers.silent_since(id.node).unwrap_or(last)));
             // A coordinator that follows this node in neither group is monitored by pings alone.
             let is_pinged = turn.placement.is_some() && id.node != turn.config.id;
             let misses_pings = || is_pinged && turn.peers.is_unresponsive(now, id.node, response_timeout);
