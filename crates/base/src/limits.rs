@@ -54,6 +54,10 @@ pub const PEER_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 /// Bytes per second of all snapshots that a node sends and receives, so that they do not slow down its other work.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
+/// The lowest rate to which a node slows down its background work for the sake of its clients.
+pub const BACKGROUND_BYTES_PER_SECOND_MIN: u64 = 4 * 1024 * 1024;
+/// The same for snapshots that restore redundancy.
+pub const REPAIR_BYTES_PER_SECOND_MIN: u64 = 16 * 1024 * 1024;
 /// Snapshots that a node sends at a time. Each pins a view of the engine.
 pub const SNAPSHOTS_SENDING_MAX: usize = 2;
 /// Snapshots that a node receives or installs at a time. Each takes disk space for a second copy of its group.

@@ -174,7 +174,7 @@ impl HostThreads<'_> {
         let disks = (Arc::clone(metrics), DiskPaths::of(&config.data_dir));
         threads.push(self.spawn("maintenance", move || maintenance::run(&maintenance, &stores, &node_sender, &disks))?);
 
-        let leaders = LeaderPolicy::Colocated;
+        let (leaders, throttle) = (LeaderPolicy::Colocated, Arc::clone(&self.state.maintenance.throttle));
         let node_config = NodeConfig {
             id: *me,
             seed: random(),
@@ -241,6 +241,8 @@ impl HostThreads<'_> {
                     replicas_due: base::Instant::default(),
                     report_due: base::Instant::default(),
                     changes: HeldChanges::default(),
+                    throttle,
+                    throttle_due: base::Instant::default(),
                 }
                 .run()
                 .await

@@ -30,6 +30,7 @@
 //! cluster, and [`split`] copies a partition into those that replace it. They reach their host through [`member`].
 
 pub mod backup;
+pub mod budget;
 mod call;
 mod cluster_version;
 mod config;

@@ -116,6 +116,7 @@ impl Meter {
         };
         live.retain(|group, _| *group != GroupId::META || !map.has_several());
         Ok(Measures {
+            copy_bytes_per_second: 0,
             data: self.measure_data(now, &live)?,
             load: self.measure_load(now, &auto, map, requests),
             unused,

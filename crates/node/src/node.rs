@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kernel::{Entry, Message, ReadId, Ready, Record, Refusal, Replica, Status};
 use placement::{Report, Topology};
 
+use crate::budget::Budget;
 use crate::cluster_version::{self, PeerVersions};
 use crate::config::{GroupStart, NodeConfig};
 use crate::elastic::Elastic;
@@ -54,6 +55,7 @@ pub struct Node {
     /// The number of the next batch for the log.
     next_lsn: Lsn,
     next_poll: Instant,
+    last_turn: Instant,
     /// A state machine became durable in this turn, or the disk is full, so logs may be compacted.
     may_compact: bool,
     /// What the logs may retain while the disk is full, if that is less than usual.
@@ -93,6 +95,7 @@ impl Node {
             peers: Peers::new(silence_max, heartbeat_interval),
             hints: LeaderHints::new(silence_max),
             load: Load::default(),
+            budget: Budget::default(),
             next_read: ReadId(seed >> 1),
             effects: Vec::new(),
         };
@@ -100,7 +103,7 @@ impl Node {
             writes: Writes::new(seed),
             leases: LeaseRequests::new(seed),
             versions: PeerVersions::default(),
-            snapshots: snapshot::Transfers::new(seed, now),
+            snapshots: snapshot::Transfers::new(seed),
             elastic: Elastic::default(),
             replicas: Replicas::default(),
             partitioned: None,
@@ -108,6 +111,7 @@ impl Node {
             leader_changes: 0,
             next_lsn: first_lsn,
             next_poll: now,
+            last_turn: now,
             may_compact: false,
             reduced_log_bytes: None,
             ready: Ready::default(),
@@ -151,6 +155,7 @@ impl Node {
                 self.may_compact |= self.reduced_log_bytes.is_some();
                 self.elastic.on_usage(usage);
             }
+            Event::BackgroundWork(work) => turn.budget.on_host_work(work),
             Event::ConditionChanged(condition) => {
                 self.elastic.on_condition(condition);
                 if let Some(partitioned) = partitioned {
@@ -225,6 +230,9 @@ impl Node {
     fn on_request(&mut self, ticket: Ticket, request: Request) {
         let turn = &mut self.turn;
         let (reply, deadline) = (ReplyTo::Local(ticket), turn.request_deadline());
+        if !matches!(&request, Request::Propose { payload, .. } if mvcc::is_split(payload)) {
+            turn.budget.on_client_event(turn.now);
+        }
         match (request, self.partitioned.as_deref_mut()) {
             (Request::Propose { group, payload }, partitioned) => {
                 self.writes.route(turn, partitioned, group, Queued { reply, payload, deadline });
@@ -388,6 +396,7 @@ impl Node {
 
     fn on_persisted(&mut self, lsn: Synced<Lsn>) {
         assert!(*lsn.get() < self.next_lsn, "{} was acknowledged but never issued", lsn.get());
+        self.turn.budget.on_persisted(self.turn.now, *lsn.get());
         self.turn.groups.update_awake(|group| {
             let is_writing = group.replica.is_writing();
             if is_writing {
@@ -409,6 +418,10 @@ impl Node {
 
     fn on_tick(&mut self) {
         let turn = &mut self.turn;
+        // A deadline that had passed when the last turn ended is no timer.
+        if let Some(due) = turn.groups.next_deadline().filter(|due| (self.last_turn..=turn.now).contains(due)) {
+            turn.budget.on_timer(turn.now.since(due));
+        }
         match self.partitioned.as_deref_mut() {
             Some(partitioned) => self.leader_changes += u64::from(partitioned.tick(turn)),
             None => turn.groups.tick(turn.now, |_| {}),
@@ -446,7 +459,8 @@ impl Node {
 
     /// Ends the turn and returns its effects. The records of all groups are persisted together.
     pub fn finish_turn(&mut self, now: Instant) -> Vec<Effect> {
-        self.turn.now = now;
+        (self.turn.now, self.last_turn) = (now, now);
+        self.turn.budget.maybe_adjust(now);
         if std::mem::take(&mut self.may_compact) {
             compact_logs(&mut self.turn.groups, now, self.turn.config.log_retained_bytes, self.reduced_log_bytes);
         }
@@ -499,6 +513,7 @@ impl Node {
         let persists = !batch.records.is_empty();
         effects.reserve(usize::from(persists) + batch.sends.len() + batch.rest.len() + self.turn.effects.len());
         if persists {
+            self.turn.budget.on_persist(self.turn.now, self.next_lsn);
             effects.push(Effect::Persist(self.next_lsn, std::mem::take(&mut batch.records)));
             self.next_lsn = self.next_lsn.next();
         }
@@ -521,6 +536,9 @@ impl Node {
             Some(Effect::Send(node, PeerMessage::Group(message)))
         }));
         if !ready.committed.is_empty() {
+            if ready.committed.iter().flat_map(|it| it.entries.iter()).any(|entry| !mvcc::is_split(&entry.payload)) {
+                self.turn.budget.on_client_event(self.turn.now);
+            }
             let mark = group.replica.mark().clone();
             if let Some(oracle) = &mut oracle {
                 oracle.on_committed(id, &ready.committed, &mark);
@@ -582,6 +600,12 @@ impl Node {
         self.partitioned.as_ref().is_some_and(|partitioned| partitioned.waits_for_apply(groups))
             || self.leases.waits_for_apply(groups)
             || groups.awake().any(Group::waits_for_apply)
+    }
+
+    /// The bytes per second for each kind of the host's background work, or `None` if it is not limited.
+    #[must_use]
+    pub fn background_share(&self) -> Option<u64> {
+        self.turn.budget.share()
     }
 
     /// The replica of a group, for inspection.

@@ -6,6 +6,7 @@ use base::{GroupId, Instant, NodeId};
 use kernel::ReadId;
 use placement::{Role, Table};
 
+use crate::budget::Budget;
 use crate::config::NodeConfig;
 use crate::group::{Groups, LeaderHints, Load};
 use crate::peer_liveness::Peers;
@@ -24,6 +25,7 @@ pub(crate) struct Turn {
     pub(crate) hints: LeaderHints,
     /// As measured at the end of the previous turn.
     pub(crate) load: Load,
+    pub(crate) budget: Budget,
     /// The id of the next leadership confirmation for reads or leases.
     pub(crate) next_read: ReadId,
     pub(crate) effects: Vec<Effect>,

@@ -33,7 +33,7 @@ pub struct Report {
     pub measures: Option<Measures>,
 }
 
-/// What a node has measured for the decisions about splits and merges.
+/// What a node has measured for the decisions about splits and merges, and for operators.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Measures {
     /// The bytes of the current keys and values of each live partition that it holds. Empty without [`crate::Auto`].
@@ -42,6 +42,8 @@ pub struct Measures {
     pub load: BTreeMap<GroupId, Measure>,
     /// Its replicas that are retired and have no record of a transaction.
     pub unused: Vec<GroupId>,
+    /// The recent rate of the snapshots that it receives, and of the copies that it makes for a split or merge.
+    pub copy_bytes_per_second: u64,
 }
 
 /// The data or the load of one partition.
@@ -119,7 +121,7 @@ impl Code for Report {
     }
 }
 
-codec!(struct Measures { data, load, unused });
+codec!(struct Measures { data, load, unused, copy_bytes_per_second });
 codec!(struct Measure { amount, cut });
 codec!(struct ReplicaReport { partition, id, bytes, last, leadership });
 codec!(struct LeaderReport { membership, missing, requests });

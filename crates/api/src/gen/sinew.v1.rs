@@ -2467,6 +2467,9 @@ pub struct Node {
     /// Its client URLs.
     #[prost(string, repeated, tag = "13")]
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The recent rate of the snapshots that it receives, and of the copies that it makes for a split or merge.
+    #[prost(uint64, tag = "14")]
+    pub copy_bytes_per_second: u64,
 }
 /// Nested message and enum types in `Node`.
 pub mod node {

@@ -90,6 +90,7 @@ impl NodeList {
             leaders: count(|partition, id| partition.leader == id),
             bytes: report.map_or(0, |report| report.used_bytes),
             quota_bytes: report.map_or(0, |report| report.quota_bytes),
+            copy_bytes_per_second: report.and_then(|it| it.measures.as_ref()).map_or(0, |it| it.copy_bytes_per_second),
             peer_urls: peer_urls.unwrap_or_default(),
             client_urls: self.state.member_list.client_urls(id),
         }
@@ -140,7 +141,7 @@ impl NodeList {
 
 /// The part of a list that every user may see. Fields are named one by one, so that a new field stays hidden.
 pub(crate) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesResponse {
-    let node = |pb::Node { id, name, state, reachable, role, replicas, leaders, .. }| pb::Node {
+    let node = |pb::Node { id, name, state, reachable, role, replicas, leaders, copy_bytes_per_second, .. }| pb::Node {
         id,
         name,
         state,
@@ -148,6 +149,7 @@ pub(crate) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesRespon
         role,
         replicas,
         leaders,
+        copy_bytes_per_second,
         ..Default::default()
     };
     let partition = |pb::PartitionPlacement { number, voters, learners, leader, health, moves, .. }| {

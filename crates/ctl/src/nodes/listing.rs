@@ -118,7 +118,18 @@ impl Listing {
         }
         lines.extend(self.response.growth.as_ref().and_then(growth::progress));
         lines.extend(self.obstacle().map(|obstacle| format!("waiting: {obstacle}")));
+        lines.extend(self.speed());
         lines
+    }
+
+    /// How fast the moves and the current split or merge copy, and how long the rest takes at that rate.
+    fn speed(&self) -> Option<String> {
+        let sum = |total: u64, part| total.saturating_add(part);
+        let rate = self.response.nodes.iter().map(|node| node.copy_bytes_per_second).fold(0, sum);
+        let growth = self.response.growth.iter().filter(|growth| growth.running).map(|growth| growth.bytes_left);
+        let left = self.moves().map(|one| one.bytes_left).chain(growth).fold(0, sum);
+        let time = || duration(Duration::from_secs(left.div_ceil(rate)));
+        (rate > 0 && left > 0).then(|| format!("copying {}/s, about {} left", bytes(rate), time()))
     }
 
     /// The unavailable and the under-replicated partitions, one line for each kind, and a failure of a growth.
@@ -195,6 +206,7 @@ impl Listing {
                 "leaders": node.leaders,
                 "used_bytes": node.reachable.then_some(node.bytes),
                 "quota_bytes": (node.quota_bytes != 0).then_some(node.quota_bytes),
+                "copy_bytes_per_second": node.copy_bytes_per_second,
                 "peer_urls": node.peer_urls,
                 "client_urls": node.client_urls,
             })
@@ -386,6 +398,7 @@ mod tests {
         listing.response.nodes[2].reachable = false;
         listing.response.partitions[0].set_health(Health::UnderReplicated);
         listing.response.waiting = "node 3 does not respond".to_owned();
+        listing.response.nodes[3].copy_bytes_per_second = 160;
         let expected = "\
 +------+----+-------------+------+--------+-----------+----------+---------+------+----------+
 | NAME | ID |    STATE    | ZONE | WEIGHT |  GROUP 0  | REPLICAS | LEADERS | SIZE | ENDPOINT |
@@ -399,6 +412,7 @@ replication factor 3, grace period 10m0s
 partition 1: m2 -> m4, 1.0 kB of 4.0 kB
 2 replicas to move, 12 kB to copy
 waiting: node m3 does not respond
+copying 160 B/s, about 1m15s left
 partition 1: under-replicated
 ";
         assert_eq!(listing.text(), expected);

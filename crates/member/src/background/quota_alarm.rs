@@ -132,6 +132,7 @@ impl QuotaAlarm {
                     self.change(own_alarm, false, disk).await;
                 }
             }
+            maintenance.set_short_of_space(state.warned || is_raised || disk > SpaceLevel::Ample);
             maybe_reclaim_space(maintenance, is_raised, &mut state);
             self.clear_for_removed_members().await;
         }

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::host::garbage::Garbage;
 use crate::host::sweep_lock::SweepLock;
+use crate::host::throttle::{Throttle, Worker};
 use crate::metrics::Metrics;
 use crate::metrics::disks::{DiskPaths, SLOW_FLUSH};
 use crate::shared::quota::Sizes;
@@ -32,6 +33,8 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(64);
 /// The number of events that one step of the sweep examines, as in etcd. Other work runs between steps.
 const SWEEP_EVENTS: usize = 1000;
+/// What the removal of one row costs in the budget for background work.
+const SWEPT_ROW_BYTES: u64 = 64;
 
 #[derive(Debug, Default)]
 struct Requests {
@@ -42,6 +45,8 @@ struct Requests {
     full: u64,
     /// Flush all write buffers, not only those that are full.
     flush: bool,
+    /// The quota or the disk is nearly full.
+    is_short_of_space: bool,
 }
 
 /// Other threads use this to request maintenance, and to wait for it.
@@ -55,6 +60,7 @@ pub struct Maintenance {
     /// The latest measurements of the engine's size.
     pub sizes: Arc<Sizes>,
     pub(super) sweep_lock: SweepLock,
+    pub(crate) throttle: Arc<Throttle>,
 }
 
 impl Maintenance {
@@ -67,6 +73,7 @@ impl Maintenance {
             compacted_fully: watch::Sender::new(0),
             sizes: Arc::default(),
             sweep_lock: SweepLock::default(),
+            throttle: Arc::default(),
         })
     }
 
@@ -91,6 +98,17 @@ impl Maintenance {
             requests.is_woken = true;
             self.changed.notify_one();
         }
+    }
+
+    pub(crate) fn set_short_of_space(&self, is_short: bool) {
+        self.requests.lock().is_short_of_space = is_short;
+    }
+
+    /// Whether the sweep and compactions must not be slowed down: space is short, or something waits for them.
+    fn is_urgent(&self) -> bool {
+        let requests = self.requests.lock();
+        let is_awaited = self.swept.receiver_count() + self.compacted_fully.receiver_count() > 0;
+        requests.stop || requests.is_short_of_space || is_awaited
     }
 
     /// Stops the maintenance and compaction threads.
@@ -147,7 +165,7 @@ pub(crate) fn run(
     (metrics, paths): &(Arc<Metrics>, DiskPaths),
 ) -> Result<(), Fault> {
     let mut checkpointed: BTreeMap<GroupId, Index> = BTreeMap::new();
-    let (engine, mut ended_attempts) = (stores.engine(), 0);
+    let (engine, mut ended_attempts, mut unswept) = (stores.engine(), 0, None);
     let mut garbage = match stores.topology().role(GroupId::META) {
         Role::Retired => Garbage::with_retired(engine.group_bytes()?.remove(&Space::FIRST).unwrap_or(0)),
         Role::Live | Role::Target => Garbage::default(),
@@ -175,7 +193,7 @@ pub(crate) fn run(
             }
             Ok::<(), Fault>(())
         })?;
-        sweep(maintenance, stores, &mut garbage)?;
+        sweep(maintenance, stores, &mut garbage, &mut unswept)?;
         let is_discarding = garbage.has_retired_rows() || maintenance.is_reclaiming_space();
         measure(maintenance, stores, is_discarding || stores.topology().attempts > ended_attempts)?;
         metrics.disks.measure(paths);
@@ -249,7 +267,11 @@ impl CompactionRetry {
 
 /// Compacts until [`Maintenance::stop`], on a thread of its own: a compaction takes seconds, and flushes must not wait
 /// for it.
-pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(), Fault> {
+pub(crate) fn compact(maintenance: &Arc<Maintenance>, engine: &Arc<LsmEngine>) -> Result<(), Fault> {
+    let (paced, compacted) = (Arc::clone(maintenance), Arc::clone(engine));
+    storage::pace_compactions(move |bytes| {
+        paced.throttle.pace(Worker::Compaction, bytes, || paced.is_urgent() || compacted.is_compaction_behind());
+    });
     // Clients come first. If compaction falls behind, writers are slowed down, and leave the processor to it.
     let lower = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
     if let Err(error) = lower {
@@ -276,12 +298,31 @@ pub(crate) fn compact(maintenance: &Maintenance, engine: &LsmEngine) -> Result<(
 }
 
 /// Removes history below each partition's compaction floor and the rows of retired ones, and publishes the lowest floor
-/// of those that are served.
-fn sweep(maintenance: &Maintenance, stores: &Stores, garbage: &mut Garbage) -> Result<(), Fault> {
+/// of those that are served. `unswept` is the floor for which a sweep has begun that is not finished.
+fn sweep(
+    maintenance: &Maintenance,
+    stores: &Stores,
+    garbage: &mut Garbage,
+    unswept: &mut Option<Revision>,
+) -> Result<(), Fault> {
+    let floor = maintenance.requests.lock().floor;
+    // History would pile up if a sweep took longer than the time between two compactions.
+    let is_behind = *unswept.get_or_insert(floor) < floor;
+    // The other duties of this thread must not wait for a sweep that is slowed down.
+    let yields_at = Instant::now() + POLL_INTERVAL;
+    let pace = |rows: usize| {
+        let is_urgent = || is_behind || maintenance.is_urgent() || stores.engine().wants_maintenance();
+        maintenance.throttle.pace(Worker::Sweep, rows as u64 * SWEPT_ROW_BYTES, is_urgent);
+        Instant::now() < yields_at
+    };
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
     for group in stores.each().into_keys() {
-        let floor = sweep_one(maintenance, stores, group, garbage)?;
+        let floor = sweep_one(maintenance, stores, group, garbage, pace)?;
+        if floor.is_none() && Instant::now() >= yields_at {
+            maintenance.wake();
+            return Ok(());
+        }
         if held.binary_search(&group).is_ok() {
             lowest = lowest.min(floor);
         }
@@ -289,6 +330,7 @@ fn sweep(maintenance: &Maintenance, stores: &Stores, garbage: &mut Garbage) -> R
             return Ok(());
         }
     }
+    *unswept = None;
     if let Some(lowest) = lowest {
         maintenance.swept.send_replace(lowest);
     }
@@ -301,12 +343,13 @@ fn sweep(maintenance: &Maintenance, stores: &Stores, garbage: &mut Garbage) -> R
 }
 
 /// Sweeps one partition. Returns the floor below which all history is removed, or `None` if the sweep must continue
-/// later.
+/// later. `pace` is given the rows of each step, and returns whether to continue.
 fn sweep_one(
     maintenance: &Maintenance,
     stores: &Stores,
     group: GroupId,
     garbage: &mut Garbage,
+    pace: impl Fn(usize) -> bool,
 ) -> Result<Option<Revision>, Fault> {
     let engine = stores.engine();
     loop {
@@ -317,14 +360,16 @@ fn sweep_one(
         let (state, piece) = (mvcc::state(&*view)?, mvcc::sweep(&*view, SWEEP_EVENTS)?);
         garbage.add(&*view, &piece.batch, state.is_retired())?;
         drop(view);
-        if !piece.batch.rows.is_empty() {
+        let rows = piece.batch.rows.len();
+        if rows > 0 {
             store.write(piece.batch)?;
         }
         drop(step);
+        let may_continue = rows == 0 || pace(rows);
         if piece.done {
             return Ok(Some(state.compacted));
         }
-        if maintenance.requests.lock().stop {
+        if !may_continue || maintenance.requests.lock().stop {
             return Ok(None);
         }
         ignore_disk_full(engine.flush_sealed())?;

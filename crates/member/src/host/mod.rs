@@ -24,6 +24,7 @@ pub(crate) mod node_thread;
 mod refound;
 pub mod replica_files;
 mod sweep_lock;
+pub(crate) mod throttle;
 mod timer;
 pub(crate) mod topology_follower;
 pub(crate) mod usage;

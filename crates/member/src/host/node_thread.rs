@@ -18,6 +18,7 @@ use crate::host::applied_events::AppliedEvents;
 use crate::host::applier::{ApplyDispatcher, Change, Decided};
 use crate::host::io_thread::IoJob;
 use crate::host::log::{Batch, LogWriter};
+use crate::host::throttle::Throttle;
 use crate::host::timer::Timer;
 use crate::metrics::Metrics;
 use crate::peer::inbox::Inbox;
@@ -92,6 +93,9 @@ pub(crate) struct NodeThread {
     /// When the node's report is next published.
     pub(crate) report_due: Instant,
     pub(crate) changes: HeldChanges,
+    pub(crate) throttle: Arc<Throttle>,
+    /// When the node next learns of the background work of other threads.
+    pub(crate) throttle_due: Instant,
 }
 
 impl NodeThread {
@@ -173,6 +177,11 @@ impl NodeThread {
             }
             self.node.handle(now, event);
         }
+        if now >= self.throttle_due {
+            self.throttle_due = now + node::budget::INTERVAL;
+            let work = self.throttle.exchange(now, self.node.background_share());
+            self.node.handle(now, Event::BackgroundWork(work));
+        }
         if self.node.next_deadline() <= now {
             self.node.handle(now, Event::Tick);
         }
@@ -226,6 +235,7 @@ impl NodeThread {
     }
 
     fn send(&mut self, now: Instant, to: NodeId, message: &PeerMessage) {
+        self.metrics.peer_sent_messages.add(1);
         self.link_meter.on_send(now, to, message);
         self.transport.send(to, message);
     }

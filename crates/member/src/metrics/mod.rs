@@ -118,6 +118,7 @@ pub struct Metrics {
     pub(crate) traffic: Traffic,
     pub(crate) snapshots: Snapshots,
     pub(crate) remote_calls: RemoteCalls,
+    pub(crate) peer_sent_messages: Counter,
     pub(crate) peer_dropped: Counter,
     /// Heartbeats that left later than twice their interval.
     pub(crate) late_heartbeats: Counter,
@@ -272,6 +273,7 @@ impl Metrics {
         self.calls.write(o);
         process::write(o);
         self.traffic.write(o, gauges.member);
+        counter(o, "sinew_peer_sent_messages_total", "Messages sent to peers.", &self.peer_sent_messages);
         counter(o, "sinew_peer_dropped_messages_total", "Messages dropped: peer queue full.", &self.peer_dropped);
         counter(o, "sinew_member_comparisons_total", "Corruption checks completed.", &self.member_comparisons);
         counter(o, "sinew_commands_applied_total", "Writes applied from the logs.", &self.commands_applied);

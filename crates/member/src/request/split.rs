@@ -2,6 +2,7 @@
 //! connects it to the node, the stores, the quota and the log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{GroupId, NodeId};
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use tracing::{debug, info, warn};
 
 use super::ServerHost;
 use crate::errors;
+use crate::host::throttle::Worker;
 use crate::shared::disk_space::SpaceLevel;
 use crate::shared::mailbox::Completion;
 use crate::state::MemberState;
@@ -55,6 +57,10 @@ impl Host for ServerHost<'_> {
     /// It does not queue behind the large reads of clients, which could take longer than a source may be sealed.
     async fn run_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         tokio::task::spawn_blocking(read).await.ok()
+    }
+
+    fn charge(&self, bytes: u64, is_urgent: bool) -> Duration {
+        self.member.state.maintenance.throttle.charge(Worker::Copy, bytes, is_urgent)
     }
 
     fn report(&self, source: GroupId, attempt: u64, milestone: Milestone) {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, ReplicaId};
-use placement::{LeaderReport, ReplicaReport, Report};
+use placement::{LeaderReport, Measures, ReplicaReport, Report};
 
 use crate::group::Group;
 use crate::moves;
@@ -74,7 +74,10 @@ impl Reporter {
             used_bytes: self.usage.used_bytes,
             free_bytes: self.usage.free_bytes,
             replicas: turn.groups.iter().filter(is_partition).map(replica).collect(),
-            measures: (turn.groups.supported() >= ClusterVersion::KEY_RANGES).then(|| self.usage.measures.clone()),
+            measures: (turn.groups.supported() >= ClusterVersion::KEY_RANGES).then(|| Measures {
+                copy_bytes_per_second: turn.budget.copy_bytes_per_second(),
+                ..self.usage.measures.clone()
+            }),
         }
     }
 }

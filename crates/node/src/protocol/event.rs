@@ -273,6 +273,8 @@ pub enum Event {
     TopologyChanged(Arc<Topology>),
     /// The host has measured its disk usage. It does so about once per second.
     UsageMeasured(Usage),
+    /// The host reports its background work, about once per [`crate::budget::INTERVAL`].
+    BackgroundWork(crate::budget::BackgroundWork),
     /// The response to [`crate::Effect::ChangeReplica`]. No event about the old replica follows it. If there is a new
     /// replica, the host next sends its leases, transactions, reservation and cluster version, as it does at startup.
     ReplicaChanged {

@@ -3,7 +3,7 @@
 //! - `send`: passes the host's chunks to the peer.
 //! - `queue`: which replica gets the next snapshot.
 //! - `receive`: passes the peer's chunks to the host, and installs the result.
-//! - `rate`: the rate limit of all transfers.
+//! - `rate`: their share of the budget for background work.
 //!
 //! Invariant: a node sends at most [`SNAPSHOTS_SENDING_MAX`](base::limits::SNAPSHOTS_SENDING_MAX) snapshots at a time,
 //! and receives or installs at most [`SNAPSHOTS_RECEIVING_MAX`](base::limits::SNAPSHOTS_RECEIVING_MAX). Each side
@@ -17,7 +17,7 @@ mod rate;
 mod receive;
 mod send;
 
-use base::{GroupId, Instant, NodeId, ReplicaId};
+use base::{GroupId, NodeId, ReplicaId};
 use bytes::Bytes;
 use kernel::Mark;
 
@@ -52,11 +52,11 @@ pub(crate) struct Transfers {
 }
 
 impl Transfers {
-    pub(crate) fn new(seed: u64, now: Instant) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             sender: Sender::new(seed),
             receiver: Receiver::default(),
-            rate: RateLimit::new(now),
+            rate: RateLimit::default(),
             is_due: false,
             counts: SnapshotCounts::default(),
         }

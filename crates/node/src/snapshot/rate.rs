@@ -1,57 +1,37 @@
-//! The rate limit that all snapshot transfers of a node share, in both directions: a token bucket.
+//! The share of the [budget](crate::budget) that all snapshot transfers of a node spend, in both directions.
 //!
-//! The size of a chunk is known only after it is read or received, so the balance may become negative. The overdraft is
-//! at most one window for each transfer, and no transfer continues before it is repaid.
+//! The size of a chunk is known only after it is read or received, so the transfers may overdraw their share. The
+//! overdraft is at most one window for each transfer, and no transfer continues before it is repaid.
 
-use base::{Instant, limits};
+use base::{GroupId, Instant};
+use placement::Intent;
 
-/// The largest burst: a fifth of a second at the full rate. It must cover the interval between two polls of the node.
-const BURST_BYTES: i64 = limits::SNAPSHOT_BYTES_PER_SECOND as i64 / 5;
+use crate::budget::Bucket;
+use crate::turn::Turn;
 
-#[derive(Debug)]
-pub(super) struct RateLimit {
-    balance_bytes: i64,
-    refilled_at: Instant,
-}
+#[derive(Debug, Default)]
+pub(super) struct RateLimit(Bucket);
 
 impl RateLimit {
-    pub(super) const fn new(now: Instant) -> Self {
-        Self { balance_bytes: BURST_BYTES, refilled_at: now }
-    }
-
     /// Whether transfers may continue now.
-    pub(super) fn allows(&mut self, now: Instant) -> bool {
-        self.refill(now);
-        self.balance_bytes > 0
+    pub(super) fn allows(&self, now: Instant) -> bool {
+        self.0.delay(now).is_zero()
     }
 
-    /// Counts bytes that were sent or received.
-    pub(super) fn charge(&mut self, now: Instant, bytes: usize) {
-        self.refill(now);
-        self.balance_bytes = self.balance_bytes.saturating_sub(i64::try_from(bytes).unwrap_or(i64::MAX));
-    }
-
-    fn refill(&mut self, now: Instant) {
-        let earned =
-            now.since(self.refilled_at).as_micros() * u128::from(limits::SNAPSHOT_BYTES_PER_SECOND) / 1_000_000;
-        let earned = i64::try_from(earned).unwrap_or(i64::MAX);
-        self.balance_bytes = self.balance_bytes.saturating_add(earned).min(BURST_BYTES);
-        self.refilled_at = now;
+    /// Counts a chunk that was sent or received.
+    pub(super) fn charge(&mut self, turn: &Turn, is_repair: bool, bytes: usize) {
+        self.0.charge(turn.now, bytes as u64, turn.budget.snapshot_share(is_repair));
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn idle_time_earns_one_burst_and_an_overdraft_is_repaid() {
-        let mut rate = RateLimit::new(Instant(0));
-        let later = Instant(0) + Duration::from_secs(60);
-        rate.charge(later, BURST_BYTES as usize + limits::SNAPSHOT_BYTES_PER_SECOND as usize);
-        assert!(!rate.allows(later + Duration::from_millis(999)));
-        assert!(rate.allows(later + Duration::from_millis(1001)));
-    }
+/// Whether a snapshot restores redundancy: it is for a voter, for group 0, which every node needs, or for a partition
+/// that has lost a replica.
+pub(super) fn is_repair(turn: &Turn, group: GroupId, is_for_voter: bool) -> bool {
+    let topology = &turn.config.topology;
+    let is_alive = |node: &_| topology.nodes.get(node).is_some_and(|it| !it.is_dead && it.intent != Intent::Remove);
+    let is_degraded = topology
+        .rows
+        .get(&group)
+        .is_some_and(|row| row.voters().filter(is_alive).count() < row.voters().count().max(row.target.len()));
+    group == GroupId::META || is_for_voter || is_degraded
 }

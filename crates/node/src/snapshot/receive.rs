@@ -14,7 +14,7 @@ use base::{GroupId, Instant, limits};
 use bytes::Bytes;
 use kernel::Mark;
 
-use super::rate::RateLimit;
+use super::rate::{RateLimit, is_repair};
 use crate::group::{Group, Groups, Incoming};
 use crate::protocol::{Effect, PeerMessage, SnapshotId};
 use crate::turn::Turn;
@@ -79,8 +79,10 @@ impl Receiver {
 pub(super) fn on_chunk(turn: &mut Turn, rate: &mut RateLimit, group: GroupId, sequence: u64, chunk: Bytes, last: bool) {
     let Some(incoming) = turn.groups.get_mut(group).and_then(|group| group.incoming.as_mut()) else { return };
     if incoming.accept(sequence, last, turn.now) {
-        rate.charge(turn.now, chunk.len());
-        turn.effects.push(Effect::SnapshotWrite { group, id: incoming.id, sequence, chunk });
+        let (id, is_voter) = (incoming.id, incoming.mark.membership.is_voter(incoming.to));
+        turn.budget.on_chunk(turn.now, chunk.len() as u64);
+        rate.charge(turn, is_repair(turn, group, is_voter), chunk.len());
+        turn.effects.push(Effect::SnapshotWrite { group, id, sequence, chunk });
     } else {
         turn.effects.push(acknowledge(incoming));
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kernel::{Mark, Replica};
 
 use super::queue::{InProgress, Queue, Waiter};
-use super::rate::RateLimit;
+use super::rate::{RateLimit, is_repair};
 use crate::group::{Acked, Group, Groups, Outgoing, SendAction, SendPhase};
 use crate::protocol::{Effect, PeerMessage, SnapshotId};
 use crate::turn::Turn;
@@ -69,7 +69,7 @@ impl Sender {
     /// Continues the transfers, and gives the free slots to waiting replicas. Nothing is read or resent unless
     /// `may_continue` is set.
     pub(super) fn advance(&mut self, turn: &mut Turn, rate: &mut RateLimit, may_continue: bool) {
-        let (now, mut ended) = (turn.now, Vec::new());
+        let (now, mut ended, mut resent_bytes) = (turn.now, Vec::new(), 0);
         turn.groups.for_each_awake(|group| {
             for outgoing in group.outgoing.values_mut() {
                 // Only a leader can continue replication after the snapshot.
@@ -86,7 +86,7 @@ impl Sender {
                     None => {}
                     Some(SendAction::Read) => turn.effects.push(Effect::SnapshotRead(outgoing.id)),
                     Some(SendAction::Send(chunks)) => {
-                        rate.charge(now, chunks.iter().map(|(_, chunk, _)| chunk.len()).sum());
+                        resent_bytes += chunks.iter().map(|(_, chunk, _)| chunk.len()).sum::<usize>();
                         let send = |chunk| send_chunk(group.id, &group.replica, outgoing, chunk);
                         turn.effects.extend(chunks.into_iter().filter_map(send));
                     }
@@ -94,6 +94,8 @@ impl Sender {
                 }
             }
         });
+        // At the lowest rate, the debt of whole windows would delay other transfers beyond their timeouts.
+        rate.charge(turn, true, resent_bytes);
         ended.into_iter().for_each(|id| self.abort(turn, id));
         self.fill_slots(turn);
     }
@@ -141,9 +143,11 @@ pub(super) fn on_opened(turn: &mut Turn, id: SnapshotId, mark: Mark) {
 pub(super) fn on_chunk_read(turn: &mut Turn, rate: &mut RateLimit, id: SnapshotId, chunk: Bytes, last: bool) {
     let Some(group) = turn.groups.find_mut(|group| group.outgoing.contains_key(&id)) else { return };
     let Some(outgoing) = group.outgoing.get_mut(&id).filter(|outgoing| is_streaming(outgoing)) else { return };
-    rate.charge(turn.now, chunk.len());
-    let sequence = outgoing.chunk(chunk.clone(), last, turn.now);
+    let (sequence, bytes) = (outgoing.chunk(chunk.clone(), last, turn.now), chunk.len());
     turn.effects.extend(send_chunk(group.id, &group.replica, outgoing, (sequence, chunk, last)));
+    let (id, is_voter) = (group.id, group.replica.membership().is_voter(outgoing.to));
+    turn.budget.on_chunk(turn.now, 0);
+    rate.charge(turn, is_repair(turn, id, is_voter), bytes);
 }
 
 /// Whether the receiver of an unfinished transfer has stopped needing it, usually because it has installed it.

@@ -164,6 +164,11 @@ impl Copier {
         self.sealed_at.map(|sealed_at| SPLIT_SEALED_MAX.saturating_sub(now.since(sealed_at)))
     }
 
+    /// Whether the copy must not be slowed down: clients wait for it, or write almost as fast as it copies.
+    pub(super) const fn is_urgent(&self) -> bool {
+        self.seal_proposed_at.is_some() || self.sealed_at.is_some() || self.pace.is_hurried()
+    }
+
     /// Decides what to do next. Outcomes of earlier proposals may be missing, or may still follow.
     pub fn decide(&mut self, seen: &Observation<'_>) -> Decision {
         if let Some(step) = final_step(seen.topology, self.source, &seen.state) {

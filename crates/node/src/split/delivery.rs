@@ -34,7 +34,7 @@ pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Re
 }
 
 /// The space that a step for a target takes; `None` for any other command.
-fn space_bytes(command: &Command) -> Option<u64> {
+pub(super) fn space_bytes(command: &Command) -> Option<u64> {
     let Command::Split(step) = command else { return None };
     match &**step {
         SplitStep::Copy(changes) | SplitStep::Merge(_, MergeStep::Copy(changes)) => Some(changes.space_bytes()),

@@ -46,6 +46,11 @@ pub trait Host: Member {
         PAGE_EVENTS_MAX
     }
 
+    /// Counts copied bytes against the [budget](crate::budget), and returns how long to pause unless `is_urgent`.
+    fn charge(&self, _bytes: u64, _is_urgent: bool) -> Duration {
+        Duration::ZERO
+    }
+
     /// Reports progress, for logs and traces.
     fn report(&self, source: GroupId, attempt: u64, milestone: Milestone);
 }

@@ -50,6 +50,11 @@ impl Pace {
         self.pages
     }
 
+    /// Whether single pages have not kept up with the clients, or the copy has reached the end of the source.
+    pub(super) const fn is_hurried(&self) -> bool {
+        self.pages > 1 || self.rounds_at_end > 0
+    }
+
     /// Adapts the size of the rounds, and returns whether to seal now. `round` is what was copied since the last call;
     /// `None` if that failed. The pairs at `floor` are a fixed amount, so they need no haste.
     pub(super) fn on_position(&mut self, floor: Revision, position: Position, round: Option<Round>) -> bool {

@@ -12,7 +12,7 @@ use mvcc::{AddedRules, View};
 use placement::Topology;
 
 use super::copier::{Copier, Decision, Observation, has_work};
-use super::delivery::Delivery;
+use super::delivery::{Delivery, space_bytes};
 use super::host::{Host, Milestone};
 use super::pages::Proposal;
 use crate::member::Store;
@@ -93,7 +93,13 @@ impl<H: Host> Driver<'_, H> {
                 self.copier.on_pages(host.now(), pages)
             }
         };
-        Ok(self.propose(&topology, &proposals).await)
+        let iteration = self.propose(&topology, &proposals).await;
+        let bytes = proposals.iter().filter_map(|proposal| space_bytes(&proposal.command)).sum();
+        let delay = host.charge(bytes, self.copier.is_urgent());
+        if !delay.is_zero() {
+            host.pause(delay).await;
+        }
+        Ok(iteration)
     }
 
     async fn propose(&mut self, topology: &Topology, proposals: &[Proposal]) -> Iteration {

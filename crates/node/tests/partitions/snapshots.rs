@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::{GroupId, LeaseId, NodeId, limits};
+use base::{GroupId, LeaseId, NodeId, Synced, limits};
 use kernel::Protocol;
 use mvcc::{Command, LeaseGrant};
 use node::{Event, LeaderPolicy, PeerMessage, Request, SnapshotCounts};
@@ -58,6 +58,8 @@ impl Cluster {
 
     /// Heals the cluster, and checks that the snapshots that follow go at the rate of a single node.
     fn check_rate(&mut self, receivers: &[u64], snapshots: usize) {
+        // Until the earlier writes no longer count as the work of clients.
+        self.run_for(2 * SECOND);
         self.hosts.values_mut().for_each(|host| host.chunk_padding = limits::SNAPSHOT_CHUNK_BYTES);
         self.heal();
         self.run_until("a transfer", |cluster| cluster.hosts.values().any(|host| !host.snapshots_opened.is_empty()));
@@ -112,6 +114,35 @@ fn the_snapshots_that_a_node_sends_share_one_rate() {
     let mut cluster = Cluster::without_retention(5, 1, LeaderPolicy::Colocated);
     cluster.leave_behind(&[4, 5], cluster.partitions(), 90);
     cluster.check_rate(&[4, 5], 1);
+}
+
+#[test]
+fn a_repair_slows_down_to_its_minimum_while_the_flushes_of_clients_are_delayed() {
+    let mut cluster = Cluster::without_retention(3, 3, LeaderPolicy::Colocated);
+    cluster.leave_behind(&[3], [GroupId(1), GroupId(2)], 60);
+    let write = |cluster: &mut Cluster| {
+        cluster.write(LEADER, GroupId(3));
+        cluster.run_for(SECOND / 100);
+        if let Some(lsn) = cluster.host(1).unacknowledged.take() {
+            cluster.event(LEADER, Event::Persisted(Synced::attest(lsn)));
+        }
+    };
+    (0..100).for_each(|_| write(&mut cluster));
+    cluster.hosts.values_mut().for_each(|host| host.chunk_padding = limits::SNAPSHOT_CHUNK_BYTES);
+    cluster.heal();
+    while cluster.host(1).snapshots_opened.is_empty() {
+        write(&mut cluster);
+    }
+    cluster.host(1).stalled = true;
+    let start = cluster.now;
+    while cluster.installed(3) < 2 && cluster.now < start + 30 * SECOND {
+        write(&mut cluster);
+    }
+    let chunks = cluster.sent.iter().filter(|message| matches!(message, PeerMessage::SnapshotChunk { .. })).count();
+    let rate = (chunks * limits::SNAPSHOT_CHUNK_BYTES) as f64 / cluster.now.since(start).as_secs_f64();
+    let ratio = rate / limits::REPAIR_BYTES_PER_SECOND_MIN as f64;
+    assert!((0.9..1.3).contains(&ratio), "{chunks} chunks at {ratio} times the minimum");
+    assert_eq!(cluster.host(1).snapshots_opened.len(), 2, "no transfer has timed out");
 }
 
 #[test]

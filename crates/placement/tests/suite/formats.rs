@@ -71,7 +71,8 @@ fn encoded_report() -> (Report, Vec<u8>) {
 fn measured_report() -> (Report, Vec<u8>) {
     let measure = |amount, cut| [(GroupId(3), Measure { amount, cut })].into();
     let (data, load) = (measure(9, Cut::At("m".into())), measure(5, Cut::Appends));
-    let report = Report { measures: Some(Measures { data, load, unused: vec![GroupId(2)] }), ..encoded_report().0 };
+    let measures = Some(Measures { data, load, unused: vec![GroupId(2)], copy_bytes_per_second: 7 });
+    let report = Report { measures, ..encoded_report().0 };
     let mut bytes = Vec::new();
     report.put(&mut bytes);
     (report, bytes)
@@ -145,7 +146,7 @@ fn a_merge_and_the_settings_of_automatic_splits_have_golden_bytes() {
 #[test]
 fn the_measures_of_a_report_have_golden_bytes() {
     let (report, mut bytes) = measured_report();
-    assert_eq!(bytes.split_off(encoded_report().1.len()), [1, 3, 9, 0, 1, b'm', 1, 3, 5, 2, 1, 2]);
+    assert_eq!(bytes.split_off(encoded_report().1.len()), [1, 3, 9, 0, 1, b'm', 1, 3, 5, 2, 1, 2, 7]);
     let (_, bytes) = measured_report();
     assert_eq!(Report::read(&mut Reader::new(bytes.into()), "report"), Ok(report));
 }

@@ -12,6 +12,8 @@ use lsm_tree::AbstractTree;
 use super::store::Store;
 use crate::disk::DISK_FULL;
 
+/// Runs in level 0 at which a compaction must not be slowed down: twice as many as start one.
+const LEVEL0_RUNS_URGENT: usize = 16;
 /// Runs in level 0 that show that compaction falls behind, and that it is far behind.
 const LEVEL0_RUNS_HIGH: usize = 80;
 const LEVEL0_RUNS_FULL: usize = 144;
@@ -62,6 +64,10 @@ impl Store {
         let delay = delay(self.level0_runs.load(Ordering::Relaxed), bytes as f64 / self.options.memtable_bytes as f64);
         // Without disk space no compaction would end the delays.
         if delay.is_zero() || self.disk_full.is_short() { Duration::ZERO } else { delay }
+    }
+
+    pub(super) fn is_compaction_behind(&self) -> bool {
+        self.level0_runs.load(Ordering::Relaxed) >= LEVEL0_RUNS_URGENT || self.disk_full.is_short()
     }
 
     pub(super) fn is_level0_full(&self) -> bool {

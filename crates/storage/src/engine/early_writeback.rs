@@ -5,6 +5,7 @@
 //! clients, several times a second. So the operating system is asked to write each piece as soon as it exists. This is
 //! only advice: durability comes from the sync at the end.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::num::NonZeroU64;
@@ -97,6 +98,17 @@ pub(super) fn numbers(tables: &Path) -> impl Iterator<Item = u64> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
+type Pacer = Box<dyn Fn(u64)>;
+
+thread_local! {
+    static PACER: RefCell<Option<Pacer>> = const { RefCell::new(None) };
+}
+
+/// Has the compactions of the calling thread pass the size of each piece that they write to `pace`, which may block.
+pub fn pace_compactions(pace: impl Fn(u64) + 'static) {
+    PACER.set(Some(Box::new(pace)));
+}
+
 /// Drives early writeback during compactions. The tree shows the rows of a compaction only to compaction filters, so
 /// this is a filter that keeps every row.
 #[derive(Debug)]
@@ -114,9 +126,12 @@ impl Factory for CompactionWriteback {
 
 impl CompactionFilter for EarlyWriteback {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        // A compaction that does not fit ends before it has filled the disk: it can wait, the log cannot.
-        if self.written(item.key().len() + item.value()?.len()) && free_beyond(&self.tables) == Some(0) {
-            return Err(std::io::Error::from(std::io::ErrorKind::StorageFull).into());
+        if self.written(item.key().len() + item.value()?.len()) {
+            // A compaction that does not fit ends before it has filled the disk: it can wait, the log cannot.
+            if free_beyond(&self.tables) == Some(0) {
+                return Err(std::io::Error::from(std::io::ErrorKind::StorageFull).into());
+            }
+            PACER.with_borrow(|pacer| pacer.iter().for_each(|pace| pace(PIECE_BYTES as u64)));
         }
         Ok(Verdict::Keep)
     }

@@ -72,6 +72,7 @@ pub use backpressure::Pressure;
 pub use builder::{Built, EngineBuilder};
 pub use config::EngineOptions;
 pub use copy::copy_engine;
+pub use early_writeback::pace_compactions;
 pub use group_sizes::GroupBytes;
 
 /// The row that holds the state machine's [`Mark`]; written by the state machine in every batch. Each group has one,
@@ -218,6 +219,12 @@ impl LsmEngine {
     #[must_use]
     pub fn write_stall(&self) -> Pressure {
         self.store().pressure()
+    }
+
+    /// Whether a slower compaction would soon delay reads or writes.
+    #[must_use]
+    pub fn is_compaction_behind(&self) -> bool {
+        self.store().is_compaction_behind()
     }
 
     /// How long a writer should wait before it writes this many bytes, so that compaction can keep up.
