@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::{Cluster, is_reference};
 use crate::disk::SmallDisk;
 use crate::judge::Judge;
+use crate::lost_partitions::batched;
 use crate::netns::Namespaces;
 use crate::proxy::{Network, Weather};
 use crate::{between, eventually, run, seed};
@@ -49,8 +50,8 @@ fn nodes_killed_and_frozen_at_random_stay_consistent() {
 }
 
 #[test]
-fn members_that_lack_partitions_stay_consistent_when_killed_and_frozen() {
-    kill_and_freeze(Duration::ZERO, 4, &["--replication-factor=3"]);
+fn members_that_lack_partitions_stay_consistent_when_killed_frozen_and_cut_off() {
+    kill_and_freeze(Duration::ZERO, 6, &["--replication-factor=3"]);
 }
 
 #[test]
@@ -68,14 +69,22 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
         let mut prng = seed(31);
         // Here keys lie in several partitions, and most of the load are transactions over them.
         let mut cluster = Cluster::prepare(size, &[&["--partitions", "16"], flags].concat());
+        let network = if size > 3 { Some(Network::between(&mut cluster, &mut prng).await) } else { None };
         for (at, protocol) in (0..size).zip(["parallel", "two-phase", "three-phase"].into_iter().cycle()) {
             cluster.nodes[at].flags.push(format!("--commit-protocol={protocol}"));
             cluster.restart(at);
         }
         cluster.wait_ready().await;
-        let judge = Judge::of_transactions(&cluster.endpoints(), prng.below(1 << 32)).await;
+        let (endpoints, load_seed) = (cluster.endpoints(), prng.below(1 << 32));
+        let judge = if size > 3 {
+            let judge = Judge::of_batches(&endpoints, load_seed).await;
+            eventually("a batch", || async { (batched(&cluster) > 0).then_some(()).ok_or("none".to_owned()) }).await;
+            judge
+        } else {
+            Judge::of_transactions(&endpoints, load_seed).await
+        };
         let begun = Instant::now();
-        for _ in (0..).take_while(|round| *round < 4 || begun.elapsed() < at_least) {
+        for round in (0..).take_while(|round| *round < 4 || begun.elapsed() < at_least) {
             a_moment(&mut prng).await;
             let (killed, frozen) = (prng.below(size as u64) as usize, prng.below(size as u64) as usize);
             if killed == frozen {
@@ -90,6 +99,13 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
                 cluster.resume(frozen);
                 works(&cluster, frozen).await;
                 cluster.restart(killed);
+            }
+            if let Some(network) = network.as_ref().filter(|_| round % 2 == 1) {
+                // The leader of group 0 coordinates the batches.
+                let leader = cluster.leader().await;
+                (0..size).filter(|other| *other != leader).for_each(|other| network.cut_both_ways(leader, other));
+                works(&cluster, (leader + 1) % size).await;
+                network.heal();
             }
             all_work(&cluster).await;
         }

@@ -33,22 +33,28 @@ pub(crate) struct Judge {
 impl Judge {
     /// Starts the load against `endpoints`, and waits until it runs.
     pub(crate) async fn start(endpoints: &[String], seed: u64) -> Self {
-        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &[]).await
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &["--clients=6"]).await
     }
 
     /// The same with mostly transactions over several keys.
     pub(crate) async fn of_transactions(endpoints: &[String], seed: u64) -> Self {
-        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &["--transactions"]).await
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &["--clients=6", "--transactions"]).await
+    }
+
+    /// The same with so many clients for each endpoint that their transactions run in batches.
+    pub(crate) async fn of_batches(endpoints: &[String], seed: u64) -> Self {
+        let clients = format!("--clients={}", 7 * endpoints.len());
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &[&clients, "--transactions"]).await
     }
 
     /// The same for a scenario without faults, in which no request is abandoned for being slow.
     pub(crate) async fn of_planned_changes(endpoints: &[String], seed: u64) -> Self {
-        Self::start_with(endpoints, seed, "30s", &["--transactions"]).await
+        Self::start_with(endpoints, seed, "30s", &["--clients=6", "--transactions"]).await
     }
 
     async fn start_with(endpoints: &[String], seed: u64, timeout: &str, flags: &[&str]) -> Self {
         let mut command = Command::new(binary());
-        command.args(["check", "cluster", "--duration", DURATION, "--rate", "200", "--clients", "6", "-w", "json"]);
+        command.args(["check", "cluster", "--duration", DURATION, "--rate", "200", "-w", "json"]);
         command.args(["--command-timeout", timeout, "--dial-timeout", "1s", "--seed", &seed.to_string()]);
         command.args(flags).args(["--endpoints", &endpoints.join(",")]);
         let files = tempfile::tempdir().expect("a temporary directory");

@@ -252,3 +252,79 @@ fn a_cluster_that_no_node_holds_is_recovered_restored_and_loses_a_node() {
         assert_eq!(keys(&client, "d").await.len(), PARTITIONS - lost.len());
     });
 }
+
+/// Has a writer for each pair of keys put a rising number into both, and kills these nodes while they run in batches.
+/// Returns the last number that was acknowledged to each.
+async fn kill_during_batches(cluster: &mut Cluster, pairs: &[[String; 2]], killed: &[usize]) -> Vec<u64> {
+    let write = |pair: &[String; 2]| {
+        let (client, pair) = (cluster.client(killed[0]), pair.clone());
+        tokio::spawn(async move {
+            let mut acknowledged = 0;
+            while client.txn(put_both(&pair, acknowledged + 1)).await.is_ok() {
+                acknowledged += 1;
+            }
+            acknowledged
+        })
+    };
+    let (before, writers) = (batched(cluster), pairs.iter().map(write).collect::<Vec<_>>());
+    eventually("batches", || async { (batched(cluster) > before + 200).then_some(()).ok_or("too few".to_owned()) })
+        .await;
+    killed.iter().for_each(|at| cluster.kill(*at));
+    let mut acknowledged = Vec::new();
+    for writer in writers {
+        acknowledged.push(writer.await.expect("a writer does not panic"));
+    }
+    acknowledged
+}
+
+fn put_both(pair: &[String; 2], number: u64) -> TxnRequest {
+    TxnRequest { success: pair.iter().map(|key| put_op(key, number.to_string())).collect(), ..Default::default() }
+}
+
+/// The transactions that the running nodes have run in batches.
+pub(crate) fn batched(cluster: &Cluster) -> u64 {
+    let count = |at: usize| {
+        let (_, metrics) = http::get(cluster.nodes[at].client_port, "/metrics").ok()?;
+        metrics.lines().find_map(|line| line.strip_prefix("sinew_txn_batched_total ")?.parse::<u64>().ok())
+    };
+    cluster.running().into_iter().filter_map(count).sum()
+}
+
+#[test]
+fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
+    if is_reference() {
+        return; // It has one partition.
+    }
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let file = folder.path().join("all.snap").display().to_string();
+        let mut cluster = Cluster::start_with(4, &["--partitions", "8", "--replication-factor", "3"]).await;
+        cluster.settled().await;
+        let directories: Vec<_> = directories(&cluster.client(0)).await.into_values().collect();
+        let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
+        let pairs: Vec<_> = (0..3 * PARTITIONS).map(pair).collect();
+
+        let acknowledged = kill_during_batches(&mut cluster, &pairs, &[0, 1, 2, 3]).await;
+        let [one, two, three, four] = [0, 1, 2, 3].map(|at| cluster.nodes[at].data_dir.display().to_string());
+        check(0, &["recover", &one, &two, &three, &four, "--snapshot", &file]);
+        let saved = check(0, &["get", "d", "--prefix", "--snapshot", &file]);
+        let lines: Vec<_> = saved.lines().collect();
+        let value =
+            |key: &String| lines.chunks(2).find(|it| it[0] == key).map_or(0, |it| it[1].parse().expect("a number"));
+        for ([first, second], acknowledged) in pairs.iter().zip(acknowledged) {
+            assert!(value(first) == value(second) && value(first) >= acknowledged, "{first}, {acknowledged}:\n{saved}");
+        }
+
+        (0..4).for_each(|at| cluster.restart(at));
+        let listed = cluster.settled().await;
+        let (_, survivor, dead) = choose_loss(&cluster, &listed);
+        kill_during_batches(&mut cluster, &pairs, &dead).await;
+        recover(&cluster, &dead).await;
+        // No key stays locked, in the recovered partitions or in the others.
+        let client = cluster.client(survivor);
+        for pair in &pairs {
+            eventually("a transaction", || async { client.txn(put_both(pair, 0)).await.map_err(|it| it.to_string()) })
+                .await;
+        }
+    });
+}
