@@ -10,6 +10,7 @@ mod elastic;
 mod failover;
 mod figures;
 mod kubernetes;
+mod leases;
 mod options;
 mod ranges;
 mod scale_out;

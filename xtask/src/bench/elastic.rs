@@ -24,16 +24,22 @@ const LARGE_STORE_BYTES: u64 = 9 << 30;
 const LARGE_STORE_DISK_BYTES: u64 = 60 << 30;
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(900);
 /// The longest time that the moves to a new node may take.
-const MOVES_TIMEOUT: Duration = Duration::from_secs(200);
+const MOVES_TIMEOUT: Duration = Duration::from_secs(300);
 const WRITERS: usize = 64;
 
 pub(super) fn moves(run: &Run) -> Result<(), String> {
+    // At half the peak rate, four nodes saturate two cores even without moves.
+    [2.0, 4.0].into_iter().try_for_each(|divisor| moves_under_load(run, divisor))
+}
+
+/// The clients write at their peak rate divided by `divisor`.
+fn moves_under_load(run: &Run, divisor: f64) -> Result<(), String> {
     let mut deployment = run.start_settled(3, FACTOR_3)?;
     let founders = deployment.cluster.endpoints();
     fill(run, &founders, 1 << 29)?.check()?;
-    let rate = number(&run.load(&founders, &format!("{SPREAD} {}", run.duration(10.0)))?, "/ops_per_second")? / 2.0;
-    let half = format!("{SPREAD} --rate={rate:.0} --clients=256 {}", run.duration(2.0));
-    let p99_ms = || Ok::<_, String>(number(&run.load(&founders, &half)?, "/latency_us/p99")? / 1e3);
+    let rate = number(&run.load(&founders, &format!("{SPREAD} {}", run.duration(10.0)))?, "/ops_per_second")? / divisor;
+    let flags = format!("{SPREAD} --rate={rate:.0} --clients=256 {}", run.duration(2.0));
+    let p99_ms = || Ok::<_, String>(number(&run.load(&founders, &flags)?, "/latency_us/p99")? / 1e3);
     let steady = |label: &str| {
         let rounds = (0..run.rounds(5)).map(|_| p99_ms()).collect::<Result<Vec<_>, _>>()?;
         report(&format!("p99 {label}, at {rate:.0} puts per second: {rounds:.1?} ms"))
@@ -48,7 +54,7 @@ pub(super) fn moves(run: &Run) -> Result<(), String> {
         }
         moving.push(p99_ms()?);
     }
-    report(&format!("p99 during the moves: {moving:.1?} ms"))?;
+    report(&format!("p99 during the moves, which took {:.0?}: {moving:.1?} ms", started.elapsed()))?;
     steady("after the moves")
 }
 

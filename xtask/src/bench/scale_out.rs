@@ -1,8 +1,12 @@
 //! The scenarios of scale-out. Nodes that share two cores cannot be faster together, so each node gets a CPU quota, or
 //! the figures compare the work of the busiest node.
 
+use std::array::from_fn;
+use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -55,6 +59,47 @@ pub(super) fn work_per_node(run: &Run) -> Result<(), String> {
         report_busiest(run, &run.start_settled(size, FACTOR_ALL)?, "factor all", SPREAD, rate)?;
     }
     report_busiest(run, &run.start_settled(3, "")?, "one partition", SPREAD, PUTS_PER_NODE * 3)
+}
+
+/// The messages and flushes of all nodes with 256 partitions, without requests and for each one at a low rate.
+pub(super) fn many_nodes(run: &Run) -> Result<(), String> {
+    const RATE: f64 = 200.0;
+    for size in [10, 20, 30] {
+        let deployment = run.start_settled(size, "--partitions=256 --replication-factor=3")?;
+        let (ports, endpoints) = (deployment.cluster.http_ports(), deployment.cluster.endpoints());
+        let names = [
+            "sinew_peer_sent_messages_total",
+            "etcd_disk_wal_fsync_duration_seconds_count",
+            "sinew_remote_calls_total",
+            "process_cpu_seconds_total",
+        ];
+        let totals = || {
+            let add = |sum: [f64; 4], port: &u16| metrics(*port, names).map(|it| from_fn(|nth| sum[nth] + it[nth]));
+            Ok::<_, String>((Instant::now(), ports.iter().try_fold([0.0; 4], add)?))
+        };
+        let per_second = |work: &dyn Fn() -> Result<(), String>| {
+            let ((began, before), (), (ended, after)) = (totals()?, work()?, totals()?);
+            Ok::<[f64; 4], String>(from_fn(|nth| (after[nth] - before[nth]) / (ended - began).as_secs_f64()))
+        };
+        let pause = || {
+            sleep(Duration::from_secs_f64(run.options.round_seconds.unwrap_or(5.0)));
+            Ok(())
+        };
+        pause()?;
+        let idle = per_second(&pause)?;
+        let [messages, flushes, _, cores] = idle;
+        report(&format!("{size} nodes, idle: {messages:.0} messages/s, {flushes:.1} flushes/s, {cores:.2} cores"))?;
+        for (workload, rate) in [("put", RATE), ("get", RATE), ("txn", RATE), ("lease", RATE / 10.0)] {
+            let flags = format!("{SPREAD} --workload={workload} --keys=1000 --rate={rate} {}", run.duration(5.0));
+            let (requests, began) = (Cell::new(0.0), Instant::now());
+            let busy =
+                per_second(&|| number(&run.load(&endpoints, &flags)?, "/operations").map(|it| requests.set(it)))?;
+            let each = |nth: usize| (busy[nth] - idle[nth]) * began.elapsed().as_secs_f64() / requests.get();
+            let [messages, flushes, calls] = from_fn(each);
+            report(&format!("  {workload}: {messages:.1} messages, {calls:.1} calls, {flushes:.1} flushes each"))?;
+        }
+    }
+    Ok(())
 }
 
 /// One series of the chart. The clusters take turns, so that a change in the machine's speed affects them all.
