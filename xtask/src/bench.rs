@@ -99,7 +99,9 @@ fn measure_group(
 ) -> Result<(), String> {
     let (reference, server, setup) = match (&options.against, group.reference) {
         (Some(other), _) => ("other binary", other, group.setup),
-        (None, Reference::Etcd) => ("etcd", &options.etcd, Setup { arguments: "", size: 3, ..group.setup }),
+        (None, Reference::Etcd) => {
+            ("etcd", &options.etcd, Setup { is_secured: group.setup.is_secured, ..Setup::plain("") })
+        }
         (None, Reference::Sinew(name, setup)) => (name, &options.binary, setup),
     };
     let (ours, theirs) = std::thread::scope(|scope| {

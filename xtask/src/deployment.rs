@@ -19,6 +19,8 @@ pub(crate) struct Setup {
     pub(crate) size: usize,
     /// Whether members and clients use TLS, and clients authenticate as `root` with a certificate.
     pub(crate) is_secured: bool,
+    /// If not 0, this many keys of `sinew bench` are split into 16 equal ranges.
+    pub(crate) ordered_keys: u64,
 }
 
 pub(crate) const ONE_PARTITION: Setup = Setup::plain("serve");
@@ -33,8 +35,13 @@ const QUOTA: &str = "--quota-backend-bytes=8589934592";
 
 impl Setup {
     pub(crate) const fn plain(arguments: &'static str) -> Self {
-        Self { arguments, size: 3, is_secured: false }
+        Self { arguments, size: 3, is_secured: false, ordered_keys: 0 }
     }
+}
+
+/// The key of `sinew bench` with this number.
+pub(crate) fn bench_key(number: u64) -> String {
+    format!("bench/{number:026}")
 }
 
 /// A running cluster; dropping it kills the members.
@@ -69,6 +76,9 @@ impl Deployment {
             deployment.run("user add root:benchmark --command-timeout=1m")?;
             deployment.run("auth enable")?;
         }
+        if setup.ordered_keys > 0 {
+            deployment.split_evenly(setup.ordered_keys, 16)?;
+        }
         Ok(deployment)
     }
 
@@ -77,6 +87,14 @@ impl Deployment {
         let arguments: Vec<&str> = ["serve"].into_iter().chain(flags.split_whitespace()).collect();
         let cluster = Cluster::start(binary, folder, size, &arguments, false)?;
         Ok(Self { cluster, client: binary.to_owned(), client_flags: Vec::new() })
+    }
+
+    /// Splits the first `keys` of `sinew bench` into equal ranges, and waits until their replicas are in place.
+    pub(crate) fn split_evenly(&self, keys: u64, ranges: u64) -> Result<(), String> {
+        for bound in (1..ranges).map(|nth| bench_key(nth * keys / ranges)) {
+            self.run(&format!("partition split --at={bound}"))?;
+        }
+        self.run("node list --wait").map(drop)
     }
 
     /// A subcommand of `sinew` that connects to `endpoints`. The arguments are separated by spaces.

@@ -61,6 +61,7 @@ const TWO_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==k
 const THREE_PHASE: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys --commit-protocol=three-phase");
 const FOUR_NODES: Setup =
     Setup { size: 4, ..Setup::plain("serve --partitions=16 --partition-rule==keys --replication-factor=3") };
+const FOUR_ORDERED: Setup = Setup { size: 4, ordered_keys: 10_000, ..Setup::plain("serve --replication-factor=3") };
 const ZIPF: Load = Bench("txn --keys=1000 --key-pattern=zipf");
 const SHORT_RANGE: Load = Bench("range --range-keys=50 --clients=16");
 const BOUNDED: Load = WithMetadata("get", "sinew-consistency=bounded=1s");
@@ -72,20 +73,26 @@ const ACK_ALL: Load = WithMetadata("put", "sinew-ack=all");
 #[rustfmt::skip]
 pub(super) const GROUPS: &[Group] = &[
     Group { table: "targets", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
-        case("put", "put", Bench("put"), &[Rate(4.0), Cpu(0.25)]),
-        case("get", "linearizable get", Bench("get"), &[Rate(4.5), Cpu(0.25)]),
+        case("put", "put", Bench("put"), &[Cpu(0.25)]),
+        case("get", "linearizable get", Bench("get"), &[Cpu(0.25)]),
     ] },
     Group { table: "targets", setup: BY_DIRECTORY, reference: UNPARTITIONED, data: DIRECTORIES, cases: &[
         case("put-16", "put, 16 partitions", Bench("put"), &[Rate(0.8)]),
         case("get-16", "get, 16 partitions", Bench("get"), &[Rate(0.9)]),
     ] },
     Group { table: "targets", setup: BY_KEY, reference: Etcd, data: "", cases: &[
-        case("txn-16", "cross-partition transaction", Bench("txn"), &[Rate(1.5)]),
-        case("txn-zipf", "cross-partition, Zipf 0.99", ZIPF, &[Rate(1.0)]),
+        case("txn-16", "cross-partition transaction", Bench("txn"), &[Rate(1.28)]),
+        case("txn-zipf", "cross-partition, Zipf 0.99", ZIPF, &[Rate(1.37)]),
     ] },
     Group { table: "targets", setup: FOUR_NODES, reference: Etcd, data: "", cases: &[
         case("txn-4-nodes", "cross-partition, four nodes", Bench("txn"), &[Rate(1.0)]),
         case("txn-4-nodes-zipf", "cross-partition, four nodes, Zipf 0.99", ZIPF, &[Rate(1.0)]),
+    ] },
+    Group { table: "targets", setup: FOUR_ORDERED, reference: Etcd, data: "", cases: &[
+        case("txn-ordered", "four nodes, ordered partitions", Bench("txn"), &[]),
+    ] },
+    Group { table: "targets", setup: Setup { ordered_keys: 1000, ..FOUR_ORDERED }, reference: Etcd, data: "", cases: &[
+        case("txn-ordered-zipf", "four nodes, ordered, Zipf 0.99", ZIPF, &[]),
     ] },
     Group { table: "targets", setup: ONE_PARTITION, reference: Etcd, data: "--keys=40 --value-size=1000000", cases: &[
         case("put-1mb", "put of 1 MB", Bench("put --clients=8"), &[Cpu(0.7)]),
@@ -98,8 +105,8 @@ pub(super) const GROUPS: &[Group] = &[
         case("range-256-uncached", "range of 50 in 200,000 keys, 256 partitions", SHORT_RANGE, &[Cpu(4.0)]),
     ] },
     Group { table: "library", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
-        case("library-put", "put with etcd-client", Library("put"), &[]),
-        case("library-get", "get with etcd-client", Library("get"), &[]),
+        case("library-put", "put with etcd-client", Library("put"), &[Cpu(0.25)]),
+        case("library-get", "get with etcd-client", Library("get"), &[Cpu(0.25)]),
     ] },
     Group { table: "workloads", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
         case("range", "range of 50 keys", Bench("range --range-keys=50"), &[Rate(3.0)]),

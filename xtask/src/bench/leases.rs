@@ -8,24 +8,34 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use super::figures::number;
-use super::ranges::HASHED;
+use super::ranges::{HASHED, ORDERED};
 use super::scenario::{Run, TIMEOUT, items, metrics, report};
 use crate::cluster::send;
+use crate::deployment::{Deployment, bench_key};
 
 const LEASES: usize = 1500;
 const TTL: Duration = Duration::from_secs(20);
 const CLIENTS: usize = 15;
 
 pub(super) fn expiry(run: &Run) -> Result<(), String> {
-    let deployment = run.start_settled(6, HASHED)?;
+    for (label, flags, ranges) in [("hashed", HASHED, 1), ("ordered", ORDERED, 16)] {
+        let deployment = run.start_settled(6, flags)?;
+        deployment.split_evenly(2 * LEASES as u64, ranges)?;
+        report(&format!("16 {label} partitions"))?;
+        expire(run, &deployment)?;
+    }
+    Ok(())
+}
+
+fn expire(run: &Run, deployment: &Deployment) -> Result<(), String> {
     let (ports, endpoints) = (deployment.cluster.http_ports(), deployment.cluster.endpoints());
     let call = |nth: usize, path: &str, body: Value| {
         send(ports[nth % ports.len()], "POST", &format!("/v3/{path}"), &body.to_string(), TIMEOUT)
     };
     let attach = |lease: usize| {
         call(lease, "lease/grant", json!({ "ID": lease, "TTL": TTL.as_secs() }))?;
-        let put = |name| json!({ "key": BASE64.encode(format!("leased/{lease}{name}")), "lease": lease });
-        ["a", "b"].into_iter().try_for_each(|name| call(lease, "kv/put", put(name)).map(drop))
+        let put = |nth| json!({ "key": BASE64.encode(bench_key(nth as u64)), "lease": lease });
+        [lease, lease + LEASES].into_iter().try_for_each(|nth| call(lease, "kv/put", put(nth)).map(drop))
     };
     thread::scope(|scope| {
         let spawn = |first| scope.spawn(move || (first..=LEASES).step_by(CLIENTS).try_for_each(attach));
@@ -41,8 +51,9 @@ pub(super) fn expiry(run: &Run) -> Result<(), String> {
 
     let waits =
         || ports.iter().map(|port| Ok(metrics(*port, ["sinew_txn_waits_total"])?[0])).sum::<Result<f64, String>>();
-    let range = json!({ "key": BASE64.encode("leased/"), "range_end": BASE64.encode("leased0"), "count_only": true });
-    let (before, flags) = (waits()?, format!("--rate=500 {}", run.duration(6.0)));
+    let [first, end] = [1, 2 * LEASES as u64 + 1].map(|nth| BASE64.encode(bench_key(nth)));
+    let range = json!({ "key": first, "range_end": end, "count_only": true });
+    let (before, flags) = (waits()?, format!("--prefix=other/ --rate=500 {}", run.duration(6.0)));
     let (gone_at, load) = thread::scope(|scope| {
         let load = scope.spawn(|| run.load(&endpoints, &flags));
         while call(0, "kv/range", range.clone())?.contains("\"count\"") && Instant::now() < due + TIMEOUT {

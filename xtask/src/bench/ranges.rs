@@ -5,7 +5,7 @@ use super::figures::{median, number};
 use super::scale_out::throttled_rate;
 use super::scenario::{FACTOR_3, Run, SPREAD, metrics, report};
 use super::side::cpu_us;
-use crate::deployment::{Deployment, Setup};
+use crate::deployment::{Deployment, Setup, bench_key as key};
 
 const KEYS: u64 = 200_000;
 pub(super) const HASHED: &str = "--partitions=16 --partition-rule==keys --replication-factor=3";
@@ -14,18 +14,11 @@ const RANGE: &str = "--workload=range --range-keys=50 --clients=16";
 /// The number of prefixes that are deleted.
 const DELETES: u64 = 50;
 
-/// The key of `sinew bench` with this number.
-fn key(number: u64) -> String {
-    format!("bench/{number:026}")
-}
-
 /// A filled cluster, which is split into this many equal ranges.
 fn start(run: &Run, label: &str, (size, flags): (usize, &str), ranges: u64) -> Result<Deployment, String> {
     let deployment = Deployment::start_plain(&run.options.binary, size, flags, &run.data.join(label))?;
     run.wait_settled(&deployment)?;
-    for bound in (1..ranges).map(|nth| key(nth * KEYS / ranges)) {
-        deployment.run(&format!("partition split --at={bound}"))?;
-    }
+    deployment.split_evenly(KEYS, ranges)?;
     deployment.run(&format!("bench --keys={KEYS} --prefill --workload=get --total=1 --warmup=0 --timeout=1m"))?;
     run.wait_settled(&deployment)?;
     Ok(deployment)
