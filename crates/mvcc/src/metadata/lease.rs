@@ -224,6 +224,11 @@ pub fn leases(view: &dyn View) -> Result<Vec<Lease>, Fault> {
 /// it is rejected by a store that [is not readable](crate::State::check_readable).
 pub fn attached(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option<Vec<Bytes>>, ReadError> {
     state(view)?.check_readable()?;
+    Ok(attached_keys(view, id, bytes_max)?)
+}
+
+/// Like [`attached`], for the state machine: within a batch, the stored state may be out of date.
+pub(crate) fn attached_keys(view: &dyn View, id: LeaseId, bytes_max: usize) -> Result<Option<Vec<Bytes>>, Fault> {
     let (from, to) = keys::attachment_bounds(id);
     let (mut found, mut bytes) = (Vec::new(), 0);
     for row in view.scan(from, to) {

@@ -50,11 +50,11 @@ pub(super) fn seal_and_list(
     rows: &mut Staged,
     leases: &mut Leases,
     copies: &[LeaseInstance],
-) -> Result<Option<Vec<Bytes>>, ReadError> {
+) -> Result<Option<Vec<Bytes>>, Fault> {
     let (mut keys, mut bytes_left) = (Vec::new(), LISTED_BYTES_MAX);
     for copy in copies {
         if planted(Defect::ListedWithoutSeal) || seal(rows, leases, copy)? {
-            let attached = lease::attached(rows, copy.id, bytes_left)?;
+            let attached = lease::attached_keys(rows, copy.id, bytes_left)?;
             let Some(attached) = attached.filter(|it| keys.len() + it.len() <= LISTED_KEYS_MAX) else {
                 return Ok(None);
             };

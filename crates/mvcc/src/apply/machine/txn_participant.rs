@@ -90,7 +90,7 @@ impl Participant<'_> {
     }
 
     /// Seals copies before their joint end, and reports their keys. Returns whether they could be listed.
-    pub(super) fn seal_copies(&mut self, copies: &[LeaseInstance]) -> Result<bool, ReadError> {
+    pub(super) fn seal_copies(&mut self, copies: &[LeaseInstance]) -> Result<bool, Fault> {
         let attaching = self.open_transactions()?.0;
         let may_gain_keys = copies.iter().any(|copy| attaching.contains(&copy.id));
         // The source of a split changes no more, and votes against the end.

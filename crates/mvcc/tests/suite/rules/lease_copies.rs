@@ -7,7 +7,7 @@ use base::planted::{Defect, plant};
 use base::{GroupId, LeaseId};
 use mvcc::{
     Command, Lease, LeaseChange, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep,
-    MemEngine, Outcome, OutcomeResult, Put, Reject,
+    MemEngine, Outcome, OutcomeResult, Put, Reject, SplitStep,
 };
 
 use crate::group::{Group, stamped};
@@ -98,6 +98,16 @@ fn the_seal_before_a_joint_end_lists_a_bounded_number_of_keys() {
         let sealed = groups.at_next(Command::LeaseStep(LeaseStep::SealAll(copies)));
         assert_eq!(sealed.result, OutcomeResult::LeaseSeal(is_listed), "{count} keys");
     }
+}
+
+#[test]
+fn copies_are_sealed_in_the_batch_that_reopens_their_store() {
+    let (mut groups, split) = (Groups::new(), |step| Command::Split(Box::new(step)));
+    groups.partition.apply(&split(SplitStep::Begin { attempt: 1, rules: 0 }));
+    groups.partition.apply(&split(SplitStep::Seal { attempt: 1 }));
+    assert!(groups.partition.machine.state().is_sealed());
+    let batch = [split(SplitStep::Reopen { attempt: 1 }), Command::LeaseStep(LeaseStep::SealAll(vec![instance(7, 1)]))];
+    assert_eq!(groups.partition.try_apply_all(&batch).unwrap().0.result, OutcomeResult::LeaseSeal(true));
 }
 
 #[test]
