@@ -57,6 +57,7 @@ fn without_faults_every_request_succeeds() {
 }
 
 /// Compares the messages and flushes of two numbers of nodes, and prints them.
+#[expect(clippy::print_stdout, reason = "the figures are shown with --nocapture")]
 fn check_linear_growth(sizes: [u64; 2], partitions: u16, clients: u64) {
     let [small, large] = sizes.map(|nodes| {
         // The difference between two runs leaves out the start and the final checks.
