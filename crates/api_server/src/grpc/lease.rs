@@ -98,7 +98,8 @@ impl pb::lease_server::Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (started, mut renewals) = mpsc::channel(RENEWALS_AHEAD);
         tokio::spawn(self.clone().take_renewals(self.authorizer.context(&request), request.into_inner(), started));
-        let (sender, responses) = mpsc::channel(1);
+        // A busy thread polls the connection rarely, and must then find all finished renewals.
+        let (sender, responses) = mpsc::channel(RENEWALS_AHEAD);
         tokio::spawn(async move {
             while let Some(renewal) = renewals.recv().await {
                 let response = renewal.await.unwrap_or_else(|_| Err(errors::stopped()));
