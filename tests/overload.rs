@@ -13,7 +13,7 @@ use h2::RecvStream;
 use h2::client::SendRequest;
 use http::{Request, Response};
 use prost::Message;
-use tokio::net::TcpStream;
+use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
@@ -24,20 +24,24 @@ use crate::{TIMEOUT, eventually, http as plain, run};
 /// Ask for everything at once, and then read none of it.
 const GREEDY_CONNECTIONS: usize = 8;
 const GREEDY_REQUESTS: usize = 16;
-/// What each of them asks for: together four times what a node holds for those who do not read.
+/// What each of them asks for: together eight times what a node holds for one client.
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1_000_000;
 /// Clients that write meanwhile.
 const WRITERS: usize = 32;
-/// What the node may use at most: its budget for large answers, and as much again for everything else.
-const RESIDENT_BYTES_MAX: u64 = 1_400_000_000;
+/// What the node may use at most: one client's share of the budget for large responses, and the rest for other work.
+const RESIDENT_BYTES_MAX: u64 = 700 << 20;
 /// The least that is granted with the election timeout below.
 const LEASE_TTL_S: i64 = 8;
 
 /// A connection whose answers arrive only as far as their windows allow.
-async fn connect(port: u16) -> SendRequest<Bytes> {
-    let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("a connection");
-    let (sender, connection) = h2::client::handshake(stream).await.expect("HTTP/2");
+async fn connect(from_host: u8, port: u16) -> SendRequest<Bytes> {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, from_host], 0).into()).expect("a loopback address");
+    let stream = socket.connect(([127, 0, 0, 1], port).into()).await.expect("a connection");
+    // With a large window for the connection, the node begins to send every response.
+    let handshake = h2::client::Builder::new().initial_connection_window_size(1 << 30).handshake(stream);
+    let (sender, connection) = handshake.await.expect("HTTP/2");
     tokio::spawn(connection);
     sender
 }
@@ -140,7 +144,7 @@ fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
         }
         let mut greedy = JoinSet::new();
         for _ in 0..GREEDY_CONNECTIONS {
-            let sender = connect(port).await;
+            let sender = connect(1, port).await;
             (0..GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(request_range(sender.clone()))));
         }
         let responses = greedy.join_all().await;
@@ -152,6 +156,8 @@ fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
             assert_eq!(status(response).expect("refused"), "8", "resource exhausted: {:?}", response.headers());
             assert!(response.headers().contains_key("grpc-retry-pushback-ms"), "no hint: {:?}", response.headers());
         }
+        let other = request_range(connect(2, port).await).await;
+        assert_eq!(status(&other), None, "another client has its own share of the memory");
         let resident = resident_bytes(port).await;
         assert!(resident < RESIDENT_BYTES_MAX, "{resident} bytes with {} answers held", held.len());
         let written: u64 = writers.join_all().await.into_iter().sum();

@@ -7,16 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ErrorCode, etcdserverpb as pb};
-use base::limits::{RESPONSE_BYTES_MAX, TXN_OPS_MAX};
+use base::limits::TXN_OPS_MAX;
 use base::{Consistency, Instant, Revision};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderValue;
 use member::clock;
 use member::convert;
 use member::errors::{self, Error};
+use member::request::read_whole_txn;
+use member::shared::requester::Requester;
 use mvcc::{
-    Chunk, Engine as _, Limits, OutcomeResult, RangeRequest, RangeResult, RangeStream, ReadError, Reject, SortOrder,
-    SortTarget, Span, Txn, View,
+    Chunk, Engine as _, Limits, RangeRequest, RangeResult, RangeStream, ReadError, Reject, SortOrder, SortTarget, Span,
+    Txn, View,
 };
 use node::consistency::Recency;
 use prost::Message;
@@ -149,13 +151,8 @@ pub(crate) async fn txn(
     let Some(opened) = open(edge, caller, recency).await? else { return Ok(None) };
     let is_cheap = txn.reads_are_cheap();
     let read = move |opened: &Opened, bytes_max| {
-        let outcome = mvcc::read_txn(&*opened.view, &txn, bytes_max)?;
-        match outcome.result {
-            OutcomeResult::Txn(result) => Ok(Some(convert::txn_response(opened.header_at(outcome.revision), result))),
-            OutcomeResult::ResponseTooLarge => Ok(None),
-            OutcomeResult::Rejected(reject) => Err(reject.into()),
-            _ => Err(errors::mismatched_response()),
-        }
+        let found = read_whole_txn(&*opened.view, &txn, bytes_max)?;
+        Ok(found.map(|(revision, result)| convert::txn_response(opened.header_at(revision), result)))
     };
     served(edge, caller, run(edge, opened, is_cheap, read).await)
 }
@@ -177,9 +174,10 @@ pub(crate) async fn range_stream(
     let stream = RangeStream::open(&*opened.view, request).map_err(Error::from);
     let Some(stream) = served(edge, caller, stream)? else { return Ok(None) };
     let (edge, copy, header) = (Arc::clone(edge), Arc::clone(&opened.copy), opened.header);
+    let requester = Requester::current();
     let chunks = stream::try_unfold(stream, move |mut stream| {
         let (edge, copy) = (Arc::clone(&edge), Arc::clone(&copy));
-        async move {
+        requester.clone().scope(async move {
             let bytes_max = edge.config.max_request_bytes;
             // A new view for each chunk, so that a slow client holds no old tables.
             let read = move || {
@@ -187,7 +185,7 @@ pub(crate) async fn range_stream(
                 Ok::<_, ReadError>(chunk.map(|chunk| (chunk_response(header, chunk), stream)))
             };
             Ok(edge.permits.run(read).await?.map_err(Error::from)?)
-        }
+        })
     });
     Ok(Some(opened.respond(chunks.boxed())))
 }
@@ -222,15 +220,16 @@ async fn run<M: Message + 'static>(
     if is_cheap && let Some(message) = read(&opened, INLINE_READ_BYTES)? {
         return Ok(opened.respond(message));
     }
-    let large = async move {
-        let read = move || read(&opened, RESPONSE_BYTES_MAX).map(|found| found.map(|message| opened.respond(message)));
-        let mut response = edge.permits.run(read).await??.ok_or_else(errors::response_too_large)?;
-        if let Some(permit) = edge.permits.response_permit(response.get_ref().encoded_len()).await? {
-            response.extensions_mut().insert(permit);
-        }
-        Ok(response)
+    let read = move |bytes_max| {
+        let message = read(&opened, bytes_max)?;
+        let bytes = message.as_ref().map(Message::encoded_len);
+        Ok(message.map(|message| opened.respond(message)).zip(bytes))
     };
-    Box::pin(large).await
+    let (mut response, permit) = Box::pin(edge.permits.read_response(read)).await?;
+    if let Some(permit) = permit {
+        response.extensions_mut().insert(permit);
+    }
+    Ok(response)
 }
 
 /// The upstream may have history that the copy lacks.

@@ -27,6 +27,7 @@ use member::errors::{self, Error};
 use member::metrics::calls::{Call, Calls};
 use member::request::{Fences, parse_option};
 use member::shared::clients::{Connection, ConnectionId};
+use member::shared::requester::Requester;
 use mvcc::{Command, Need};
 use node::consistency::Recency;
 use prost::Message;
@@ -103,7 +104,7 @@ impl Single {
         unary::decode(self.message.clone())
     }
 
-    async fn respond<M: Message>(&self, response: tonic::Response<M>) -> Outcome {
+    async fn respond<M: Message + 'static>(&self, response: tonic::Response<M>) -> Outcome {
         Ok(unary::respond(response, self.compresses).await.map(ResponseBody::Unary))
     }
 }
@@ -125,8 +126,9 @@ impl Service for EdgeService {
     }
 
     fn call(self: Arc<Self>, connection: &Arc<Connection>, request: Request<RequestBody>) -> Responding {
+        let requester = Requester::of(connection);
         let (open, connection) = (self.common.open.begin(&request), connection.id);
-        Box::pin(async move {
+        Box::pin(requester.scope(async move {
             let Some(open) = open else { return Ok(open_calls::refusal()) };
             let (path, headers) = (request.uri().path(), request.headers());
             if request.method() != Method::POST || !is_grpc(&request) && !self.common.gateway.is_grpc_path(path) {
@@ -144,7 +146,7 @@ impl Service for EdgeService {
                 }
             };
             Ok(open.hold(counted::response(call, response), None))
-        })
+        }))
     }
 }
 

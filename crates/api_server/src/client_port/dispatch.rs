@@ -24,6 +24,7 @@ use member::metrics::calls::{Call, Calls};
 use member::request::{Authorizer, RequestPath};
 use member::shared::call_timing;
 use member::shared::clients::{Connection, ConnectionId};
+use member::shared::requester::Requester;
 use member::state::MemberState;
 use member::watch::LocalHub;
 use tonic::Streaming;
@@ -192,13 +193,13 @@ impl Service for Services {
         }
         let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, call));
         let responding = open.map(|open| (open, self.dispatch(connection.id, request, call)));
-        Box::pin(async move {
+        Box::pin(Requester::of(connection).scope(async move {
             let Some((open, responding)) = responding else { return Ok(open_calls::refusal()) };
             let Some(mut timed) = timed else { return responding.await.map(|response| open.hold(response, None)) };
             let Ok(response) = call_timing::follow(Arc::clone(&timed.timing), responding).await;
             timed.on_response(&response);
             Ok(open.hold(response, Some(timed)))
-        })
+        }))
     }
 }
 

@@ -13,6 +13,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
+use member::errors;
 use member::request::ResponsePermit;
 use member::shared::call_timing::{self, Stage};
 use prost::Message;
@@ -34,7 +35,7 @@ where
     B: Body<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
     M: Message + Default,
-    R: Message,
+    R: Message + 'static,
     F: Future<Output = Result<Response<R>, Status>>,
 {
     let (head, body) = request.into_parts();
@@ -56,8 +57,22 @@ where
 }
 
 /// Encodes the response to a call.
-pub async fn respond<R: Message>(response: Response<R>, compresses: bool) -> http::Response<UnaryBody> {
-    if compresses { Box::pin(compressed_response(response)).await } else { encode_response(response) }
+pub async fn respond<R: Message + 'static>(mut response: Response<R>, compresses: bool) -> http::Response<UnaryBody> {
+    let permit = response.extensions_mut().remove::<ResponsePermit>();
+    let mut reply = if permit.is_some() {
+        // A large response would delay the other clients of this thread.
+        let encoded = tokio::task::spawn_blocking(|| encode_response(response)).await;
+        encoded.unwrap_or_else(|_| Status::from(errors::stopped_while_deciding()).into_http())
+    } else {
+        encode_response(response)
+    };
+    if compresses {
+        Box::pin(compress(&mut reply)).await;
+    }
+    if let (Some(permit), Remaining::Message(message)) = (permit, &mut reply.body_mut().remaining) {
+        *message = Bytes::from_owner(Permitted { message: std::mem::take(message), _permit: permit });
+    }
+    reply
 }
 
 /// The one message of a call, which may be compressed if the call `is_compressed`.
@@ -140,26 +155,34 @@ pub fn framed(message: &impl Message) -> Result<Bytes, Status> {
 }
 
 fn encode_response<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
-    let (metadata, message, mut extensions) = response.into_parts();
+    let (metadata, message, _) = response.into_parts();
     let message = match framed(&message) {
         Ok(message) => message,
         Err(status) => return status.into_http(),
     };
-    let permit = extensions.remove::<ResponsePermit>();
-    let mut reply = http::Response::new(UnaryBody { _permit: permit, ..UnaryBody::new(message) });
+    let mut reply = http::Response::new(UnaryBody::new(message));
     *reply.headers_mut() = metadata.into_headers();
     reply.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     reply
 }
 
-/// Like `encode_response`, but compresses the message.
-async fn compressed_response<R: Message>(response: Response<R>) -> http::Response<UnaryBody> {
-    let mut reply = encode_response(response);
+async fn compress(reply: &mut http::Response<UnaryBody>) {
     if let Remaining::Message(message) = std::mem::take(&mut reply.body_mut().remaining) {
         reply.body_mut().remaining = Remaining::Message(gzip::pack(message).await);
         gzip::mark(reply.headers_mut());
     }
-    reply
+}
+
+/// A large message with its permit. The body cannot keep the permit: it is dropped while `h2` still has the message.
+struct Permitted {
+    message: Bytes,
+    _permit: ResponsePermit,
+}
+
+impl AsRef<[u8]> for Permitted {
+    fn as_ref(&self) -> &[u8] {
+        &self.message
+    }
 }
 
 /// The part of the body that has not been sent yet.
@@ -175,14 +198,12 @@ enum Remaining {
 #[derive(Default)]
 pub struct UnaryBody {
     remaining: Remaining,
-    /// A large response keeps its permit until the client has received the last byte.
-    _permit: Option<ResponsePermit>,
 }
 
 impl UnaryBody {
     /// One message as it goes on the wire.
     pub(crate) fn new(message: Bytes) -> Self {
-        Self { remaining: Remaining::Message(message), _permit: None }
+        Self { remaining: Remaining::Message(message) }
     }
 
     /// Bytes of the message that is still to be sent.

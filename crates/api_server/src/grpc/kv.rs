@@ -7,7 +7,8 @@ use api::etcdserverpb as pb;
 use base::Revision;
 use member::convert;
 use member::errors::{self, Error};
-use member::request::{Authorizer, BlockingReads, Fences, Kv, Reader, RequestPath, Writer};
+use member::request::{Authorizer, BlockingReads, Fences, Kv, Reader, RequestPath, ResponsePermit, Writer};
+use member::shared::requester::Requester;
 use member::state::MemberState;
 use mvcc::{Command, Op, OpResult, OutcomeResult};
 use prost::Message;
@@ -46,12 +47,16 @@ impl KvService {
     /// Waits until the response fits into the budget for large responses.
     async fn permitted<M: Message>(&self, message: M) -> Result<Response<M>, Status> {
         let permit = self.blocking.response_permit(message.encoded_len()).await?;
-        let mut response = Response::new(message);
-        if let Some(permit) = permit {
-            response.extensions_mut().insert(permit);
-        }
-        Ok(response)
+        Ok(with_permit(message, permit))
     }
+}
+
+fn with_permit<M>(message: M, permit: Option<ResponsePermit>) -> Response<M> {
+    let mut response = Response::new(message);
+    if let Some(permit) = permit {
+        response.extensions_mut().insert(permit);
+    }
+    response
 }
 
 #[tonic::async_trait]
@@ -61,11 +66,7 @@ impl pb::kv_server::Kv for KvService {
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
         let ranged = self.reader.range(&context, convert::range_request(request.into_inner())).await?;
         let header = self.state.header(ranged.response.revision);
-        let mut response = Response::new(convert::range_response(header, ranged.response.result));
-        if let Some(permit) = ranged.permit {
-            response.extensions_mut().insert(permit);
-        }
-        Ok(response)
+        Ok(with_permit(convert::range_response(header, ranged.response.result), ranged.permit))
     }
 
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
@@ -78,7 +79,8 @@ impl pb::kv_server::Kv for KvService {
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
         let cursor = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await?;
         let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
-        tokio::spawn(range_stream::send(Arc::clone(&self.reader), Arc::clone(&self.state), cursor, sender));
+        let sending = range_stream::send(Arc::clone(&self.reader), Arc::clone(&self.state), cursor, sender);
+        tokio::spawn(Requester::current().scope(sending));
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 
@@ -134,8 +136,11 @@ impl pb::kv_server::Kv for KvService {
         let txn = convert::txn_request(request).map_err(Error::from)?;
         let wrote = !txn.is_read_only();
         // A fence is never checked against stale state.
-        let is_plain_read = !wrote && fences.is_empty();
-        let context = if is_plain_read { context.for_read(&metadata) } else { context.for_write(&metadata) }?;
+        if !wrote && fences.is_empty() {
+            let (revision, result, permit) = self.kv.read_txn(&context.for_read(&metadata)?, txn).await?;
+            return Ok(with_permit(convert::txn_response(self.state.header(revision), result), permit));
+        }
+        let context = context.for_write(&metadata)?;
         let (revision, result) = if fences.is_empty() {
             self.kv.txn(&context, txn).await?
         } else {

@@ -22,6 +22,7 @@ use crate::access::audit::{self, Entry};
 use crate::access::caller::{Caller, FromMember};
 use crate::access::rules;
 use crate::errors::{self, Denial, Error};
+use crate::shared::requester::Requester;
 use crate::state::MemberState;
 
 /// The audit log truncates the user name of an authentication attempt to this many characters.
@@ -105,7 +106,11 @@ impl Authorizer {
         let needs = needs();
         let checked = self.check_fresh(context, &needs).await;
         self.audit(caller, &needs, checked.as_ref().err());
-        checked.map(|(generation, _)| Verdict { generation, needs: Some(needs) })
+        let (generation, identity) = checked?;
+        if let Some(identity) = identity {
+            Requester::set_user(identity.user);
+        }
+        Ok(Verdict { generation, needs: Some(needs) })
     }
 
     /// Checks `needs` against the local state; a refusal may be out of date.

@@ -13,11 +13,11 @@ use node::remote::read;
 use node::remote::snapshot::{Download, Host, Pins, Rows};
 use node::revision_oracle::WINDOW;
 use parking_lot::Mutex;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::{LocalMember, OnLearner, ServerHost};
 use crate::clock;
 use crate::errors::{self, Error};
+use crate::shared::fair_queue::Permit;
 use crate::state::MemberState;
 use crate::store::{Parts, StoreError};
 
@@ -33,7 +33,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Contents {
     /// The arguments of [`node::backup::Backup::new`], and the permit to read them.
-    Local { cluster: Box<dyn View>, partitions: Option<Joined>, permit: OwnedSemaphorePermit },
+    Local { cluster: Box<dyn View>, partitions: Option<Joined>, permit: Permit },
     /// Some partitions are remote.
     Remote(RemoteBackup),
 }
@@ -42,7 +42,7 @@ pub enum Contents {
 pub struct RemoteBackup {
     member: Arc<LocalMember>,
     download: Download,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
 }
 
 /// The views that this member has pinned as a holder.

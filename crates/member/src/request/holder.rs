@@ -13,6 +13,7 @@ use node::{procedure, split};
 use super::{LocalMember, OnLearner};
 use crate::errors::Error;
 use crate::peer::remote::Handler;
+use crate::shared::requester::Requester;
 use crate::state::MemberState;
 
 /// Serves remote calls.
@@ -70,7 +71,7 @@ impl Holder {
 impl Handler for Holder {
     async fn handle(&self, from: NodeId, call: Call) -> Reply {
         self.state.metrics.remote_calls.count_served(call.service);
-        let result = self.serve(from, &call).await;
+        let result = Requester::member(from).scope(self.serve(from, &call)).await;
         self.state.locator.with(|locator| Reply {
             leaders: locator.leaders(&call.partitions),
             result: result.map_err(|error| match call.service {

@@ -12,7 +12,6 @@ use node::consistency::Freshness;
 use node::member::Member;
 use node::remote::{Call, CallFailure, Caller, Locator, Reply, Service};
 use node::routing::Routing;
-use tokio::sync::OwnedSemaphorePermit;
 use txn::CommitProtocol;
 
 use super::backups::PinnedViews;
@@ -22,6 +21,7 @@ use crate::clock;
 use crate::errors::Error;
 use crate::peer::remote::Connections;
 use crate::shared::call_timing::{self, Stage};
+use crate::shared::fair_queue::Permit;
 use crate::shared::mailbox::Mailbox;
 use crate::state::MemberState;
 
@@ -44,7 +44,7 @@ pub(crate) struct ServerHost<'a> {
     pub(super) commit_protocol: Option<CommitProtocol>,
     pub(super) ack: Ack,
     /// Held from when the response to a remote read becomes large.
-    pub(super) merge_permit: OnceLock<OwnedSemaphorePermit>,
+    pub(super) merge_permit: OnceLock<Permit>,
 }
 
 impl LocalMember {

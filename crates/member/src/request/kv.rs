@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::Revision;
 use mvcc::{Command, Limits, Op, OpResult, OutcomeResult, Txn, TxnResult};
 
-use super::{Context, Fences, Reader, Writer};
+use super::{Context, Fences, Reader, TxnRead, Writer};
 use crate::errors::{self, Error};
 use crate::state::MemberState;
 
@@ -20,11 +20,16 @@ impl Kv {
     /// Runs a transaction: through the log if it may write, otherwise as a read.
     pub async fn txn(&self, context: &Context, txn: Txn) -> Result<(Revision, TxnResult), Error> {
         if txn.is_read_only() {
-            txn.validate(&self.state.config.limits())?;
-            self.reader.txn(context, txn).await
+            self.read_txn(context, txn).await.map(|(revision, result, _)| (revision, result))
         } else {
             txn_result(self.writer.write(context, &Command::Txn(txn)).await?)
         }
+    }
+
+    /// Runs a read-only transaction.
+    pub async fn read_txn(&self, context: &Context, txn: Txn) -> Result<TxnRead, Error> {
+        txn.validate(&self.state.config.limits())?;
+        self.reader.txn(context, txn).await
     }
 
     /// Runs a transaction only if all `fences` hold, and returns the result of that transaction alone.
@@ -39,7 +44,7 @@ impl Kv {
         let guarded = fences.guard(Op::Txn(txn));
         guarded.validate(&Limits { txn_ops_max: usize::MAX })?;
         let (revision, result) = if guarded.is_read_only() {
-            self.reader.txn(context, guarded).await?
+            self.reader.txn(context, guarded).await.map(|(revision, result, _)| (revision, result))?
         } else {
             txn_result(self.writer.write_validated(context, &Command::Txn(guarded)).await?)?
         };

@@ -79,7 +79,7 @@ pub use members::{ListedMember, Members};
 pub use node_client::{NodeClient, OnLearner};
 pub use other_member::{CLOCK, OtherMember, Peers};
 pub use partitioned::Partitioned;
-pub use read::{Cursor, Reader};
+pub use read::{Cursor, Reader, TxnRead, read_whole_txn};
 pub use read_limits::{BlockingReads, ReadPermits, ResponsePermit};
 pub use topology::{Proposal, REPORT, Reports, TopologyEditor, fetch_report, own_report};
 pub(crate) use views::Views;

@@ -11,8 +11,8 @@ use base::{Consistency, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{
-    Chunk, EventBudget, EventPage, EventQuery, Need, OutcomeResult, RangeRequest, RangeResponse, RangeStream, Reject,
-    Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
+    Chunk, EventBudget, EventPage, EventQuery, Need, OpOutcome, OpResult, OutcomeResult, RangeRequest, RangeResponse,
+    RangeResult, RangeStream, Reject, Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
 use node::consistency::Recency;
 use node::member::{Member as _, retry_moved};
@@ -38,6 +38,9 @@ pub struct Ranged {
     pub response: RangeResponse,
     pub permit: Option<ResponsePermit>,
 }
+
+/// The response to a read-only transaction, with the permit that it must hold if it is large.
+pub type TxnRead = (Revision, TxnResult, Option<ResponsePermit>);
 
 /// A range that is read in chunks, all at one revision.
 pub struct Cursor {
@@ -107,24 +110,10 @@ impl Reader {
     }
 
     /// Runs a validated read-only transaction.
-    pub(super) fn txn<'a>(
-        &'a self,
-        context: &'a Context,
-        txn: Txn,
-    ) -> BoxFuture<'a, Result<(Revision, TxnResult), Error>> {
+    pub(super) fn txn<'a>(&'a self, context: &'a Context, txn: Txn) -> BoxFuture<'a, Result<TxnRead, Error>> {
         Box::pin(async move {
             accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
-            // A sealed partition rejects it in its outcome, and that too must be repeated.
-            let read = |source| async {
-                let outcome = self.read_txn(context, source, &txn).await?;
-                match outcome.result {
-                    OutcomeResult::Txn(result) => Ok((outcome.revision, result)),
-                    OutcomeResult::ResponseTooLarge => Err(errors::response_too_large()),
-                    OutcomeResult::Rejected(reject) => Err(reject.into()),
-                    _ => Err(errors::mismatched_response()),
-                }
-            };
-            self.read(context, Subject::Txn(&txn), read).await
+            self.read(context, Subject::Txn(&txn), |source| self.read_txn(context, source, &txn)).await
         })
     }
 
@@ -325,7 +314,10 @@ impl Reader {
             Source::Local(view) => view,
             Source::Remote(snapshot) => {
                 let host = self.host(context.consistency);
-                return self.with_permit(boxed(snapshot.range(&host, request, RESPONSE_BYTES_MAX)).await?).await;
+                let response = boxed(snapshot.range(&host, request, RESPONSE_BYTES_MAX)).await?;
+                // The host still has its permit to merge, which bounds the responses that wait here.
+                let permit = boxed(self.blocking.response_permit(range_bytes(&response.result))).await?;
+                return Ok(Ranged { response, permit });
             }
         };
         if request.is_cheap() {
@@ -334,41 +326,69 @@ impl Reader {
                 return Ok(Ranged { response, permit: None });
             }
         }
-        let (metrics, request) = (Arc::clone(&self.state.metrics), request.clone());
+        let (state, request) = (Arc::clone(&self.state), request.clone());
         let (counts, has_keys_from) =
             (self.blocking.list_counts(), view.has_keys_from(self.state.stores.routing.get(), &request));
-        let read = move |view: &dyn View| {
-            metrics.time_read(|| counts.range_whole(view, &has_keys_from, &request, RESPONSE_BYTES_MAX))
+        let read = move |bytes_max| {
+            let read = |view: &dyn View| counts.range_whole(view, &has_keys_from, &request, bytes_max);
+            let response = state.metrics.time_read(|| read_in(&state.stores, &view, read))?;
+            let bytes = response.as_ref().map(|response| range_bytes(&response.result));
+            Ok(response.zip(bytes))
         };
-        let response = self.blocking.read(view, read).await??.ok_or_else(errors::response_too_large)?;
-        self.with_permit(response).await
-    }
-
-    async fn with_permit(&self, response: RangeResponse) -> Result<Ranged, Error> {
-        let bytes: usize = response.result.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        let permit = self.blocking.response_permit(bytes).await?;
+        let (response, permit) = boxed(self.blocking.read_response(read)).await?;
         Ok(Ranged { response, permit })
     }
 
-    async fn read_txn(&self, context: &Context, source: Source, txn: &Txn) -> Result<mvcc::Outcome, Error> {
+    async fn read_txn(&self, context: &Context, source: Source, txn: &Txn) -> Result<TxnRead, Error> {
         let view = match source {
             Source::Local(view) => view,
             Source::Remote(snapshot) => {
                 let host = self.host(context.consistency);
                 let (revision, result) = boxed(snapshot.txn(&host, txn, RESPONSE_BYTES_MAX)).await?;
-                return Ok(mvcc::Outcome { revision, result: OutcomeResult::Txn(result) });
+                let permit = boxed(self.blocking.response_permit(txn_bytes(&result))).await?;
+                return Ok((revision, result, permit));
             }
         };
         if txn.reads_are_cheap() {
-            let outcome = read_in(&self.state.stores, &view, |view| mvcc::read_txn(view, txn, INLINE_READ_BYTES))?;
-            if outcome.result != OutcomeResult::ResponseTooLarge {
-                return Ok(outcome);
+            let small = read_in(&self.state.stores, &view, |view| read_whole_txn(view, txn, INLINE_READ_BYTES))?;
+            if let Some((revision, result)) = small {
+                return Ok((revision, result, None));
             }
         }
-        let (metrics, txn) = (Arc::clone(&self.state.metrics), txn.clone());
-        let read = move |view: &dyn View| metrics.time_read(|| mvcc::read_txn(view, &txn, RESPONSE_BYTES_MAX));
-        Ok(self.blocking.read(view, read).await??)
+        let (state, txn) = (Arc::clone(&self.state), txn.clone());
+        let read = move |bytes_max| {
+            let read = |view: &dyn View| read_whole_txn(view, &txn, bytes_max);
+            let response = state.metrics.time_read(|| read_in(&state.stores, &view, read))?;
+            let bytes = response.as_ref().map(|(_, result)| txn_bytes(result));
+            Ok(response.zip(bytes))
+        };
+        let ((revision, result), permit) = boxed(self.blocking.read_response(read)).await?;
+        Ok((revision, result, permit))
     }
+}
+
+/// Runs a read-only transaction. Returns `None` if its response exceeds `bytes_max`.
+pub fn read_whole_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Option<(Revision, TxnResult)>, Error> {
+    let outcome = mvcc::read_txn(view, txn, bytes_max)?;
+    match outcome.result {
+        OutcomeResult::Txn(result) => Ok(Some((outcome.revision, result))),
+        OutcomeResult::ResponseTooLarge => Ok(None),
+        OutcomeResult::Rejected(reject) => Err(reject.into()),
+        _ => Err(errors::mismatched_response()),
+    }
+}
+
+fn range_bytes(result: &RangeResult) -> usize {
+    result.kvs.iter().map(mvcc::stored_bytes).sum()
+}
+
+fn txn_bytes(result: &TxnResult) -> usize {
+    let bytes = |response: &OpOutcome| match &response.result {
+        OpResult::Range(range) => range_bytes(range),
+        OpResult::Txn(nested) => txn_bytes(nested),
+        OpResult::Put(_) | OpResult::DeleteRange(_) => 0,
+    };
+    result.responses.iter().map(bytes).sum()
 }
 
 fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {

@@ -1,18 +1,22 @@
 //! Limits on expensive reads: those that run on blocking threads, and responses that occupy much memory.
 //!
+//! Clients take turns for both; see decision 0042.
+//!
 //! Invariant: a read holds its permit until it ends, even if its client disconnects.
 
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::{RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
+use base::limits::{RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
 use mvcc::{ListCounts, View};
 use node::read::ReadView;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 use crate::errors::{self, Error};
 use crate::shared::call_timing::{self, Stage};
+use crate::shared::fair_queue::{FairQueue, Permit};
+use crate::shared::requester::Requester;
 use crate::state::MemberState;
 use crate::store::{Stores, read_in};
 
@@ -23,12 +27,14 @@ const LARGE_READS_MAX: usize = 4;
 const LARGE_MERGES_MAX: usize = 4;
 /// A larger response counts against the response budget until the client has received it.
 const SMALL_RESPONSE_BYTES: usize = 1024 * 1024;
-/// How long a large read or a large response waits for a permit.
-const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// What a read reserves for a large response before it knows the size. If that is too little, it takes the next.
+const RESERVATIONS: [usize; 3] = [RESPONSE_BYTES_MAX / 16, RESPONSE_BYTES_MAX / 4, RESPONSE_BYTES_MAX];
+/// The waiting requests of a client are refused if none of them has got a permit for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Holds a large response's share of the budget until the client has received the response or has disconnected.
 #[derive(Clone)]
-pub struct ResponsePermit(#[expect(dead_code, reason = "held, not used")] Arc<OwnedSemaphorePermit>);
+pub struct ResponsePermit(#[expect(dead_code, reason = "held, not used")] Arc<Permit>);
 
 /// A member's expensive reads: its permits, and the stores that they are for.
 pub struct BlockingReads {
@@ -39,10 +45,11 @@ pub struct BlockingReads {
 
 /// The permits of one process for expensive reads.
 pub struct ReadPermits {
-    large_reads: Arc<Semaphore>,
-    large_merges: Arc<Semaphore>,
+    large_reads: FairQueue,
+    large_merges: FairQueue,
     history_reads: Arc<Semaphore>,
-    large_responses: Arc<Semaphore>,
+    /// In units of [`SMALL_RESPONSE_BYTES`].
+    large_responses: FairQueue,
 }
 
 impl BlockingReads {
@@ -84,10 +91,10 @@ impl ReadPermits {
     /// Creates the permits of one process.
     pub fn new() -> Self {
         Self {
-            large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
-            large_merges: Arc::new(Semaphore::new(LARGE_MERGES_MAX)),
+            large_reads: FairQueue::new(LARGE_READS_MAX, LARGE_READS_MAX),
+            large_merges: FairQueue::new(LARGE_MERGES_MAX, LARGE_MERGES_MAX),
             history_reads: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
-            large_responses: Arc::new(Semaphore::new(RESPONSES_BYTES_MAX / SMALL_RESPONSE_BYTES)),
+            large_responses: FairQueue::new(units(RESPONSES_BYTES_MAX), units(RESPONSE_BYTES_MAX)),
         }
     }
 
@@ -97,8 +104,31 @@ impl ReadPermits {
         call_timing::waits(Stage::Reading, run(permit, read)).await
     }
 
+    /// Like [`Self::run`], for a response that may be large: its memory is reserved first. `read` returns the response
+    /// and its size, or `None` if it exceeds the given number of bytes.
+    pub async fn read_response<T: Send + 'static>(
+        &self,
+        mut read: impl Fn(usize) -> Result<Option<(T, usize)>, Error> + Send + 'static,
+    ) -> Result<(T, Option<ResponsePermit>), Error> {
+        let mut reservations = RESERVATIONS.into_iter();
+        let (mut bytes_max, mut permit) = (SMALL_RESPONSE_BYTES, None::<Permit>);
+        loop {
+            let found;
+            // The thread keeps the reservation if the request is cancelled.
+            (found, read, permit) = self.run(move || (read(bytes_max), read, permit)).await?;
+            // A read returns its first pair whatever the limit.
+            if let Some((response, bytes)) = found?.filter(|it| it.1 <= bytes_max || reservations.len() == 0) {
+                permit.iter_mut().for_each(|permit| permit.shrink_to(units(bytes)));
+                return Ok((response, permit.map(|permit| ResponsePermit(Arc::new(permit)))));
+            }
+            drop(permit);
+            bytes_max = reservations.next().ok_or_else(errors::response_too_large)?;
+            permit = Some(acquire(&self.large_responses, units(bytes_max)).await?);
+        }
+    }
+
     /// A permit to merge a large response from pages.
-    pub(super) async fn merge_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+    pub(super) async fn merge_permit(&self) -> Result<Permit, Error> {
         acquire(&self.large_merges, 1).await
     }
 
@@ -109,13 +139,13 @@ impl ReadPermits {
     }
 
     /// A permit for a large read that the caller runs itself.
-    pub(crate) async fn read_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+    pub(crate) async fn read_permit(&self) -> Result<Permit, Error> {
         acquire(&self.large_reads, 1).await
     }
 
-    /// The permit that a response of this size must hold; a small response needs none.
+    /// The permit that a finished response of this size must hold; a small response needs none.
     pub async fn response_permit(&self, bytes: usize) -> Result<Option<ResponsePermit>, Error> {
-        match u32::try_from(bytes / SMALL_RESPONSE_BYTES).unwrap_or(u32::MAX) {
+        match units(bytes) {
             0 => Ok(None),
             units => Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units).await?)))),
         }
@@ -123,7 +153,7 @@ impl ReadPermits {
 }
 
 async fn run<T: Send + 'static>(
-    permit: OwnedSemaphorePermit,
+    permit: impl Send + 'static,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
     let read = move || {
@@ -134,12 +164,11 @@ async fn run<T: Send + 'static>(
     tokio::task::spawn_blocking(read).await.map_err(|_| errors::stopped())
 }
 
-/// Acquires permits with a timeout, because slow clients may hold the others indefinitely.
-async fn acquire(semaphore: &Arc<Semaphore>, units: u32) -> Result<OwnedSemaphorePermit, Error> {
-    let permit = tokio::time::timeout(PERMIT_TIMEOUT, Arc::clone(semaphore).acquire_many_owned(units));
-    match call_timing::waits(Stage::Queueing, permit).await {
-        Ok(Ok(permit)) => Ok(permit),
-        Ok(Err(_)) => Err(errors::stopped()),
-        Err(_) => Err(errors::overloaded()),
-    }
+const fn units(bytes: usize) -> usize {
+    bytes / SMALL_RESPONSE_BYTES
+}
+
+async fn acquire(queue: &FairQueue, units: usize) -> Result<Permit, Error> {
+    let permit = queue.acquire(Requester::current(), units, STALL_TIMEOUT);
+    call_timing::waits(Stage::Queueing, permit).await.ok_or_else(errors::overloaded)
 }
