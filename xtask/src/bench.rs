@@ -9,6 +9,7 @@ mod edge;
 mod elastic;
 mod failover;
 mod figures;
+mod floods;
 mod kubernetes;
 mod leases;
 mod options;
