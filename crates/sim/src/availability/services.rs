@@ -151,9 +151,12 @@ impl Services {
             clients.add(coordinator, CLIENT_TIMEOUT_US, setup.into_iter().chain([(at, Intent::Revoke)]))
         };
         let early = revoke([&in_stalled, &in_healthy], FAULT_US + SECOND_US / 2);
+        // Unlike a joint end, the end of this lease needs the whole partition.
+        let alone = revoke([&in_stalled, &in_stalled], FAULT_US + SECOND_US);
         // This lease remains closing, and must delay no other.
         revoke([&in_lost, &in_healthy], SETTLED_US + SECOND_US);
-        let mut bounds = vec![(early, SETTLED_US - FAULT_US - SECOND_US / 2)];
+        let mut bounds =
+            vec![(early, SETTLED_US - FAULT_US - SECOND_US / 2), (alone, SETTLED_US - FAULT_US - SECOND_US)];
         for node in self.nodes().filter(|node| !loss.victims.contains(node)) {
             let put_and_get = |key| [Intent::Put { key, padding: 0 }, Intent::Get { key, serializable: false }];
             for intents in [
