@@ -61,9 +61,12 @@ fn position(cluster: &Cluster, listed: &ListNodesResponse, id: u64) -> usize {
 /// Removes dead nodes, and recovers every partition that has lost its majority. Returns those, with what was printed.
 async fn recover(cluster: &Cluster, dead: &[usize]) -> BTreeMap<u32, String> {
     let endpoints = format!("--endpoints={}", cluster.nodes[cluster.running()[0]].endpoint());
-    let is_noticed =
-        |listed: &ListNodesResponse| listed.nodes.iter().filter(|node| !node.reachable).count() == dead.len();
-    let listed = cluster.wait_placement("the dead nodes are unreachable", is_noticed).await;
+    // A survivor that leads steps down only after an election timeout. Until then, no recovery is considered.
+    let is_noticed = |listed: &ListNodesResponse| {
+        listed.nodes.iter().filter(|node| !node.reachable).count() == dead.len()
+            && listed.partitions.iter().all(|it| it.health() != Health::Unavailable || it.leader == 0)
+    };
+    let listed = cluster.wait_placement("the loss is noticed", is_noticed).await;
     let lost = listed.partitions.iter().filter(|partition| partition.health() == Health::Unavailable);
     let lost: Vec<_> = lost.map(|partition| partition.number).collect();
     let refusal = check(1, &["partition", "recover", &lost[0].to_string(), "--unsafe", &endpoints]);
