@@ -11,7 +11,7 @@ use super::figures::median;
 use super::ranges::HASHED;
 use super::scenario::{Run, report};
 use crate::cluster::send;
-use crate::deployment::{Deployment, Setup};
+use crate::deployment::Deployment;
 
 /// Enough for every partition to have a writer, most of the time.
 const WRITERS: usize = 32;
@@ -22,11 +22,6 @@ const PUT_TIMEOUT: Duration = Duration::from_millis(250);
 const OBSERVED: Duration = Duration::from_secs(4);
 
 pub(super) fn pauses(run: &Run) -> Result<(), String> {
-    let (etcd, sinew) = (&run.options.etcd, &run.options.binary);
-    let start = |size, flags| match flags {
-        None => Deployment::start(etcd, sinew, Setup::plain(""), &run.data.join("etcd")),
-        Some(flags) => run.start(size, flags).and_then(|cluster| run.wait_settled(&cluster).map(|()| cluster)),
-    };
     let stores = [
         ("etcd", 3, None),
         ("one partition", 3, Some("")),
@@ -36,7 +31,7 @@ pub(super) fn pauses(run: &Run) -> Result<(), String> {
     let mut pauses = stores.map(|_| Vec::new());
     for _ in 0..run.rounds(5) {
         for ((_, size, flags), pauses) in stores.into_iter().zip(&mut pauses) {
-            pauses.push(kill_leader(start(size, flags)?)?.as_secs_f64() * 1e3);
+            pauses.push(kill_leader(run.start_store(size, flags)?)?.as_secs_f64() * 1e3);
         }
     }
     stores.into_iter().zip(pauses).try_for_each(|((label, size, _), mut pauses)| {

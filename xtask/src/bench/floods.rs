@@ -12,7 +12,7 @@ use super::figures::median;
 use super::ranges::HASHED;
 use super::scenario::{Run, TIMEOUT, report};
 use crate::cluster::send;
-use crate::deployment::{Deployment, Setup};
+use crate::deployment::Deployment;
 
 const LISTS: &str = "--workload=range --range-keys=1000 --keys=1000 --value-size=8000";
 /// The flags of `sinew bench` for each flood, and whether etcd's memory stays within that of a small machine.
@@ -26,16 +26,11 @@ const FLOODS: [(&str, [&str; 2], bool); 4] = [
 const PAUSE: Duration = Duration::from_millis(25);
 
 pub(super) fn latencies(run: &Run) -> Result<(), String> {
-    let (etcd, sinew) = (&run.options.etcd, &run.options.binary);
-    let start = |size, flags| match flags {
-        None => Deployment::start(etcd, sinew, Setup::plain(""), &run.data.join("etcd")),
-        Some(flags) => run.start(size, flags).and_then(|cluster| run.wait_settled(&cluster).map(|()| cluster)),
-    };
     for (flood, flags, suits_etcd) in FLOODS {
         report(&format!("{flood}: median and p99 of a get, a page of ten keys and a renewal"))?;
         let stores = [("etcd", 3, None), ("one partition", 3, Some("")), ("six nodes", 6, Some(HASHED))];
         for (label, size, store) in stores.into_iter().skip(usize::from(!suits_etcd)) {
-            report(&format!("  {label}: {}", measure(run, &start(size, store)?, &flags.join(" "))?))?;
+            report(&format!("  {label}: {}", measure(run, &run.start_store(size, store)?, &flags.join(" "))?))?;
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ use super::options::Options;
 use super::{edge, elastic, failover, floods, kubernetes, leases, ranges, scale_out};
 use crate::cluster::{clear, get};
 use crate::conformance::{console, run_command};
-use crate::deployment::Deployment;
+use crate::deployment::{Deployment, Setup};
 use crate::{output_of, target};
 
 /// As many directories as `sinew bench` supports, so that all partitions get about the same load.
@@ -76,6 +76,15 @@ impl Run<'_> {
     /// Replaces the data of any earlier cluster of this size, which must have stopped.
     pub(super) fn start(&self, size: usize, flags: &str) -> Result<Deployment, String> {
         Deployment::start_plain(&self.options.binary, size, flags, &self.data.join(format!("{size}-nodes")))
+    }
+
+    /// Starts Sinew with these flags and waits for its placement, or without flags three members of etcd.
+    pub(super) fn start_store(&self, size: usize, flags: Option<&str>) -> Result<Deployment, String> {
+        let Options { etcd, binary, .. } = self.options;
+        match flags {
+            None => Deployment::start(etcd, binary, Setup::plain(""), &self.data.join("etcd")),
+            Some(flags) => self.start(size, flags).and_then(|cluster| self.wait_settled(&cluster).map(|()| cluster)),
+        }
     }
 
     /// Starts a cluster, and waits until its replicas and leaders are in place.
