@@ -81,7 +81,7 @@ pub(super) const GROUPS: &[Group] = &[
         case("get-16", "get, 16 partitions", Bench("get"), &[Rate(0.9)]),
     ] },
     Group { table: "targets", setup: BY_KEY, reference: Etcd, data: "", cases: &[
-        case("txn-16", "cross-partition transaction", Bench("txn"), &[Rate(1.28)]),
+        case("txn-16", "cross-partition transaction", Bench("txn"), &[Rate(1.5)]),
         case("txn-zipf", "cross-partition, Zipf 0.99", ZIPF, &[Rate(1.37)]),
     ] },
     Group { table: "targets", setup: FOUR_NODES, reference: Etcd, data: "", cases: &[

@@ -24,7 +24,7 @@ const LARGE_STORE_BYTES: u64 = 9 << 30;
 const LARGE_STORE_DISK_BYTES: u64 = 60 << 30;
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(900);
 /// The longest time that the moves to a new node may take.
-const MOVES_TIMEOUT: Duration = Duration::from_secs(300);
+const MOVES_TIMEOUT: Duration = Duration::from_secs(200);
 const WRITERS: usize = 64;
 
 pub(super) fn moves(run: &Run) -> Result<(), String> {
