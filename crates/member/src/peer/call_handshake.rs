@@ -10,7 +10,6 @@ use base::{DecodeError, NodeId, Reader};
 use bytes::Bytes;
 use storage::starts::LatestStarts;
 use tls::Socket;
-use tonic::Code;
 
 use crate::peer::call::{self, Request};
 use crate::peer::context::{self, Shared};
@@ -23,6 +22,17 @@ pub(super) const CONNECT: &str = "/sinew.v1.Members/Connect";
 
 /// Opens a call connection to the member `to` at this URL.
 pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Dialled, String> {
+    if !legacy::is_used(&shared.member_list) {
+        return connect(shared, to, url).await;
+    }
+    match legacy::dial(shared, to, url).await {
+        // The other member may be the first to learn of cluster version 4.
+        Err(reason) => connect(shared, to, url).await.map_err(|_| reason),
+        dialled => dialled,
+    }
+}
+
+async fn connect(shared: &Shared, to: NodeId, url: &str) -> Result<Dialled, String> {
     let message = encode(&shared.latest_starts.borrow(), |out| context::hello(shared, to).encode(out));
     let request = Request { cluster: shared.member_list.cluster(), method: CONNECT.to_owned(), message };
     let exchange = socket::exchange(&shared.certificates, url, |out| request.encode(out)).await;
@@ -30,7 +40,6 @@ pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Diall
     let malformed = |error| format!("{url} does not speak the peer protocol: {error}");
     let (starts, welcome) = match call::decode_response(body).map_err(malformed)? {
         Ok(message) => decode(message, Welcome::decode).map_err(malformed)?,
-        Err(status) if status.code() == Code::Unimplemented => return legacy::dial(shared, to, url).await,
         Err(status) => return Err(format!("{url} refused the connection: {}", status.message())),
     };
     transport::check_welcome(shared, to, url, welcome).await?;

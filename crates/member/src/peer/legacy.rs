@@ -1,16 +1,18 @@
-//! Talks to running nodes of release 0.3 during a rolling upgrade, and behaves as they do. Release 0.5 can delete this
-//! module and its call sites: members of 0.4 do not depend on it, at any cluster version, and it reads no stored data.
+//! Talks to running nodes of release 0.3 during a rolling upgrade, and behaves as they do, until cluster version 4.
+//! Release 0.5 can delete this module and its call sites: a member of 0.4 whose attempt fails uses the new handshake at
+//! any cluster version, and nothing here reads stored data.
 //!
 //! Release 0.3 opens a call connection without its starts, and calls only holders on it. It calls gRPC methods on
 //! further connections, in frames, one at a time and without a handshake. If that fails, it uses the client port.
 //!
-//! Invariant: from cluster version 4 on, none is used, so no caller avoids the checks of [`super::call_handshake`].
+//! Invariant: from cluster version 4 on, none is opened or serves a method, so no caller avoids the checks of
+//! [`super::call_handshake`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterId, ClusterVersion, NodeId};
+use base::{ClusterVersion, NodeId};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use prost::Message;
@@ -30,7 +32,7 @@ use crate::peer::hello::{Hello, Welcome};
 use crate::peer::remote::handover::{Detached, Dialled};
 use crate::peer::socket::{self, read_frame};
 use crate::peer::transport;
-use crate::peer::vetting::{self, Refusal};
+use crate::peer::vetting;
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::MemberList;
 
@@ -41,17 +43,28 @@ pub const FORWARDED: &str = "sinew-passed-on";
 pub(super) const MAGIC: &[u8; 7] = b"SINEWR\x02";
 /// How long the called member keeps an idle connection for methods.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const OUTDATED: &str = "the connections of Sinew 0.3 are not used from cluster version 4 on";
+
+/// Whether members connect to each other as release 0.3 does.
+pub(super) fn is_used(members: &MemberList) -> bool {
+    members.cluster_version() <= ClusterVersion::THIRD
+}
 
 /// Calls the methods of a member of release 0.3. It is dropped with the call connection, so when that member stops.
 pub(crate) struct Peer {
     certificates: Arc<Certificates>,
-    cluster: ClusterId,
+    members: Arc<MemberList>,
     url: String,
     /// A connection without a call in progress, and since when.
     idle: Mutex<Option<(Socket, Instant)>>,
 }
 
 impl Peer {
+    /// Whether the cluster version has been raised since the connection was opened.
+    pub(super) fn is_outdated(&self) -> bool {
+        !is_used(&self.members)
+    }
+
     /// Sends a call once, and returns the encoded response.
     pub(super) async fn call(&self, method: &str, message: Bytes) -> Result<Bytes, Error> {
         let idle = self.idle.lock().take().filter(|(_, since)| since.elapsed() < IDLE_TIMEOUT / 2);
@@ -62,7 +75,7 @@ impl Peer {
                 .unwrap_or_else(|_| Err(format!("no connection within {CONNECT_TIMEOUT:?}").into()))
                 .map_err(|error| Error::unavailable(format!("{}: {error}", self.url)))?,
         };
-        let request = Request { cluster: self.cluster, method: method.to_owned(), message };
+        let request = Request { cluster: self.members.cluster(), method: method.to_owned(), message };
         let exchange = async {
             socket::send_frame(&mut stream, |out| request.encode(out)).await?;
             read_frame(&mut stream, &mut BytesMut::new()).await
@@ -83,7 +96,7 @@ pub struct ClientPort {
 impl ClientPort {
     /// `None` from cluster version 4 on, and if the member has no reachable client port without TLS.
     pub(crate) async fn connect(members: &MemberList, id: NodeId) -> Option<Self> {
-        let urls = (members.cluster_version() <= ClusterVersion::THIRD).then(|| members.client_urls(id))?;
+        let urls = is_used(members).then(|| members.client_urls(id))?;
         for endpoint in urls.into_iter().filter(|url| url.starts_with("http://")).flat_map(Endpoint::from_shared) {
             if let Ok(channel) = endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await {
                 return Some(Self { channel, token: None });
@@ -115,13 +128,12 @@ impl ClientPort {
     }
 }
 
-/// Opens a call connection to a member that lacks the call `Connect`.
+/// Opens a call connection without the call `Connect`.
 pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Dialled, String> {
-    check_cluster_version(shared).map_err(|reason| format!("{url}: {reason}"))?;
     let (stream, welcome) = transport::send_hello(shared, to, url, MAGIC).await?;
     transport::check_welcome(shared, to, url, welcome).await?;
-    let (certificates, cluster) = (Arc::clone(&shared.certificates), shared.member_list.cluster());
-    let peer = Peer { certificates, cluster, url: url.to_owned(), idle: Mutex::default() };
+    let (certificates, members) = (Arc::clone(&shared.certificates), Arc::clone(&shared.member_list));
+    let peer = Peer { certificates, members, url: url.to_owned(), idle: Mutex::default() };
     Ok(Dialled { socket: Detached::new(stream), legacy: Some(Arc::new(peer)) })
 }
 
@@ -133,10 +145,10 @@ pub(super) async fn accept(
     hello: Bytes,
 ) -> Result<NodeId, String> {
     let hello = Hello::decode(hello).map_err(|error| transport::not_a_peer(address, &error))?;
-    let verdict = match check_cluster_version(shared) {
-        Ok(()) => vetting::vet(shared, &hello).await,
-        Err(reason) => Err(Refusal::Unknown(reason)),
-    };
+    if !is_used(&shared.member_list) {
+        return Err(OUTDATED.to_owned());
+    }
+    let verdict = vetting::vet(shared, &hello).await;
     transport::welcome(shared, stream, address, &hello, verdict, Welcome::encode).await?;
     Ok(hello.node)
 }
@@ -149,9 +161,9 @@ pub(super) async fn serve(
     mut request: Request,
 ) -> Result<(), String> {
     loop {
-        let response = match check_cluster_version(shared) {
-            Ok(()) => call::dispatch(&shared.incoming_calls, request.method, request.message, false).await,
-            Err(reason) => Err(Status::unavailable(reason)),
+        let response = match is_used(&shared.member_list) {
+            true => call::dispatch(&shared.incoming_calls, request.method, request.message, false).await,
+            false => Err(Status::unavailable(OUTDATED)),
         };
         socket::send_frame(&mut stream, |out| call::encode_response(&response, out)).await?;
         let next = timeout(IDLE_TIMEOUT, read_frame(&mut stream, &mut input)).await;
@@ -163,11 +175,4 @@ pub(super) async fn serve(
 /// Whether a joining node that supports this cluster version does not listen at its peer URLs until it is admitted.
 pub(crate) fn joins_without_listening(supported: ClusterVersion) -> bool {
     supported <= ClusterVersion::THIRD
-}
-
-fn check_cluster_version(shared: &Shared) -> Result<(), String> {
-    match shared.member_list.cluster_version() {
-        version if version <= ClusterVersion::THIRD => Ok(()),
-        version => Err(format!("the cluster version is {version}, so no member may run Sinew 0.3")),
-    }
 }

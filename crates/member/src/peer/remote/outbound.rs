@@ -177,6 +177,7 @@ impl Connections {
 
     /// Like [`Self::sender`], but waits for a new attempt even after a failure: no other member can take the call.
     async fn handle(&self, to: NodeId, link: &Arc<Link>) -> Result<Handle, String> {
+        link.close_if_outdated();
         let failed_at = match &*link.state.borrow() {
             State::Open(handle) => return Ok(handle.clone()),
             State::Failed(at, _) => Some(*at),
@@ -264,6 +265,14 @@ impl Link {
             State::Open(handle) => Some(Arc::clone(&handle.sender)),
             State::Closed(_) | State::Connecting(_) | State::Failed(..) => None,
         }
+    }
+
+    fn close_if_outdated(&self) {
+        let outdated = match &*self.state.borrow() {
+            State::Open(Handle { sender, legacy: Some(peer) }) if peer.is_outdated() => Arc::as_ptr(sender),
+            State::Open(_) | State::Closed(_) | State::Connecting(_) | State::Failed(..) => return,
+        };
+        self.close(outdated, State::Closed(Instant::now()));
     }
 
     /// Stops using the connection with this handle, unless a newer one has replaced it.
