@@ -67,6 +67,8 @@ impl ClusterVersion {
     pub const BATCHES_IN_GROUP_0: Self = Self(4);
     /// The copies of leases are sealed before their joint end, which then locks only their keys.
     pub const SEALED_ENDS: Self = Self(4);
+    /// Group 0 stores limits for clients, and members report the usage of quotas to its leader.
+    pub const LIMITS: Self = Self(4);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(4);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

@@ -42,6 +42,7 @@ pub use metadata::alarm::alarms;
 pub use metadata::auth::{Auth, ROOT, User, is_secret};
 pub use metadata::import::{ImportState, import_state, imported_revision, recorded_changes, without_import};
 pub use metadata::lease::{Lease, LeaseChange, SealedCopies, attached, attached_leases, lease, lease_hash, leases};
+pub use metadata::limits::LimitSet;
 pub use metadata::member::members;
 pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, meets as prefix_overlaps};
 pub use metadata::reserved_revisions::reserved_revisions;
@@ -60,6 +61,7 @@ pub use model::command_codec::{
 pub use model::import::{
     Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,
 };
+pub use model::limit::{AddressRange, Limit, LimitChange, LimitSubject, Resource};
 pub use model::member::MemberRecord;
 pub use model::outcome::{
     Change, CompactResult, DeleteResult, Event, EventKind, KeyValue, LeaseGrantResult, OpOutcome, OpResult, Outcome,
@@ -81,6 +83,7 @@ pub use read::partial;
 pub use read::range::{RangeResponse, range, range_whole, range_within, stored_bytes};
 pub use read::sample::{Sampled, sample};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
+pub use read::usage::Usage;
 pub use snapshot::changes::Changes;
 pub use snapshot::merge_partitions::Saved;
 pub use snapshot::restore::{

@@ -19,6 +19,7 @@ use crate::model::span::Span;
 use crate::read::key_counts;
 use crate::read::range::stored_bytes;
 use crate::read::scan;
+use crate::read::usage::Usage;
 use crate::store::engine::View;
 use crate::store::keys::{self, Rank};
 use crate::store::rows::{self, Header, deleted_bytes};
@@ -66,6 +67,8 @@ pub(crate) struct Writer<'a> {
     events: Option<Vec<Event>>,
     /// The deleted keys that began count buckets.
     bucket_starts: Vec<Bytes>,
+    /// Collected only while there are quotas.
+    usage_changes: Option<&'a mut Vec<(Bytes, Usage)>>,
 }
 
 impl<'a> Writer<'a> {
@@ -78,7 +81,19 @@ impl<'a> Writer<'a> {
         keep_events: bool,
     ) -> Self {
         let (first_sub, events) = (events, keep_events.then(Vec::new));
-        Self { staged, state, version, revision, first_sub, sub: first_sub, events, bucket_starts: Vec::new() }
+        let bucket_starts = Vec::new();
+        Self { staged, state, version, revision, first_sub, sub: first_sub, events, bucket_starts, usage_changes: None }
+    }
+
+    /// Adds to `changes`, if present, how each write changes the usage of its key.
+    pub(crate) fn counting(self, changes: &'a mut Option<Vec<(Bytes, Usage)>>) -> Self {
+        Self { usage_changes: changes.as_mut(), ..self }
+    }
+
+    fn count(&mut self, key: &Bytes, change: Usage) {
+        if let Some(changes) = &mut self.usage_changes {
+            changes.push((key.clone(), change));
+        }
     }
 
     const fn has_written(&self) -> bool {
@@ -126,9 +141,11 @@ impl<'a> Writer<'a> {
     /// event replaces is not kept, and only an event at the floor can be watched.
     pub(crate) fn import_compacted(&mut self, event: &ImportEvent) -> Result<(), Fault> {
         let (key, row_key) = (event.key(), Bytes::from(keys::current(event.key())));
-        let old = self.staged.get(&row_key)?.map(|row| rows::read_header(&row)).transpose()?;
-        if let Some(old) = old.filter(|old| old.modified < self.revision) {
-            self.remove_current(key, &old)?;
+        if let Some(row) = self.staged.get(&row_key)? {
+            let old = rows::read_header(&row)?;
+            if old.modified < self.revision {
+                self.remove_current(key, &old, &row)?;
+            }
         }
         match event {
             _ if event.revision().0 == self.revision => self.import(event),
@@ -202,7 +219,8 @@ impl<'a> Writer<'a> {
             response = prev_kv.filter(|kv| want_prev && budget.take(stored_bytes(kv)));
         }
         self.write_current(&put.key, (buffer.slice(..key_end), row), prev.is_none())?;
-        if let Some((_, row)) = prev {
+        if let Some((header, row)) = prev {
+            self.count(&put.key, -Usage::of_row(&put.key, &header, &row));
             self.staged.put(buffer.slice(event_end..), row);
         }
         self.attach(&put.key, old_lease, header.lease);
@@ -213,6 +231,9 @@ impl<'a> Writer<'a> {
 
     fn write_current(&mut self, key: &Bytes, (row_key, row): (Bytes, Bytes), is_new: bool) -> Result<(), Fault> {
         let is_boundary = self.version >= ClusterVersion::BUCKETS_BY_BYTES && key_counts::is_boundary(key, &row);
+        if self.usage_changes.is_some() {
+            self.count(key, Usage::of_row(key, &rows::read_header(&row)?, &row));
+        }
         self.staged.put(row_key, row);
         if is_new {
             self.state.keys += 1;
@@ -294,9 +315,9 @@ impl<'a> Writer<'a> {
             let kv = KeyValue { key: key.clone(), mod_revision: Revision(self.revision), ..KeyValue::default() };
             self.events.get_or_insert_default().push(Event { kind: EventKind::Delete, kv, prev_kv });
         }
-        self.staged.put(keys::history(&key, header.modified, self.rank(header)).into(), row);
+        self.staged.put(keys::history(&key, header.modified, self.rank(header)).into(), row.clone());
         self.write_tombstone(&key, header.modified);
-        self.remove_current(&key, header)
+        self.remove_current(&key, header, &row)
     }
 
     /// Records the deletion of the version with mod revision `replaced`.
@@ -308,7 +329,8 @@ impl<'a> Writer<'a> {
         self.sub += 1;
     }
 
-    fn remove_current(&mut self, key: &Bytes, header: &Header) -> Result<(), Fault> {
+    fn remove_current(&mut self, key: &Bytes, header: &Header, row: &[u8]) -> Result<(), Fault> {
+        self.count(key, -Usage::of_row(key, header, row));
         self.staged.delete(keys::current(key).into());
         self.attach(key, header.lease, LeaseId(0));
         assert!(self.state.keys > 0, "deleted {key:?} from a store without keys");

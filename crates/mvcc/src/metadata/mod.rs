@@ -1,5 +1,5 @@
-//! Replicated state other than keys: leases, alarms, members, users, partition rules, reservations, the topology,
-//! the groups that splits have retired, and the progress of an import.
+//! Replicated state other than keys: leases, alarms, members, users, limits, partition rules, reservations, the
+//! topology, the groups that splits have retired, and the progress of an import.
 //!
 //! Invariant: this state is stored in the same engine as the keys, and changes in the same atomic batches.
 
@@ -7,6 +7,7 @@ pub mod alarm;
 pub mod auth;
 pub mod import;
 pub mod lease;
+pub mod limits;
 pub mod member;
 pub mod partition_rules;
 pub mod quota_reserve;

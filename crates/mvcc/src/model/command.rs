@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::model::alarm::Alarm;
 use crate::model::auth::{AuthChange, ByUser, Need};
 use crate::model::import::Import;
+use crate::model::limit::LimitChange;
 use crate::model::member::MemberRecord;
 use crate::model::rule_step::RuleStep;
 use crate::model::split::SplitStep;
@@ -47,6 +48,8 @@ pub enum Command {
     ReserveRevisions(Revision),
     /// Replaces the topology.
     Topology(Box<TopologyChange>),
+    /// Sets or removes a limit for clients.
+    Limit(Box<LimitChange>),
     /// Changes users or roles, or enables or disables authentication.
     Auth(AuthChange),
     /// Runs a command on behalf of a user, if the user has permission.
@@ -73,6 +76,7 @@ macro_rules! cluster_setting {
             | $crate::Command::ClusterVersion(_)
             | $crate::Command::ReserveRevisions(_)
             | $crate::Command::Topology(_)
+            | $crate::Command::Limit(_)
     };
 }
 
@@ -284,6 +288,7 @@ impl Command {
             // The first byte of a topology is its format.
             Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
             Self::Topology(_) => ClusterVersion::TOPOLOGY,
+            Self::Limit(_) => ClusterVersion::LIMITS,
             Self::Import(_) => ClusterVersion::IMPORT,
             Self::Split(step) if matches!(**step, SplitStep::Replace { .. } | SplitStep::Merge(..)) => {
                 ClusterVersion::KEY_RANGES
@@ -342,6 +347,7 @@ impl Command {
             | Self::Auth(_)
             | Self::ReserveRevisions(_)
             | Self::Topology(_)
+            | Self::Limit(_)
             | Self::LeaseGrant(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)

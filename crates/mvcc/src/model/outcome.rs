@@ -97,6 +97,8 @@ pub enum OutcomeResult {
     ReserveRevisions,
     /// Whether the topology was replaced. If not, another change came first, and nothing has changed.
     Topology(bool),
+    /// Whether the limits have changed. If not, there are too many, or none has the name to remove.
+    Limit(bool),
     /// A change to users or roles.
     Auth,
     /// A step of a partition rule. The rule's status is in the store.

@@ -60,6 +60,7 @@ codec!(enum OutcomeResult {
     20 => Import(cursor),
     21 => Split(state),
     22 => Merge(own, other),
+    23 => Limit(is_changed),
 });
 codec!(struct KeyValue { key, create_revision, mod_revision, version, lease, value });
 codec!(struct PutResult { prev_kv });

@@ -16,4 +16,5 @@ pub mod range;
 pub mod sample;
 pub(crate) mod scan;
 pub mod stream;
+pub mod usage;
 mod versions;

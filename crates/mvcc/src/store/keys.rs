@@ -9,7 +9,7 @@
 //! n | member                           a member (see `metadata::member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
 //!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin,
-//!                                      import (see `metadata::import`), retired groups
+//!                                      import (see `metadata::import`), retired groups, limits
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -77,6 +77,8 @@ pub(crate) const RESERVED_REVISIONS: &[u8] = b"mclock";
 pub(crate) const TOPOLOGY: &[u8] = b"mtopology";
 /// The groups that splits and merges have retired (see `metadata::split`).
 pub(crate) const RETIRED: &[u8] = b"mretired";
+/// The limits for clients (see `metadata::limits`).
+pub(crate) const LIMITS: &[u8] = b"mlimits";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.

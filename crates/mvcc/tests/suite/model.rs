@@ -224,7 +224,11 @@ impl Model {
                 return Ok(OutcomeResult::ClusterVersion);
             }
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
-            Command::ReserveRevisions(_) | Command::Topology(_) | Command::Import(_) | Command::Split(_) => {
+            Command::ReserveRevisions(_)
+            | Command::Limit(_)
+            | Command::Topology(_)
+            | Command::Import(_)
+            | Command::Split(_) => {
                 unreachable!("they have tests of their own")
             }
             Command::Stamped(_) | Command::LeaseStep(_) | Command::Transaction(_) | Command::Rule(_) => {
@@ -549,6 +553,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::Member(_)
         | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
+        | Command::Limit(_)
         | Command::Topology(_)
         | Command::Import(_)
         | Command::Split(_)

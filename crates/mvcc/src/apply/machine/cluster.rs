@@ -1,5 +1,5 @@
-//! The settings of the cluster: alarms, the cluster version, partition rules, users and roles. They decide which
-//! commands are admitted.
+//! The settings of the cluster: alarms, the cluster version, partition rules, users and roles, which decide which
+//! commands are admitted; and the limits for clients.
 //!
 //! Invariant: the settings are a function of their rows, and no change of them advances the revision.
 
@@ -11,12 +11,14 @@ use bytes::Bytes;
 use super::staged_store::StagedStore;
 use crate::metadata::alarm::{self, alarms};
 use crate::metadata::auth::Auth;
+use crate::metadata::limits::LimitSet;
 use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::quota_reserve::Reserve;
 use crate::model::alarm::Alarm;
 use crate::model::auth::{AuthChange, Identity, Need};
 use crate::model::command::{AlarmChange, Command};
 use crate::model::import::ImportUsers;
+use crate::model::limit::LimitChange;
 use crate::model::reject::{ReadError, Reject};
 use crate::model::rule_step::RuleStep;
 use crate::store::cluster_version::VersionHistory;
@@ -33,6 +35,7 @@ pub(super) struct Settings {
     versions: Arc<VersionHistory>,
     auth: Arc<Auth>,
     rules: Arc<AddedRules>,
+    limits: Arc<LimitSet>,
 }
 
 impl Settings {
@@ -43,6 +46,7 @@ impl Settings {
             versions: Arc::new(VersionHistory::load(view)?),
             auth: Arc::new(Auth::load(view)?),
             rules: Arc::new(AddedRules::load(view)?),
+            limits: Arc::new(LimitSet::load(view)?),
         })
     }
 
@@ -60,6 +64,10 @@ impl Settings {
 
     pub(super) const fn rules(&self) -> &Arc<AddedRules> {
         &self.rules
+    }
+
+    pub(super) const fn limits(&self) -> &Arc<LimitSet> {
+        &self.limits
     }
 
     /// Whether a sender that knew only `known` rules may have routed these keys to the wrong partition.
@@ -161,6 +169,11 @@ impl Settings {
     pub(super) fn set_rules(&mut self, rows: &mut Staged, rules: AddedRules) {
         rows.put(Bytes::from_static(keys::RULES), rules.encode());
         self.rules = Arc::new(rules);
+    }
+
+    /// Returns whether the limits have changed.
+    pub(super) fn change_limits(&mut self, rows: &mut Staged, change: &LimitChange) -> bool {
+        self.limits.changed(rows, change).map(|limits| self.limits = Arc::new(limits)).is_some()
     }
 
     pub(super) fn change_auth(&mut self, rows: &mut Staged, change: &AuthChange) -> Result<(), Reject> {

@@ -12,7 +12,7 @@
 //! | part | state |
 //! |---|---|
 //! | `staged_store` | the rows, the revision, the compaction floor, the split state, and the changes for watches |
-//! | `cluster` | alarms, the cluster version, partition rules, users and roles |
+//! | `cluster` | alarms, the cluster version, partition rules, users and roles, limits |
 //! | `leases` | the lease changes to report |
 //! | `members` | whether the members or the topology have changed |
 //! | `import` | the progress of an import |
@@ -49,6 +49,7 @@ use crate::apply::import_plan::LastWritten;
 use crate::metadata::auth::Auth;
 use crate::metadata::import::ImportState;
 use crate::metadata::lease::LeaseChange;
+use crate::metadata::limits::LimitSet;
 use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::reserved_revisions;
 use crate::model::alarm::Alarm;
@@ -60,6 +61,7 @@ use crate::model::response_budget::Budget;
 use crate::model::split::SplitStep;
 use crate::model::validate::Limits;
 use crate::read::key_counts::Buckets;
+use crate::read::usage::Usage;
 use crate::store::engine::{Batch, Engine, View};
 use crate::store::group_prefix::Space;
 use crate::store::keys;
@@ -150,6 +152,12 @@ impl Machine {
         self.settings.rules()
     }
 
+    /// The limits for clients after the last finished batch.
+    #[must_use]
+    pub fn limits(&self) -> &Arc<LimitSet> {
+        self.settings.limits()
+    }
+
     /// The progress of the import after the last finished batch, if the store imports.
     #[must_use]
     pub fn import(&self) -> Option<ImportState> {
@@ -203,6 +211,16 @@ impl Apply<'_> {
     /// From now on collects the changes of each command for [`finish`](Self::finish).
     pub fn keep_changes(&mut self) {
         self.store.keep_changes();
+    }
+
+    /// From now on collects how each write changes the usage of its key.
+    pub fn keep_usage_changes(&mut self) {
+        self.store.usage_changes.get_or_insert_default();
+    }
+
+    /// Stops collecting the changes of usage, and returns them; `None` if they were not kept.
+    pub fn take_usage_changes(&mut self) -> Option<Vec<(Bytes, Usage)>> {
+        self.store.usage_changes.take()
     }
 
     /// The lease changes since the last call, in order, for the component that tracks their expiry.
@@ -446,6 +464,7 @@ impl Apply<'_> {
                 OutcomeResult::ClusterVersion
             }
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut store.rows, *until)?,
+            Command::Limit(change) => OutcomeResult::Limit(settings.change_limits(&mut store.rows, change)),
             Command::Auth(change) => {
                 settings.change_auth(&mut store.rows, change)?;
                 OutcomeResult::Auth

@@ -14,6 +14,7 @@ use crate::apply::writer::{Writer, Written};
 use crate::model::import::ImportEvent;
 use crate::model::outcome::Change;
 use crate::model::split::SplitState;
+use crate::read::usage::Usage;
 use crate::store::engine::{Batch, View};
 use crate::store::group_prefix::Space;
 use crate::store::keys;
@@ -26,6 +27,8 @@ pub(super) struct StagedStore {
     pub(super) rows: Staged,
     /// The cluster version, which the settings keep up to date.
     pub(super) version: ClusterVersion,
+    /// How each write has changed the usage of its key; `None` unless that is wanted.
+    pub(super) usage_changes: Option<Vec<(Bytes, Usage)>>,
     space: Space,
     state: State,
     /// The revision of the stamped command in progress, and the number of events at it so far.
@@ -61,7 +64,7 @@ impl StagedStore {
         }
         // Changes that are held back must be reported later.
         let changes = (!prepared.is_empty()).then(Vec::new);
-        Self { rows, version, space, state, stamp: None, prepared, changes }
+        Self { rows, version, usage_changes: None, space, state, stamp: None, prepared, changes }
     }
 
     pub(super) const fn space(&self) -> Space {
@@ -96,7 +99,8 @@ impl StagedStore {
         run: impl FnOnce(&mut Writer<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         let place = self.stamp.unwrap_or((self.state.revision.0 + 1, 0));
-        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, place, self.changes.is_some());
+        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, place, self.changes.is_some())
+            .counting(&mut self.usage_changes);
         let result = run(&mut writer)?;
         let written = writer.finish()?;
         self.keep(written);
@@ -110,7 +114,8 @@ impl StagedStore {
         floor: Revision,
         first_sub: u32,
     ) -> Result<(), Fault> {
-        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, (floor.0, first_sub), false);
+        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, (floor.0, first_sub), false)
+            .counting(&mut self.usage_changes);
         events.iter().try_for_each(|event| writer.import_compacted(event))
     }
 
@@ -120,7 +125,8 @@ impl StagedStore {
         let place = (revision.0, if last.revision == revision { last.events } else { 0 });
         // Watches have received these events from the source of the split.
         let is_watched = self.changes.is_some() && !self.is_receiving();
-        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, place, is_watched);
+        let mut writer = Writer::new(&mut self.rows, &mut self.state, self.version, place, is_watched)
+            .counting(&mut self.usage_changes);
         events.iter().try_for_each(|event| writer.import(event))?;
         let written = writer.finish()?;
         *last = LastWritten { revision, events: written.events };
@@ -201,7 +207,7 @@ impl StagedStore {
 
     /// Ends a batch that began in the state `before`. Its changes pass through `held_back`.
     pub(super) fn finish(self, before: &State, held_back: &mut HeldBack) -> Finished {
-        let Self { mut rows, space, state, stamp, prepared, changes, version: _ } = self;
+        let Self { mut rows, space, state, stamp, prepared, changes, version: _, usage_changes: _ } = self;
         assert!(stamp.is_none(), "a batch ends within the revision {stamp:?}");
         assert!(state.revision >= before.revision, "the revision went backwards from {before:?} to {state:?}");
         assert!(state.newest() >= before.newest(), "the newest write went backwards from {before:?} to {state:?}");
