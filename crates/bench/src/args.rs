@@ -96,11 +96,11 @@ pub struct BenchArgs {
     clients: u64,
 
     /// Key size in bytes, including the prefix
-    #[arg(long, default_value_t = 32, value_parser = value_parser!(u64).range(MARKER_BYTES_MIN as u64..=KEY_BYTES_MAX))]
+    #[arg(long, default_value_t = 32, value_parser = connect::flags::size_in(MARKER_BYTES_MIN as u64..=KEY_BYTES_MAX))]
     key_size: u64,
 
     /// Value size in bytes
-    #[arg(long, default_value_t = 256, value_parser = value_parser!(u64).range(0..=VALUE_BYTES_MAX))]
+    #[arg(long, default_value_t = 256, value_parser = connect::flags::size_in(0..=VALUE_BYTES_MAX))]
     value_size: u64,
 
     /// Number of distinct keys

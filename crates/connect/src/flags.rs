@@ -1,10 +1,13 @@
-//! Go-style flags on top of clap: `--flag=false`, durations such as `1m30s`, and values from the environment.
+//! Go-style flags on top of clap: `--flag=false`, durations such as `1m30s`, sizes, and values from the environment.
 
 use std::any::TypeId;
 use std::ffi::OsString;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use clap::builder::{OsStringValueParser, StringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command};
 
@@ -36,10 +39,12 @@ fn switch(argument: Arg) -> Arg {
         .value_name("BOOL")
 }
 
-/// Makes an integer argument accept Go's integer syntax.
+/// Makes an integer argument accept Go's integer syntax. A [`go_size`] does so already.
 pub fn go_number(argument: Arg) -> Arg {
     let found = argument.get_value_parser().type_id();
-    if found == TypeId::of::<i64>() {
+    if argument.get_value_names().is_some_and(|names| names == ["BYTES"]) {
+        argument
+    } else if found == TypeId::of::<i64>() {
         argument.value_parser(go_integer::<i64>)
     } else if found == TypeId::of::<u64>() {
         argument.value_parser(go_integer::<u64>)
@@ -103,6 +108,33 @@ pub fn go_duration(text: &str) -> Result<Duration, String> {
         rest = &rest[end..];
     }
     Duration::try_from_secs_f64(seconds).map_err(|_| "the duration is too long".to_owned())
+}
+
+/// Parses a number of bytes with an optional unit: `1500`, `1.5MB` or `64MiB`.
+pub fn size<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
+    let bytes = text.parse::<i128>().or_else(|_| {
+        let has_unit = text.ends_with(|last: char| last.is_ascii_alphabetic());
+        // A size that overflows becomes the maximum.
+        let size = text.parse::<ByteSize>().ok().filter(|size| has_unit && size.as_u64() < u64::MAX);
+        size.map(|size| size.as_u64().into()).ok_or("expected bytes with an optional unit, such as 1500, 20MB or 64MiB")
+    });
+    T::try_from(bytes?).map_err(|_| "the size is negative or too large".to_owned())
+}
+
+/// Like [`size`], within a range.
+pub fn size_in<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone
+where
+    T: TryFrom<i128> + PartialOrd + Display + Clone,
+{
+    move |text| {
+        let outside = || format!("{text} is not in {}..={}", range.start(), range.end());
+        Some(size(text)?).filter(|bytes| range.contains(bytes)).ok_or_else(outside)
+    }
+}
+
+/// Parses a [`size`], or else an integer as Go does.
+pub fn go_size<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
+    go_integer(text).or_else(|_| size(text))
 }
 
 /// Parses an integer as Go does: `100`, `0x64`, `0b1100100`, `0o144`, `0144` (octal) or `1_000`.
@@ -185,6 +217,17 @@ mod tests {
         for wrong in ["", "5", "s", "5 s", "-5s", "5s3", "1..5s", "5d", "99999999999999999999999h"] {
             assert!(go_duration(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn sizes_have_an_optional_unit() {
+        let sizes = ["0", "0100", "1.5kB", "20MB", "64 MiB", "2gib"].map(size::<u64>);
+        assert_eq!(sizes, [0, 100, 1500, 20_000_000, 64 << 20, 2 << 30].map(Ok));
+        for wrong in ["", "MB", "1.5", "-1", "-1MB", "5 parsecs", "1e30", "99999999999999PB", "18446744073709551616"] {
+            assert!(size::<u64>(wrong).is_err(), "{wrong}");
+        }
+        assert_eq!(["-1", "0x1B", "1KiB"].map(go_size::<i64>), [-1, 27, 1024].map(Ok));
+        assert_eq!(size_in(1..=1000_u32)("1KiB"), Err("1KiB is not in 1..=1000".to_owned()));
     }
 
     #[test]

@@ -65,10 +65,10 @@ pub struct Globals {
     #[arg(long, global = true, hide = true, value_parser = go_duration, value_name = "DURATION")]
     keepalive_timeout: Option<Duration>,
     /// Accepted for compatibility with etcdctl, and ignored
-    #[arg(long, global = true, hide = true, value_name = "BYTES")]
+    #[arg(long, global = true, hide = true, value_name = "BYTES", value_parser = crate::flags::size::<usize>)]
     max_request_bytes: Option<usize>,
     /// Maximum size of a response, in bytes [default: 2 GiB]
-    #[arg(long, global = true, hide = true, value_name = "BYTES")]
+    #[arg(long, global = true, hide = true, value_name = "BYTES", value_parser = crate::flags::size::<usize>)]
     max_recv_bytes: Option<usize>,
 }
 

@@ -68,7 +68,7 @@ pub(super) struct RulesArgs {
     #[arg(long, value_name = "JOB,...", value_delimiter = ',', value_parser = list_item())]
     after_any: Vec<String>,
     /// Maximum size of a task's payload
-    #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = connect::flags::size_in(1..=1_000_000_u32))]
     task_bytes: u32,
 }
 

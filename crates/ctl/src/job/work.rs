@@ -86,7 +86,7 @@ pub(crate) struct WorkArgs {
     #[arg(long)]
     direct: bool,
     /// Maximum size of a result
-    #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = connect::flags::size_in(1..=1_000_000_u64))]
     result_bytes: u64,
 }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use api::sinew::v1::grow_request::Action;
 use api::sinew::v1::{AutoSettings, CancelGrowth, GrowRequest};
-use bytesize::ByteSize;
 use clap::Args;
 use connect::client::Kind;
+use connect::flags::size;
 use connect::{Client, Failure, Format, Settings};
 use placement::Factor;
 use serde_json::json;
@@ -35,14 +35,14 @@ Examples:
   sinew partition auto --off")]
 pub(crate) struct AutoArgs {
     /// Split a partition above this size [default: 512MiB]
-    #[arg(long, value_name = "SIZE")]
-    split_bytes: Option<ByteSize>,
+    #[arg(long, value_name = "SIZE", value_parser = size::<u64>)]
+    split_bytes: Option<u64>,
     /// Split a partition for its load only above this many requests per second [default: 1000]
     #[arg(long, value_name = "NUMBER")]
     split_rate: Option<u64>,
     /// Split to give every node a share only if the cluster has this much data [default: 1MiB]
-    #[arg(long, value_name = "SIZE")]
-    spread_bytes: Option<ByteSize>,
+    #[arg(long, value_name = "SIZE", value_parser = size::<u64>)]
+    spread_bytes: Option<u64>,
     /// Merge neighbours that have been small and idle for this long [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
     merge_after: Option<Duration>,
@@ -69,9 +69,9 @@ Only restoring a snapshot leads back to one partition.";
 /// Runs `partition auto`.
 pub(crate) async fn run(arguments: &AutoArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let given = AutoSettings {
-        split_bytes: arguments.split_bytes.map(|size| size.as_u64()),
+        split_bytes: arguments.split_bytes,
         split_rate: arguments.split_rate,
-        spread_bytes: arguments.spread_bytes.map(|size| size.as_u64()),
+        spread_bytes: arguments.spread_bytes,
         merge_after_ms: arguments.merge_after.map(milliseconds),
     };
     let request = GrowRequest {

@@ -88,9 +88,11 @@ pub(crate) struct EdgeFlags {
     auto_compaction_retention: String,
     /// Maximum size of a client request, in bytes; use the value of the cluster
     #[arg(long, value_name = "BYTES", default_value_t = limits::REQUEST_BYTES_MAX, help_heading = "Limits")]
+    #[arg(value_parser = connect::flags::size::<usize>)]
     max_request_bytes: usize,
     /// Size of the data cache, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = CACHE_BYTES, help_heading = "Limits")]
+    #[arg(value_parser = connect::flags::size::<u64>)]
     cache_bytes: u64,
     /// Interval between progress notifications, for watches that request them [default: 10m]
     #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Limits")]

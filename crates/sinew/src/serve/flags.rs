@@ -144,6 +144,7 @@ pub(crate) struct ServeFlags {
 
     /// Maximum size of a client request, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = limits::REQUEST_BYTES_MAX, help_heading = "Limits")]
+    #[arg(value_parser = connect::flags::go_size::<usize>)]
     pub(crate) max_request_bytes: usize,
     /// Maximum number of operations in each branch of a transaction
     #[arg(long, value_name = "COUNT", default_value_t = limits::TXN_OPS_MAX, help_heading = "Limits")]
@@ -156,6 +157,7 @@ pub(crate) struct ServeFlags {
     pub(crate) max_concurrent_streams: u32,
     /// Storage quota in bytes; 0 selects the default of 2 GiB, and a negative value disables the quota
     #[arg(long, value_name = "BYTES", default_value_t = 0, allow_hyphen_values = true, help_heading = "Limits")]
+    #[arg(value_parser = connect::flags::go_size::<i64>)]
     pub(crate) quota_backend_bytes: i64,
     /// Unit of --auto-compaction-retention: periodic for a length of time, or revision for a number of revisions
     #[arg(long, value_name = "MODE", default_value = "periodic", help_heading = "Limits")]
@@ -166,6 +168,7 @@ pub(crate) struct ServeFlags {
     pub(crate) auto_compaction_retention: String,
     /// Size of the data cache, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = CACHE_BYTES, help_heading = "Limits")]
+    #[arg(value_parser = connect::flags::go_size::<u64>)]
     pub(crate) cache_bytes: u64,
     /// Interval between corruption checks. The leader compares the data of the members, and raises the CORRUPT alarm if
     /// they disagree. The checks are disabled if this is 0 or unset
