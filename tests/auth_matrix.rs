@@ -113,7 +113,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 35] = [
+const LAXER: [(&str, &str); 38] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -136,6 +136,9 @@ const LAXER: [(&str, &str); 35] = [
     ("sinew.v1.Import/Status", "uuuuuu"),
     ("sinew.v1.Import/Users", "uuuuuu"),
     ("sinew.v1.Insight/Top", "uuuuuu"),
+    ("sinew.v1.Limits/Set", "uuuuuu"),
+    ("sinew.v1.Limits/Remove", "uuuuuu"),
+    ("sinew.v1.Limits/List", "uuuuuu"),
     ("sinew.v1.Nodes/Advise", "uuuuuu"),
     ("sinew.v1.Nodes/Availability", "uuuuuu"),
     ("sinew.v1.Nodes/Configure", "uuuuuu"),
@@ -245,6 +248,9 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Import/Status", sinew::ImportStatusRequest::default(), USER),
         row("sinew.v1.Import/Users", sinew::ImportUsersRequest::default(), ROOT),
         row("sinew.v1.Insight/Top", sinew::TopRequest::default(), ROOT),
+        row("sinew.v1.Limits/Set", sinew::SetLimitRequest::default(), ROOT),
+        row("sinew.v1.Limits/Remove", sinew::RemoveLimitRequest::default(), ROOT),
+        row("sinew.v1.Limits/List", sinew::ListLimitsRequest::default(), ROOT),
         row("sinew.v1.Nodes/Advise", sinew::AdviseRequest {}, ROOT),
         row("sinew.v1.Nodes/Availability", sinew::AvailabilityRequest {}, USER),
         row("sinew.v1.Nodes/Configure", sinew::ConfigureNodesRequest::default(), ROOT),

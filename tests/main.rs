@@ -65,6 +65,7 @@ mod judge;
 mod large;
 mod learners;
 mod lease;
+mod limits;
 mod load;
 mod lost_partitions;
 mod members;

@@ -1,4 +1,4 @@
-//! An overloaded node refuses excess requests with a hint, and continues to serve keep-alives.
+//! One client cannot hurt the others: members and edges bound its memory, delay its requests, and keep serving.
 
 use std::time::{Duration, Instant};
 
@@ -19,11 +19,11 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::{Client, prefix_request, put_request};
 use crate::cluster::{Cluster, is_reference};
+use crate::edge_support::{Edge, metric};
 use crate::{TIMEOUT, eventually, http as plain, run};
 
 /// Ask for everything at once, and then read none of it.
-const GREEDY_CONNECTIONS: usize = 8;
-const GREEDY_REQUESTS: usize = 16;
+const GREEDY_REQUESTS: usize = 128;
 /// What each of them asks for: together eight times what a node holds for one client.
 const KEYS: usize = 16;
 const VALUE_BYTES: usize = 1_000_000;
@@ -110,6 +110,78 @@ async fn progress(client: Client, count: usize) -> i64 {
     revision
 }
 
+/// The bytes of a response's body, or the error that ends it.
+async fn body_bytes(response: Response<RecvStream>) -> Result<usize, h2::Error> {
+    let (mut body, mut bytes) = (response.into_body(), 0);
+    while let Some(data) = body.data().await.transpose()? {
+        body.flow_control().release_capacity(data.len())?;
+        bytes += data.len();
+    }
+    Ok(bytes)
+}
+
+/// Fills the share of an address with responses that nobody reads. Another program at that address still gets its
+/// response, because a stalled one is reset, and the memory stays bounded.
+async fn check_stalled_responses(port: u16) {
+    let (mut greedy, sender) = (JoinSet::new(), connect(1, port).await);
+    (0..4 * GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(request_range(sender.clone()))));
+    let mut held = Vec::new();
+    while held.len() < 16 {
+        held.push(greedy.join_next().await.expect("a request").expect("a response"));
+    }
+    let bytes = body_bytes(request_range(connect(1, port).await).await).await.expect("a whole response");
+    assert!(bytes > KEYS * VALUE_BYTES, "{bytes} bytes");
+    let resident = resident_bytes(port).await;
+    assert!(resident < RESIDENT_BYTES_MAX, "{resident} bytes");
+    drop(greedy);
+    let ends = futures_util::future::join_all(held.into_iter().map(body_bytes)).await;
+    assert!(ends.iter().any(Result::is_err) && ends.iter().flatten().all(|whole| *whole > bytes - 99), "{ends:?}");
+}
+
+#[test]
+fn stalled_responses_are_reset_for_other_connections_on_a_member_without_replicas_and_on_an_edge() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster =
+            Cluster::start_with(2, &["--partitions=4", "--replication-factor=1", "--election-timeout=5000"]).await;
+        cluster.set_drained(1, true).await;
+        for key in 0..KEYS {
+            cluster.client(0).put(&format!("large/{key:02}"), vec![b'x'; VALUE_BYTES]).await.expect("a put");
+        }
+        check_stalled_responses(cluster.nodes[1].client_port).await;
+        check_stalled_responses(Edge::start(&cluster.endpoints()[0], &[]).await.port).await;
+    });
+}
+
+#[test]
+fn more_writes_than_a_leader_accepts_at_once_are_delayed_instead_of_refused() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(3, &["--partitions=1", "--election-timeout=5000"]).await;
+        let at = cluster.leader().await;
+        let (client, port) = (cluster.client(at), cluster.nodes[at].client_port);
+        let followers = (0..3).filter(|other| *other != at);
+        followers.clone().for_each(|follower| cluster.pause(follower));
+        let mut writes = JoinSet::new();
+        for _ in 0..96 {
+            let client = client.with_timeout(TIMEOUT);
+            writes.spawn(async move { client.put("large", vec![7; VALUE_BYTES]).await.map(drop) });
+        }
+        eventually("most writes wait for their turn", || async {
+            let queued = metric(port, "sinew_requests_queued").await?;
+            if queued > 48.0 { Ok(()) } else { Err(format!("{queued} are queued")) }
+        })
+        .await;
+        followers.for_each(|follower| cluster.resume(follower));
+        let results = writes.join_all().await;
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    });
+}
+
 #[test]
 fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
     if is_reference() {
@@ -142,11 +214,8 @@ fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
                 written
             });
         }
-        let mut greedy = JoinSet::new();
-        for _ in 0..GREEDY_CONNECTIONS {
-            let sender = connect(1, port).await;
-            (0..GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(request_range(sender.clone()))));
-        }
+        let (mut greedy, sender) = (JoinSet::new(), connect(1, port).await);
+        (0..GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(request_range(sender.clone()))));
         let responses = greedy.join_all().await;
         let status = |response: &Response<RecvStream>| response.headers().get("grpc-status").cloned();
         let (refused, held): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| status(response).is_some());

@@ -240,7 +240,7 @@ fn an_incomplete_file_is_never_restored() {
 }
 
 #[test]
-fn stalled_snapshot_readers_block_large_reads_for_a_bounded_time() {
+fn stalled_snapshot_readers_block_only_other_snapshots_and_for_a_bounded_time() {
     if is_reference() {
         return; // It has no such limit.
     }
@@ -250,20 +250,18 @@ fn stalled_snapshot_readers_block_large_reads_for_a_bounded_time() {
         for number in 0..24 {
             client.put(&format!("stalled/{number}"), vec![7; 1_000_000]).await.expect("a put");
         }
-        // More than there are places for large reads.
+        // As many as may run at a time.
         let mut stalled = Vec::new();
         for _ in 0..4 {
             let channel = cluster.client(0).channel();
             let mut maintenance = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
             stalled.push(maintenance.snapshot(SnapshotRequest {}).await.expect("a stream").into_inner());
         }
-        let refused = client.range(prefix_request("stalled/")).await.expect_err("no place is left");
+        assert_eq!(client.range(prefix_request("stalled/")).await.expect("a large read").count, 24);
+        let another = async || MaintenanceClient::new(client.channel()).snapshot(SnapshotRequest {}).await.map(drop);
+        let refused = another().await.expect_err("no permit is left");
         assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-        eventually("large reads have a place again", || async {
-            let found = client.range(prefix_request("stalled/")).await.map_err(|status| status.to_string())?;
-            if found.count == 24 { Ok(()) } else { Err(format!("{} keys", found.count)) }
-        })
-        .await;
+        eventually("another snapshot starts", || async { another().await.map_err(|status| status.to_string()) }).await;
         // Who reads on too late is told; who does just in time gets the whole.
         let mut received = 0;
         for mut pieces in stalled {

@@ -119,7 +119,7 @@ groups:
             figures means is in docs/monitoring.md under "Why was this slow?".
 
       - alert: SinewWritesRefused
-        expr: sum by (job, instance, reason) (rate(sinew_writes_refused_total{reason!="invalid"}[5m])) > 0.1
+        expr: sum by (job, instance, reason) (rate(sinew_writes_refused_total{reason!~"invalid|limit"}[5m])) > 0.1
         for: 5m
         labels:
           severity: warning
@@ -151,3 +151,27 @@ groups:
           description: >-
             New clients are turned away. `sinew top` shows who holds the connections. If they are all wanted, raise the
             limit of open files (LimitNOFILE=).
+
+      - alert: SinewPrefixQuotaNearlyUsed
+        expr: >-
+          max by (job, limit, resource)
+            (sinew_limit_used{mode="enforce", resource=~"bytes|keys"} / sinew_limit_max) >= 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "limit {{ $labels.limit }} is at {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
+          description: >-
+            At 100 %, new keys with its prefix are refused. `sinew limit list` shows the prefix. Delete keys, or raise
+            the quota with `sinew limit set`.
+
+      - alert: SinewLimitRefusesRequests
+        expr: sum by (job, limit) (rate(sinew_limit_refused_total{mode="enforce"}[5m])) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "limit {{ $labels.limit }} refuses {{ $value | humanize }} requests per second"
+          description: >-
+            `sinew limit list` shows the limit, and `sinew top` the clients. Fix the client, or raise or remove the
+            limit.

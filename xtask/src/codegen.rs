@@ -10,7 +10,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Every proto file, relative to `proto/`.
-const PROTOS: [&str; 17] = [
+const PROTOS: [&str; 18] = [
     "authpb/auth.proto",
     "etcdserverpb/auth.proto",
     "etcdserverpb/cluster.proto",
@@ -23,6 +23,7 @@ const PROTOS: [&str; 17] = [
     "sinew/import.proto",
     "sinew/insight.proto",
     "sinew/jobs.proto",
+    "sinew/limits.proto",
     "sinew/members.proto",
     "sinew/nodes.proto",
     "sinew/partitions.proto",

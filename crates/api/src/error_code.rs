@@ -1,7 +1,7 @@
 //! The stable codes of Sinew's own errors, which a failed call has in its metadata.
 //!
-//! Invariant: a name is never changed or reused. etcd's errors have no code, because their texts are fixed, and neither
-//! has an error for which the gRPC code is all that a program needs. `member::errors` assigns the codes.
+//! Invariant: a name is never changed or reused. etcd's errors have no code, because their texts are fixed, unless a
+//! limit causes them. Neither has an error for which the gRPC code suffices. `member::errors` assigns the codes.
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -79,11 +79,17 @@ error_codes! {
     EdgeStale = "edge-stale",
     /// An edge cannot reach an upstream, and has not forwarded the request.
     UpstreamUnreachable = "upstream-unreachable",
+    /// The request exceeds the rate limit that `sinew-limit` names.
+    RateLimited = "rate-limited",
+    /// The write exceeds the quota of a prefix, which `sinew-limit` names.
+    QuotaExceeded = "quota-exceeded",
 }
 
 impl ErrorCode {
     /// The metadata key.
     pub const METADATA: &str = "sinew-error";
+    /// The metadata key with the name of the limit that has refused a request.
+    pub const LIMIT_METADATA: &str = "sinew-limit";
 
     /// The start of each text that a client needs to recognize from releases 0.1 to 0.3, which send no code. Their
     /// tools match these texts too, so servers must keep them. A new error never gets a row.

@@ -2,7 +2,7 @@
 //!
 //! Everything below `gen/` is generated from `proto/` by `cargo xtask codegen` and committed. Byte fields are
 //! [`bytes::Bytes`], so a decoded request borrows from the buffer it arrived in. Wire types stop in `server`:
-//! nothing below the purity line may use this crate. Only [`ErrorCode`] is handwritten.
+//! nothing below the purity line may use this crate. Only [`ErrorCode`] and `client_load` are handwritten.
 
 #![expect(
     clippy::allow_attributes,
@@ -11,6 +11,7 @@
     reason = "the generator's style, not ours"
 )]
 
+mod client_load;
 mod error_code;
 
 pub use error_code::ErrorCode;

@@ -150,6 +150,39 @@ interface Top {
   clients: { address: string; connections: number; calls_per_second: number; watches: number }[];
 }
 
+interface Clients {
+  silent_members: number;
+  clients: {
+    user: string;
+    address: string;
+    calls_per_second: number;
+    methods: string[];
+    received_bytes_per_second: number;
+    sent_bytes_per_second: number;
+    queued: number;
+    wait_ms: number;
+  }[];
+}
+
+interface Limit {
+  name: string;
+  prefix?: Base64;
+  user?: string;
+  address?: string;
+  bounds: { resource: string; max: number; used: number }[];
+  observe: boolean;
+  remaining_ms: number;
+  delayed: number;
+  refused: number;
+  incomplete: boolean;
+  exceeded: boolean;
+}
+
+interface Limits {
+  silent_members: number;
+  limits: Limit[];
+}
+
 interface Lease {
   id: Id;
   granted_s: number;
@@ -203,6 +236,8 @@ interface Responses {
     stale: boolean;
   };
   top: Top;
+  clients: Clients;
+  limits: Limits;
   leases: { count: number; next: Id | null; leases: Lease[]; locks: LockQueue[] };
   transactions: { silent: Id[]; transactions: Transaction[] };
   jobs: { jobs: Job[] };

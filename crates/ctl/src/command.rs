@@ -7,8 +7,8 @@ use crate::print::Output;
 use crate::snapshot::SnapshotFiles;
 use crate::streams::Streams;
 use crate::{
-    admin, endpoint, explain, history, job, kv, lease, lock, member, nodes, partition, role, snapshot, txn, users,
-    watch,
+    admin, endpoint, explain, history, job, kv, lease, limit, lock, member, nodes, partition, role, snapshot, txn,
+    users, watch,
 };
 
 /// The version of the etcd API that the subcommands use.
@@ -47,6 +47,8 @@ pub enum Command {
     Node(nodes::NodeArgs),
     /// Show and recover partitions, and manage key placement rules
     Partition(partition::PartitionArgs),
+    /// Set, list and remove rate limits and quotas for clients
+    Limit(limit::LimitArgs),
     /// Enable or disable authentication
     Auth(users::AuthArgs),
     /// Manage users
@@ -155,6 +157,7 @@ pub(crate) async fn run(
         Command::Member(arguments) => member::run(&arguments, &settings, streams).await,
         Command::Node(arguments) => nodes::run(arguments, &settings, streams).await,
         Command::Partition(arguments) => partition::run(&arguments, &settings, streams).await,
+        Command::Limit(arguments) => limit::run(arguments, &settings, streams).await,
         Command::Auth(arguments) => users::auth(&arguments, &settings, streams).await,
         Command::User(arguments) => users::user(&arguments, &settings, streams).await,
         Command::Role(arguments) => role::run(&arguments, &settings, streams).await,

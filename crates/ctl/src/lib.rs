@@ -13,6 +13,7 @@ mod history;
 mod job;
 mod kv;
 mod lease;
+mod limit;
 mod lock;
 mod member;
 mod migrate;

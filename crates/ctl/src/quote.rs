@@ -30,6 +30,14 @@ pub(crate) fn printable(text: &str) -> String {
     out
 }
 
+/// Returns a key unchanged if it is UTF-8 without control characters, and escaped otherwise.
+pub(crate) fn escaped(key: &[u8]) -> String {
+    match std::str::from_utf8(key) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => key.escape_ascii().to_string(),
+    }
+}
+
 fn escape(out: &mut String, character: char) {
     match character {
         '"' => out.push_str("\\\""),

@@ -7,26 +7,30 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write};
 use std::time::Duration;
 
-use api::sinew::v1::{Caller, Prefix, TopResponse};
+use api::sinew::v1::{Caller, ClientLoad, Prefix, TopResponse};
 use bytes::Bytes;
 use clap::Args;
 use connect::flags::go_duration;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 
-use crate::print::{Object, bytes, list};
+use crate::print::{Object, bytes, list, rate};
+use crate::quote::{escaped, printable};
 use crate::status::UNREACHED;
 
 /// The minimum of `--interval`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The maximum width of a name in the text output. JSON has the full name.
 const NAME_COLUMNS: usize = 56;
+/// The number of a client's methods in the text output. JSON has all.
+const METHODS_MAX: usize = 2;
 
 /// Arguments of `top`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Rates cover the last ten seconds. A prefix is the first two path components of a key. Stored sizes
-are estimated once a minute from a sample of a few thousand keys.
+are estimated once a minute from a sample of a few thousand keys. QUEUED counts the requests that are
+waiting for their turn or for a rate limit, and WAIT is the average time that a call has waited so.
 
 Examples:
   sinew top
@@ -100,6 +104,7 @@ struct Report {
     prefixes: Vec<Prefix>,
     largest: Vec<(Bytes, u64)>,
     clients: Vec<Caller>,
+    users: Vec<ClientLoad>,
 }
 
 impl Report {
@@ -138,6 +143,7 @@ impl Report {
             report.reads += response.reads_per_second;
             report.writes += response.writes_per_second;
             report.connections += response.connections;
+            report.users.extend(response.clients);
             for prefix in response.prefixes {
                 let sum = prefixes.entry(prefix.prefix.clone()).or_default();
                 sum.prefix = prefix.prefix;
@@ -171,6 +177,7 @@ impl Report {
         report.clients = clients.into_values().collect();
         report.clients.sort_by(|one, other| other.calls_per_second.total_cmp(&one.calls_per_second));
         report.clients.truncate(limit);
+        report.users = ClientLoad::busiest(report.users, limit);
         report
     }
 
@@ -207,6 +214,18 @@ impl Report {
         text.push_str(&columns(["PREFIX", "READS/S", "WRITES/S", "WRITTEN/S", "KEYS", "STORED"], prefixes));
         text.push_str(&columns(["LARGEST KEYS", "STORED"], largest));
         text.push_str(&columns(["CLIENT", "CALLS/S", "WATCHES", "CONNECTIONS"], clients));
+        let users = self.users.iter().map(|load| {
+            let user = if load.user.is_empty() { "-".to_owned() } else { name(printable(&load.user).as_bytes()) };
+            let methods: Vec<_> = load.methods.iter().take(METHODS_MAX).map(|method| &method.name[..]).collect();
+            let (received, sent) = (load.received_bytes_per_second as u64, load.sent_bytes_per_second as u64);
+            let (calls, queued, wait) =
+                (rate(load.calls_per_second()), load.queued.to_string(), rate(load.wait_ms()) + "ms");
+            [user, load.address.clone(), calls, bytes(received), bytes(sent), queued, wait, methods.join(",")]
+        });
+        text.push_str(&columns(
+            ["USER", "ADDRESS", "CALLS/S", "RECEIVED/S", "SENT/S", "QUEUED", "WAIT", "METHODS"],
+            users,
+        ));
         text
     }
 
@@ -237,6 +256,19 @@ impl Report {
             object.raw("connections", Some(client.connections.to_string()));
             object.finish()
         };
+        let user = |load: &ClientLoad| {
+            let (mut object, mut methods) = (Object::new(), Object::new());
+            load.methods.iter().for_each(|method| methods.raw(&method.name, number(method.calls_per_second)));
+            object.always_text("user", &load.user);
+            object.always_text("address", &load.address);
+            object.raw("calls_per_second", number(load.calls_per_second()));
+            object.raw("methods", Some(methods.finish()));
+            object.raw("received_bytes_per_second", number(load.received_bytes_per_second));
+            object.raw("sent_bytes_per_second", number(load.sent_bytes_per_second));
+            object.raw("queued", Some(load.queued.to_string()));
+            object.raw("wait_ms", number(load.wait_ms()));
+            object.finish()
+        };
         let mut object = Object::new();
         object.raw("members", Some(self.members.to_string()));
         let silent = self.silent.iter().map(|line| serde_json::Value::from(line.as_str()).to_string());
@@ -250,6 +282,7 @@ impl Report {
         object.raw("prefixes", array(self.prefixes.iter().map(prefix).collect()));
         object.raw("largest_keys", array(self.largest.iter().map(large).collect()));
         object.raw("clients", array(self.clients.iter().map(client).collect()));
+        object.raw("users", array(self.users.iter().map(user).collect()));
         let mut text = object.finish();
         text.push('\n');
         text
@@ -267,23 +300,10 @@ fn reason(failure: Failure) -> String {
     }
 }
 
-/// Formats a rate, with one decimal if it is small.
-fn rate(per_second: f64) -> String {
-    if per_second < 9.95 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
-}
-
 /// Rounds an estimate to two significant digits.
 fn rounded(amount: u64) -> u64 {
     let unit = 10_u64.pow(amount.checked_ilog10().unwrap_or(0).saturating_sub(1));
     amount.saturating_add(unit / 2) / unit * unit
-}
-
-/// Returns a key unchanged if it is UTF-8 without control characters, and escaped otherwise.
-fn escaped(key: &[u8]) -> String {
-    match std::str::from_utf8(key) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => key.escape_ascii().to_string(),
-    }
 }
 
 fn name(key: &[u8]) -> String {
@@ -315,7 +335,7 @@ fn columns<const N: usize>(titles: [&str; N], rows: impl Iterator<Item = [String
 
 #[cfg(test)]
 mod tests {
-    use api::sinew::v1::{LargeKey, Stored};
+    use api::sinew::v1::{LargeKey, MethodLoad, Stored};
 
     use super::*;
 
@@ -338,6 +358,15 @@ mod tests {
             stored: Some(Stored { keys: 9000, bytes: 80_000, keys_seen, largest }),
             connections: 2,
             callers: vec![caller],
+            clients: vec![ClientLoad {
+                user: "eve\n".into(),
+                address: "10.0.0.1".into(),
+                methods: vec![MethodLoad { name: "KV/Range".into(), calls_per_second: 20.0 }],
+                received_bytes_per_second: 100.0,
+                sent_bytes_per_second: 2e6,
+                queued: 4,
+                waiting_per_second: 0.5,
+            }],
         }
     }
 
@@ -360,6 +389,9 @@ a/\\n           60 kB
 
 CLIENT    CALLS/S  WATCHES  CONNECTIONS
 10.0.0.1       60        9            6
+
+USER    ADDRESS  CALLS/S  RECEIVED/S  SENT/S  QUEUED  WAIT   METHODS
+eve\\n  10.0.0.1       60       300 B  6.0 MB      12  25ms  KV/Range
 ";
         assert_eq!(report.text(), expected);
         let json: serde_json::Value = serde_json::from_str(&report.json()).expect("JSON");

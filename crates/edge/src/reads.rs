@@ -14,7 +14,7 @@ use http::HeaderValue;
 use member::clock;
 use member::convert;
 use member::errors::{self, Error};
-use member::request::read_whole_txn;
+use member::request::{ResponsePermit, read_whole_txn};
 use member::shared::requester::Requester;
 use mvcc::{
     Chunk, Engine as _, Limits, RangeRequest, RangeResult, RangeStream, ReadError, Reject, SortOrder, SortTarget, Span,
@@ -171,6 +171,7 @@ pub(crate) async fn range_stream(
         return Ok(None);
     }
     let Some(opened) = open_range(edge, caller, level, &request).await? else { return Ok(None) };
+    let permit = edge.permits.stream_permit(edge.config.max_request_bytes).await?;
     let stream = RangeStream::open(&*opened.view, request).map_err(Error::from);
     let Some(stream) = served(edge, caller, stream)? else { return Ok(None) };
     let (edge, copy, header) = (Arc::clone(edge), Arc::clone(&opened.copy), opened.header);
@@ -187,7 +188,7 @@ pub(crate) async fn range_stream(
             Ok(edge.permits.run(read).await?.map_err(Error::from)?)
         })
     });
-    Ok(Some(opened.respond(chunks.boxed())))
+    Ok(Some(ResponsePermit::attach(permit, opened.respond(chunks.boxed()))))
 }
 
 /// Only the last chunk has the header, `more` and `count`.
@@ -225,11 +226,8 @@ async fn run<M: Message + 'static>(
         let bytes = message.as_ref().map(Message::encoded_len);
         Ok(message.map(|message| opened.respond(message)).zip(bytes))
     };
-    let (mut response, permit) = Box::pin(edge.permits.read_response(read)).await?;
-    if let Some(permit) = permit {
-        response.extensions_mut().insert(permit);
-    }
-    Ok(response)
+    let (response, permit) = Box::pin(edge.permits.read_response(read)).await?;
+    Ok(ResponsePermit::attach(permit, response))
 }
 
 /// The upstream may have history that the copy lacks.

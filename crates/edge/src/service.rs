@@ -126,7 +126,7 @@ impl Service for EdgeService {
     }
 
     fn call(self: Arc<Self>, connection: &Arc<Connection>, request: Request<RequestBody>) -> Responding {
-        let requester = Requester::of(connection);
+        let requester = connection.anonymous();
         let (open, connection) = (self.common.open.begin(&request), connection.id);
         Box::pin(requester.scope(async move {
             let Some(open) = open else { return Ok(open_calls::refusal()) };
@@ -243,8 +243,9 @@ impl EdgeService {
         let Some(response) = reads::range_stream(&self.edge, call.caller(), level, request).await? else {
             return self.forward(call, Effect::Read).await;
         };
-        let (metadata, chunks, _) = response.into_parts();
+        let (metadata, chunks, extensions) = response.into_parts();
         let mut response = streaming::response(chunks);
+        *response.extensions_mut() = extensions;
         response.headers_mut().extend(metadata.into_headers());
         Ok(response.map(ResponseBody::from))
     }
@@ -299,7 +300,15 @@ impl EdgeService {
         let decoder = ProstCodec::<pb::WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
         let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
         let (edge, forwarder) = (Arc::clone(&self.edge), Arc::clone(&self.forwarder));
-        let origin = Origin { edge, forwarder, thread: self.thread, connection, caller, headers };
+        let origin = Origin {
+            edge,
+            forwarder,
+            thread: self.thread,
+            connection,
+            requester: Requester::current(),
+            caller,
+            headers,
+        };
         Ok(streaming::response(WatchStream::new(origin, requests)).map(ResponseBody::from))
     }
 

@@ -24,11 +24,13 @@ use http_body_util::StreamBody;
 use member::convert;
 use member::errors::{self, Error};
 use member::shared::clients::ConnectionId;
+use member::shared::requester::Requester;
 use member::watch::{LocalHub, Stopping};
 use mvcc::{EventPage, Span};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::PollSender;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 use watch_hub::{NO_WATCH, Next, PageRead, Refused, Response, ResponseKind, StreamId, WatcherId};
@@ -57,6 +59,7 @@ pub(crate) struct Origin {
     pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) thread: usize,
     pub(crate) connection: ConnectionId,
+    pub(crate) requester: Requester,
     pub(crate) caller: Caller,
     /// The client's metadata.
     pub(crate) headers: HeaderMap,
@@ -82,6 +85,7 @@ struct Local {
     copy: Arc<LocalCopy>,
     hub: Arc<LocalHub>,
     stream: StreamId,
+    requester: Requester,
     read: Option<PendingPage>,
     /// Completes when the edge has been cut off for too long, if the client requires a leader.
     cut_off: Option<BoxFuture<'static, ()>>,
@@ -349,14 +353,15 @@ impl Local {
         let hub = copy.hub(origin.thread);
         let stream = hub.open(origin.connection).ok_or_else(errors::too_many_watch_streams)?;
         let cut_off = origin.caller.needs_leader.then(|| origin.edge.leadership.is_missed(ELECTION_TIMEOUT).boxed());
-        Ok(Self { copy, hub, stream, read: None, cut_off })
+        Ok(Self { copy, hub, stream, requester: origin.requester.clone(), read: None, cut_off })
     }
 
     fn start_read(&mut self, edge: &Arc<EdgeState>, read: PageRead) {
         let (edge, hub, watcher) = (Arc::clone(edge), Arc::clone(&self.hub), read.watcher);
-        self.read = Some(Box::pin(async move {
-            (watcher, edge.permits.read_history(move || Ok(hub.read(&read)?)).await.and_then(|page| page))
-        }));
+        let reading = async move { edge.permits.read_history(move || Ok(hub.read(&read)?)).await? };
+        // On its own task, because the stream of a slow client is not polled, and would keep its turn to read.
+        let task = AbortOnDropHandle::new(tokio::spawn(self.requester.clone().scope(reading)));
+        self.read = Some(Box::pin(async move { (watcher, task.await.unwrap_or_else(|_| Err(errors::stopped()))) }));
     }
 }
 

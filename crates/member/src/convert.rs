@@ -1,21 +1,62 @@
 //! Conversions between the wire types of the etcd API and those of the state machine and the watch hub.
 
 use api::authpb::permission::Type;
+use api::sinew::v1;
 use api::{authpb, etcdserverpb as pb, mvccpb};
+use base::limits::{WATCHES_MAX, WATCHES_PER_STREAM_MAX};
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{
-    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, DeleteResult, Event, EventKind, KeyValue, Op,
-    OpOutcome, OpResult, Permission, Put, PutResult, RangeRequest, RangeResult, Reject, SortOrder, SortTarget, Txn,
-    TxnResult,
+    Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, DeleteResult, Event, EventKind, KeyValue,
+    Limit, LimitSubject, Op, OpOutcome, OpResult, Permission, Put, PutResult, RangeRequest, RangeResult, Reject,
+    Resource, SortOrder, SortTarget, Txn, TxnResult,
 };
-use watch_hub::{Create, NO_WATCH, Response, ResponseKind};
+use watch_hub::{Create, NO_WATCH, Refused, Response, ResponseKind};
 
 use crate::errors::{self, BadTxn, Error};
 
 /// A transaction that nests deeper is rejected before further processing. prost itself stops at 100 levels of messages,
 /// and each transaction takes two.
 const DEPTH_MAX: usize = base::limits::TXN_DEPTH_MAX;
+
+/// Converts a limit that is set at `now_ms` from its wire type.
+pub fn limit(limit: v1::Limit, now_ms: u64) -> Result<Limit, Error> {
+    let invalid = |reason: String| Error::invalid(format!("sinew: {reason}"));
+    let subject = match limit.subject.ok_or_else(|| invalid("a limit needs a prefix, a user or an address".into()))? {
+        v1::limit::Subject::Prefix(prefix) => LimitSubject::Prefix(prefix),
+        v1::limit::Subject::User(user) => LimitSubject::User(user),
+        v1::limit::Subject::Address(range) => LimitSubject::Addresses(range.parse().map_err(invalid)?),
+    };
+    let mut bounds = std::collections::BTreeMap::new();
+    for v1::LimitBound { resource, max, .. } in limit.bounds {
+        if Resource::named(&resource).is_none_or(|known| bounds.insert(known, max).is_some()) {
+            let known = Resource::ALL.map(Resource::name).join(", ");
+            return Err(invalid(format!("the resource {resource:?} is unknown or repeated; choose among {known}")));
+        }
+    }
+    let expires_ms = (limit.duration_ms > 0).then(|| now_ms.saturating_add(limit.duration_ms));
+    Ok(Limit { name: limit.name, subject, bounds, is_observed: limit.observe, expires_ms })
+}
+
+/// Converts a limit to its wire type, with its remaining duration and its usage.
+pub(crate) fn limit_message(limit: &Limit, now_ms: u64, mut used: impl FnMut(Resource) -> f64) -> v1::Limit {
+    let bound = |(resource, max): (&Resource, &u64)| v1::LimitBound {
+        resource: resource.name().to_owned(),
+        max: *max,
+        used: used(*resource),
+    };
+    v1::Limit {
+        name: limit.name.clone(),
+        subject: Some(match &limit.subject {
+            LimitSubject::Prefix(prefix) => v1::limit::Subject::Prefix(prefix.clone()),
+            LimitSubject::User(user) => v1::limit::Subject::User(user.clone()),
+            LimitSubject::Addresses(range) => v1::limit::Subject::Address(range.to_string()),
+        }),
+        bounds: limit.bounds.iter().map(bound).collect(),
+        observe: limit.is_observed,
+        duration_ms: limit.expires_ms.map_or(0, |expires_ms| expires_ms.saturating_sub(now_ms).max(1)),
+    }
+}
 
 /// Converts a range request from its wire type.
 pub fn range_request(request: pb::RangeRequest) -> RangeRequest {
@@ -219,7 +260,7 @@ pub fn watch_response(header: Option<pb::ResponseHeader>, response: Response) ->
         ResponseKind::Created => wire.created = true,
         ResponseKind::Refused(refused) => {
             (wire.created, wire.canceled) = (true, true);
-            wire.cancel_reason = errors::watch_refused(refused);
+            wire.cancel_reason = refusal_reason(refused);
         }
         ResponseKind::Cancelled => wire.canceled = true,
         ResponseKind::Forbidden => {
@@ -259,6 +300,26 @@ pub fn permission(permission: &Permission) -> authpb::Permission {
     };
     let Permission { key, range_end, .. } = permission.clone();
     authpb::Permission { perm_type: kind as i32, key, range_end }
+}
+
+/// The `cancel_reason` of a watch that was not created.
+fn refusal_reason(refused: Refused) -> String {
+    let exhausted = |what: String| {
+        // etcd writes a status into the reason in this form.
+        format!("rpc error: code = ResourceExhausted desc = etcdserver: too many requests: {what}")
+    };
+    match refused {
+        Refused::NegativeStart => Reject::Compacted.to_string(),
+        Refused::KeyTooLong => Reject::KeyTooLong.to_string(),
+        Refused::DuplicateId => String::from("mvcc: duplicate watch ID provided on the WatchStream"),
+        Refused::EmptyRange => String::from("mvcc: watcher range is empty"),
+        Refused::TooManyOnStream => {
+            exhausted(format!("a stream has at most {WATCHES_PER_STREAM_MAX} watches; open another stream"))
+        }
+        Refused::TooManyOnNode => {
+            exhausted(format!("this member already has {WATCHES_MAX} watches; use another member"))
+        }
+    }
 }
 
 #[cfg(test)]

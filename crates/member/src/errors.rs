@@ -10,9 +10,7 @@
 use std::borrow::Cow;
 
 use api::ErrorCode;
-use base::limits::{
-    OVERLOAD_PAUSE, RESPONSE_BYTES_MAX, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX, WATCHES_MAX, WATCHES_PER_STREAM_MAX,
-};
+use base::limits::{OVERLOAD_PAUSE, RESPONSE_BYTES_MAX, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX};
 use base::{Fault, Revision};
 use kernel::Refusal;
 use mvcc::{Class, ReadError, Reject};
@@ -22,7 +20,6 @@ use node::{Response, Uncertainty};
 use placement::admin::{self, RefusalKind};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
-use watch_hub::Refused;
 
 use crate::store::StoreError;
 
@@ -102,6 +99,12 @@ pub enum Denial {
     /// The request exceeds a limit or a quota.
     #[error("{0}")]
     Exhausted(Text),
+    /// The request exceeds the rate limit with this name.
+    #[error("{}", NotDone::Overloaded)]
+    RateLimited(Box<str>),
+    /// The write exceeds the quota with this name.
+    #[error("{}", Reject::NoSpace)]
+    QuotaExceeded(Box<str>),
     /// A read found more data than one response may hold.
     #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", RESPONSE_BYTES_MAX >> 20)]
     ResponseTooLarge,
@@ -223,7 +226,8 @@ impl Error {
     /// whether to retry.
     pub fn into_lock_status(self) -> Status {
         let loses_code = match &self {
-            Self::Rejected(Reject::NoSpace) | Self::Denied(Denial::Invalid(_) | Denial::NotFound(_)) => true,
+            Self::Rejected(Reject::NoSpace)
+            | Self::Denied(Denial::Invalid(_) | Denial::NotFound(_) | Denial::QuotaExceeded(_)) => true,
             Self::Rejected(reject) => matches!(reject.class(), Class::InvalidArgument | Class::NotFound),
             _ => false,
         };
@@ -235,6 +239,11 @@ impl Error {
         if let Some(error_code) = self.error_code() {
             error_code.attach(&mut status);
         }
+        if let Self::Denied(Denial::RateLimited(name) | Denial::QuotaExceeded(name)) = self
+            && let Ok(name) = name.parse()
+        {
+            status.metadata_mut().insert(ErrorCode::LIMIT_METADATA, name);
+        }
         status
     }
 
@@ -243,6 +252,8 @@ impl Error {
             Self::Rejected(reject) => REJECT_CODES.iter().find(|(own, _)| own == reject).map(|&(_, code)| code),
             Self::Denied(Denial::ResponseTooLarge) => Some(ErrorCode::ResponseTooLarge),
             Self::Denied(Denial::FenceLost(_)) => Some(ErrorCode::FenceLost),
+            Self::Denied(Denial::RateLimited(_)) => Some(ErrorCode::RateLimited),
+            Self::Denied(Denial::QuotaExceeded(_)) => Some(ErrorCode::QuotaExceeded),
             Self::NotDone(NotDone::Unavailable(_, code)) => *code,
             Self::ResponseDropped(_) => Some(ErrorCode::ResponseDropped),
             Self::Unconfirmed(..) => Some(ErrorCode::Unconfirmed),
@@ -265,6 +276,7 @@ impl Error {
             Self::Denied(Denial::Exhausted(_) | Denial::ResponseTooLarge) | Self::NotDone(NotDone::Overloaded) => {
                 Code::ResourceExhausted
             }
+            Self::Denied(Denial::RateLimited(_) | Denial::QuotaExceeded(_)) => Code::ResourceExhausted,
             Self::NotDone(NotDone::Unavailable(..)) => Code::Unavailable,
             Self::NotDone(NotDone::Conflict(_)) => Code::Aborted,
             // Clients retry the more obvious codes automatically. No client that writes at most once on etcd retries
@@ -282,7 +294,7 @@ impl From<Error> for Status {
         let mut status = error.to_status(error.code());
         match error {
             Error::Foreign(original) => return original,
-            Error::NotDone(NotDone::Overloaded) => {
+            Error::NotDone(NotDone::Overloaded) | Error::Denied(Denial::RateLimited(_)) => {
                 // gRPC's header for the delay before a retry.
                 let pause = MetadataValue::from(u64::try_from(OVERLOAD_PAUSE.as_millis()).unwrap_or(u64::MAX));
                 status.metadata_mut().insert("grpc-retry-pushback-ms", pause);
@@ -501,6 +513,16 @@ pub fn overloaded() -> Error {
     NotDone::Overloaded.into()
 }
 
+/// The request exceeds the rate limit with this name. The message is etcd's, so the name is in the metadata.
+pub(crate) fn rate_limited(limit: &str) -> Error {
+    Denial::RateLimited(limit.into()).into()
+}
+
+/// The write exceeds the quota with this name.
+pub(crate) fn quota_exceeded(limit: &str) -> Error {
+    Denial::QuotaExceeded(limit.into()).into()
+}
+
 /// The member knows no leader.
 pub fn no_leader() -> Error {
     Error::unavailable("etcdserver: no leader")
@@ -598,26 +620,6 @@ pub fn too_many_watch_streams() -> Error {
         "etcdserver: too many requests: this member already serves {WATCH_STREAMS_MAX} watch streams; put more watches \
          on each stream, or use another member"
     ))
-}
-
-/// The `cancel_reason` of a watch that was not created.
-pub(crate) fn watch_refused(refused: Refused) -> String {
-    let exhausted = |what: String| {
-        // etcd writes a status into the reason in this form.
-        format!("rpc error: code = ResourceExhausted desc = etcdserver: too many requests: {what}")
-    };
-    match refused {
-        Refused::NegativeStart => Reject::Compacted.to_string(),
-        Refused::KeyTooLong => Reject::KeyTooLong.to_string(),
-        Refused::DuplicateId => String::from("mvcc: duplicate watch ID provided on the WatchStream"),
-        Refused::EmptyRange => String::from("mvcc: watcher range is empty"),
-        Refused::TooManyOnStream => {
-            exhausted(format!("a stream has at most {WATCHES_PER_STREAM_MAX} watches; open another stream"))
-        }
-        Refused::TooManyOnNode => {
-            exhausted(format!("this member already has {WATCHES_MAX} watches; use another member"))
-        }
-    }
 }
 
 /// The `cancel_reason` of a watch that fails, in the form in which etcd's client formats a status.

@@ -141,6 +141,7 @@ impl HostThreads<'_> {
             key_waits: Arc::clone(&self.state.key_waits),
             publisher: Arc::clone(&self.state.publisher),
             quota: Arc::clone(&self.state.quota),
+            limits: Arc::clone(&self.state.limits),
             auth: Arc::clone(&self.state.access.state),
             member_list: Arc::clone(member_list),
             applied: Arc::clone(&applied),

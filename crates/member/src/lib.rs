@@ -9,6 +9,7 @@
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
 //! | [`watch`] | delivers changes from the state machine to watch streams |
+//! | [`limits`] | the rate limits and quotas for clients |
 //! | [`startup`] | listening sockets, runtimes and the errors of a start |
 //! | [`shared`] | state that several threads read, and helpers that several modules use |
 //! | [`metrics`] | counters and histograms, in the Prometheus text format |
@@ -30,6 +31,7 @@ pub mod convert;
 pub mod errors;
 pub mod host;
 pub mod host_threads;
+pub mod limits;
 pub mod metrics;
 pub mod peer;
 pub mod request;

@@ -13,6 +13,7 @@ use crate::access::Access;
 use crate::config::Config;
 use crate::errors::Error;
 use crate::host::maintenance::Maintenance;
+use crate::limits::ClientLimits;
 use crate::metrics::Metrics;
 use crate::shared::certificates::Certificates;
 use crate::shared::clients::Clients;
@@ -42,6 +43,7 @@ pub struct MemberState {
     pub locator: Arc<SharedLocator>,
     pub metrics: Arc<Metrics>,
     pub quota: Arc<StorageQuota>,
+    pub limits: Arc<ClientLimits>,
     pub disk: Arc<DiskSpace>,
     pub maintenance: Arc<Maintenance>,
     pub access: Access,

@@ -31,6 +31,8 @@ pub struct Summary {
     pub origin: Option<Origin>,
     /// Whether the snapshot has no history, which is true of every snapshot of several partitions.
     pub is_compacted: bool,
+    /// The limits for clients.
+    pub limits: mvcc::LimitSet,
 }
 
 /// How etcd's files are opened. Sinew's are always verified.
@@ -89,6 +91,7 @@ impl Input {
             keys: status.total_keys,
             bytes: status.total_bytes,
             origin: None,
+            limits: mvcc::LimitSet::default(),
             is_compacted: metadata.compaction_floor == metadata.revision,
         })
     }
@@ -185,11 +188,12 @@ pub(crate) fn read(
     let mut snapshot = SnapshotFile::open(BufReader::new(input), &file.display().to_string())?;
     let (mut hash, mut keys, mut state) = (0, 0, None);
     let mut verifier = mvcc::Verifier::default();
-    let mut origin = None;
+    let (mut origin, mut limits) = (None, None);
     while let Some(rows) = snapshot.next_rows()? {
         for (key, value) in rows {
             state = mvcc::state_in(&key, &value)?.or(state);
             origin = Origin::in_row(&key, &value)?.or(origin);
+            limits = mvcc::LimitSet::in_row(&key, &value).map_err(|fault| unusable(file, fault))?.or(limits);
             keys += u64::from(matches!(key.first(), Some(&(mvcc::CURRENT_ROWS | mvcc::HISTORY_ROWS))));
             hash = mvcc::append_hash(hash, &key, &value);
             let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
@@ -203,7 +207,15 @@ pub(crate) fn read(
     // An older release restores the row as data, and saves it again with its own snapshots.
     let origin = origin.filter(|origin| origin.revision == state.revision);
     let is_compacted = state.compacted == state.revision;
-    Ok(Summary { hash, revision: state.revision.0, keys, bytes, origin, is_compacted })
+    Ok(Summary {
+        hash,
+        revision: state.revision.0,
+        keys,
+        bytes,
+        origin,
+        is_compacted,
+        limits: limits.unwrap_or_default(),
+    })
 }
 
 /// Names the file in a fault of its rows.

@@ -12,7 +12,7 @@ use member::config::Config;
 use member::shared::member_list::MemberList;
 use member::startup::StartError;
 use member::startup::initial_membership;
-use mvcc::State;
+use mvcc::{LimitSet, State};
 use node::backup::{BUMP_REVISION, Layout};
 use storage::FirstMembers;
 use storage::disk::{publish, sync_name};
@@ -87,7 +87,9 @@ pub fn restore(
     let member = initial_member(config, &member_list, options.layout.clone());
     let restore = Restore { path: &input.path, options, start, progress };
     let written = member.write_data_dir(&staging, start, |stores| match &input.format {
-        Format::Sinew(summary) => restore.copy(stores, Revision(summary.revision)).map(|()| Vec::new()),
+        Format::Sinew(summary) => {
+            restore.copy(stores, Revision(summary.revision)).map(|()| limit_warnings(&summary.limits))
+        }
         Format::Etcd(source) => restore.replay(stores, source),
     });
     let warnings = written.or_else(|fault| remove(&staging).and(Err(fault)))?;
@@ -97,6 +99,12 @@ pub fn restore(
         publish(&staging, target)?;
     }
     Ok(Restored { member: member_list.me().id, revision: start, warnings })
+}
+
+/// A limit that was set during an incident would surprise the operator of the new cluster.
+fn limit_warnings(limits: &LimitSet) -> Vec<String> {
+    let current = limits.all().iter().filter(|limit| limit.applies_at(member::clock::unix_ms()));
+    current.map(|limit| format!("the new cluster has the limit {limit}; see `sinew limit list`")).collect()
 }
 
 /// Refuses an input that would be deleted with the working directory `staging`.

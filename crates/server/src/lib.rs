@@ -145,6 +145,7 @@ impl Server {
                 quota_bytes(config.quota_backend_bytes),
                 Arc::clone(&disk),
             )),
+            limits: Arc::default(),
             disk,
             access: Access::new(&config.access),
             key_waits: Arc::new(KeyWaits::new(&feed)),

@@ -693,6 +693,9 @@ pub struct TopRequest {
     /// The number of entries in each list, for each figure that it is ranked by. 0 means 10.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
+    /// Report only the connections and the clients. That reads no keys, so it also works while a partition is lost.
+    #[prost(bool, tag = "2")]
+    pub clients_only: bool,
 }
 /// Rates are averaged over the last ten seconds.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -715,9 +718,12 @@ pub struct TopResponse {
     /// Open connections of all clients.
     #[prost(uint64, tag = "6")]
     pub connections: u64,
-    /// The busiest clients.
+    /// The busiest addresses that have open connections.
     #[prost(message, repeated, tag = "7")]
     pub callers: ::prost::alloc::vec::Vec<Caller>,
+    /// The busiest clients by calls, by bytes and by waiting time, whether or not they are still connected.
+    #[prost(message, repeated, tag = "8")]
+    pub clients: ::prost::alloc::vec::Vec<ClientLoad>,
 }
 /// Statistics of the keys with a common prefix.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -766,6 +772,41 @@ pub struct LargeKey {
     /// The size of the key and its latest value.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+}
+/// The requests of one user from one address.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClientLoad {
+    /// The authenticated user; empty if there is none.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The address, without a port.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// The calls of each method, most frequent first.
+    #[prost(message, repeated, tag = "3")]
+    pub methods: ::prost::alloc::vec::Vec<MethodLoad>,
+    /// Bytes of requests.
+    #[prost(double, tag = "4")]
+    pub received_bytes_per_second: f64,
+    /// Bytes of responses, including watch events.
+    #[prost(double, tag = "5")]
+    pub sent_bytes_per_second: f64,
+    /// Requests that are waiting for their turn or for a rate limit.
+    #[prost(uint64, tag = "6")]
+    pub queued: u64,
+    /// The time that requests have waited so, in seconds per second.
+    #[prost(double, tag = "7")]
+    pub waiting_per_second: f64,
+}
+/// The calls of one method.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MethodLoad {
+    /// The service and the method, such as `KV/Range`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Calls started.
+    #[prost(double, tag = "2")]
+    pub calls_per_second: f64,
 }
 /// All connections from one address.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2213,6 +2254,563 @@ pub mod jobs_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "sinew.v1.Jobs";
     impl<T> tonic::server::NamedService for JobsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Bounds on the requests or the data of one subject.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Limit {
+    /// 1 to 63 letters, digits, `.`, `_` or `-`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// At least one bound, each for another resource.
+    #[prost(message, repeated, tag = "5")]
+    pub bounds: ::prost::alloc::vec::Vec<LimitBound>,
+    /// Only count what would be delayed or refused.
+    #[prost(bool, tag = "6")]
+    pub observe: bool,
+    /// The limit stops applying after this many milliseconds. 0 means never.
+    #[prost(uint64, tag = "7")]
+    pub duration_ms: u64,
+    /// What the limit applies to.
+    #[prost(oneof = "limit::Subject", tags = "2, 3, 4")]
+    pub subject: ::core::option::Option<limit::Subject>,
+}
+/// Nested message and enum types in `Limit`.
+pub mod limit {
+    /// What the limit applies to.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Subject {
+        /// The keys with this prefix, and the requests for them.
+        #[prost(bytes, tag = "2")]
+        Prefix(::prost::bytes::Bytes),
+        /// The requests of this authenticated user.
+        #[prost(string, tag = "3")]
+        User(::prost::alloc::string::String),
+        /// The requests from this IP address, or from this range in CIDR notation.
+        #[prost(string, tag = "4")]
+        Address(::prost::alloc::string::String),
+    }
+}
+/// The maximum of one resource.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LimitBound {
+    /// The rates `writes-per-second`, `write-bytes-per-second`, `reads-per-second` and `read-bytes-per-second` apply to
+    /// each member separately. The quotas `bytes` and `keys` need a prefix.
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// The maximum.
+    #[prost(uint64, tag = "2")]
+    pub max: u64,
+    /// Only in responses: the usage of a quota, or the rate of the busiest member over the last ten seconds.
+    #[prost(double, tag = "3")]
+    pub used: f64,
+}
+/// Sets a limit.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetLimitRequest {
+    /// The limit.
+    #[prost(message, optional, tag = "1")]
+    pub limit: ::core::option::Option<Limit>,
+}
+/// The limit is stored.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetLimitResponse {
+    /// Consequences that the operator may not expect.
+    #[prost(string, repeated, tag = "1")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Removes a limit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveLimitRequest {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The limit is removed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveLimitResponse {}
+/// Requests the limits.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLimitsRequest {}
+/// The limits that have not expired.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListLimitsResponse {
+    /// In the order of their names.
+    #[prost(message, repeated, tag = "1")]
+    pub limits: ::prost::alloc::vec::Vec<LimitStatus>,
+    /// The number of members that did not respond, and whose requests are therefore not counted.
+    #[prost(uint32, tag = "2")]
+    pub silent_members: u32,
+}
+/// A limit and its effects. Counts begin when the limit is set, or when a member starts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LimitStatus {
+    /// The limit.
+    #[prost(message, optional, tag = "1")]
+    pub limit: ::core::option::Option<Limit>,
+    /// Requests that had to wait.
+    #[prost(uint64, tag = "2")]
+    pub delayed: u64,
+    /// Requests that were refused.
+    #[prost(uint64, tag = "3")]
+    pub refused: u64,
+    /// The rate of refusals over the last ten seconds.
+    #[prost(double, tag = "4")]
+    pub refused_per_second: f64,
+    /// The usage of the quota does not cover all partitions yet.
+    #[prost(bool, tag = "5")]
+    pub incomplete: bool,
+    /// The quota refuses new keys.
+    #[prost(bool, tag = "6")]
+    pub exceeded: bool,
+    /// What needs an operator's attention; empty if nothing does.
+    #[prost(string, tag = "7")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+pub mod limits_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Manages the limits of the cluster. No limit applies to these calls.
+    #[derive(Debug, Clone)]
+    pub struct LimitsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl LimitsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> LimitsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LimitsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            LimitsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Adds a limit, or replaces the one with its name.
+        pub async fn set(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetLimitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetLimitResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Limits/Set");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Limits", "Set"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a limit.
+        pub async fn remove(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveLimitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveLimitResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Limits/Remove");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Limits", "Remove"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the limits that the responding member has applied, with their usage on all members.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Limits/List");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Limits", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod limits_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with LimitsServer.
+    #[async_trait]
+    pub trait Limits: std::marker::Send + std::marker::Sync + 'static {
+        /// Adds a limit, or replaces the one with its name.
+        async fn set(
+            &self,
+            request: tonic::Request<super::SetLimitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetLimitResponse>,
+            tonic::Status,
+        >;
+        /// Removes a limit.
+        async fn remove(
+            &self,
+            request: tonic::Request<super::RemoveLimitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveLimitResponse>,
+            tonic::Status,
+        >;
+        /// Lists the limits that the responding member has applied, with their usage on all members.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListLimitsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Manages the limits of the cluster. No limit applies to these calls.
+    #[derive(Debug)]
+    pub struct LimitsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> LimitsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for LimitsServer<T>
+    where
+        T: Limits,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/sinew.v1.Limits/Set" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetSvc<T: Limits>(pub Arc<T>);
+                    impl<T: Limits> tonic::server::UnaryService<super::SetLimitRequest>
+                    for SetSvc<T> {
+                        type Response = super::SetLimitResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetLimitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Limits>::set(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Limits/Remove" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveSvc<T: Limits>(pub Arc<T>);
+                    impl<
+                        T: Limits,
+                    > tonic::server::UnaryService<super::RemoveLimitRequest>
+                    for RemoveSvc<T> {
+                        type Response = super::RemoveLimitResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveLimitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Limits>::remove(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Limits/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Limits>(pub Arc<T>);
+                    impl<T: Limits> tonic::server::UnaryService<super::ListLimitsRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListLimitsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListLimitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Limits>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for LimitsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "sinew.v1.Limits";
+    impl<T> tonic::server::NamedService for LimitsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -16,6 +16,7 @@ const PATHS = {
   keys: "M6.5 10a3.5 3.5 0 1 0 0 7a3.5 3.5 0 1 0 0-7M9 11l7.5-7.5M14 6l2.5 2.5",
   prefixes: "M3 4.5h14M3 10h9M3 15.5h5",
   clients: "M3 4h14v9H3zM7 17h6M10 13v4",
+  limits: "M4 16a7.5 7.5 0 1 1 12 0M10 11.5L13.5 7",
   leases: "M4.5 9h11v8h-11zM7 9V6a3 3 0 0 1 6 0v3",
   transactions: "M3 6.5h13l-3-3M17 13.5H4l3 3",
   jobs: "M3 5.5L4.5 7l3-3M3 14l1.5 1.5 3-3M11 6h6M11 14h6",

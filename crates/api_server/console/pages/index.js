@@ -5,6 +5,7 @@ import { jobsPage } from "./jobs.js";
 import { keyPage } from "./keys/detail.js";
 import { keysPage } from "./keys/list.js";
 import { leasesPage } from "./leases.js";
+import { limitsPage } from "./limits.js";
 import { mapPage } from "./map/page.js";
 import { overviewPage } from "./overview/page.js";
 import { clientsPage, prefixesPage } from "./top.js";
@@ -27,6 +28,7 @@ export const PAGES = [
   { name: "key", title: "Key", open: keyPage, parent: "keys" },
   { name: "prefixes", title: "Hot prefixes", open: prefixesPage },
   { name: "clients", title: "Clients", open: clientsPage },
+  { name: "limits", title: "Limits", open: limitsPage },
   { name: "leases", title: "Leases and locks", open: leasesPage },
   { name: "transactions", title: "Transactions", open: transactionsPage },
   { name: "jobs", title: "Jobs", open: jobsPage },

@@ -36,7 +36,7 @@ const SMALL_FRAME_BYTES: u32 = 256;
 const RENEWAL_BYTES: u32 = 15;
 const _: () = assert!(STREAM_WINDOW / RENEWAL_BYTES * (SMALL_FRAME_BYTES - RENEWAL_BYTES) <= CONNECTION_WINDOW / 2);
 /// Bytes of a response buffered per stream beyond the client's window.
-const SEND_BUFFER_BYTES: usize = 256 * 1024;
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// The largest frame a client may send: the smallest that HTTP/2 allows to set, and what gRPC clients send anyway. With
 /// larger ones a small request would wait longer behind a large one.
 const FRAME_BYTES_MAX: u32 = 16 * 1024;

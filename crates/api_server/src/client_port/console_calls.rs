@@ -33,7 +33,7 @@ pub(super) async fn respond(
             json_calls::respond(Arc::clone(&services), connection, request).await?
         }
         (Some(console), None) => match services.common().open.begin(&request) {
-            Some(open) => open.hold(console.serve(request).await.map(ResponseBody::from), None),
+            Some(open) => open.hold(console.serve(&connection, request).await.map(ResponseBody::from), None),
             None => uncounted(gateway::refusal(&errors::overloaded().into())),
         },
     };

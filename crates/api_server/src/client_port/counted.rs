@@ -1,12 +1,14 @@
-//! Counts calls and their messages as they pass, see [`member::metrics::calls`].
+//! Counts calls and their messages as they pass, see [`member::metrics::calls`], and their bytes for each client.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use http_body::{Body, Frame, SizeHint};
 use member::metrics::calls::{Call, Incoming};
+use member::shared::requester::Requester;
 use tonic::Code;
 
 use crate::client_port::body::ResponseBody;
@@ -21,12 +23,22 @@ pub(crate) fn code_of(headers: &HeaderMap) -> Option<Code> {
 pub struct Received<B> {
     inner: B,
     messages: Messages,
-    count: Option<Incoming>,
+    count: Option<(Incoming, Requester)>,
 }
 
-/// Counts the messages of a request, if its call is counted.
+/// Counts a call for the current requester, and the messages of its request, if the call is counted.
 pub fn request<B>(call: Option<&Call>, inner: B) -> Received<B> {
-    Received { inner, messages: Messages::default(), count: call.map(Call::incoming) }
+    let requester = Requester::current();
+    if let (Some(call), Some(account)) = (call, requester.account()) {
+        account.called(call.method(), call.begun());
+    }
+    Received { inner, messages: Messages::default(), count: call.map(|call| (call.incoming(), requester)) }
+}
+
+fn count_bytes(requester: &Requester, received: u64, sent: u64) {
+    if let Some(account) = requester.account() {
+        account.transferred(received, sent, Instant::now());
+    }
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
@@ -39,11 +51,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Received<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let polled = Pin::new(&mut self.inner).poll_frame(context);
         let this = &mut *self;
-        if let (Some(count), Poll::Ready(Some(Ok(frame)))) = (&this.count, &polled)
+        if let (Some((count, requester)), Poll::Ready(Some(Ok(frame)))) = (&this.count, &polled)
             && let Some(bytes) = frame.data_ref()
         {
             let Found { begun, bytes } = this.messages.find(bytes);
             count.add(begun, bytes);
+            count_bytes(requester, bytes, 0);
         }
         polled
     }
@@ -67,10 +80,11 @@ pub fn response(call: Option<Call>, response: Response<ResponseBody>) -> Respons
     if let ResponseBody::Unary(body) = response.body() {
         call.ends_with(Code::Ok);
         call.sent(1, body.message_bytes());
+        count_bytes(&Requester::current(), 0, body.message_bytes());
         return response;
     }
-    response
-        .map(|inner| ResponseBody::Other(tonic::body::Body::new(Sent { inner, messages: Messages::default(), call })))
+    let sent = |inner| Sent { inner, messages: Messages::default(), call, requester: Requester::current() };
+    response.map(|inner| ResponseBody::Other(tonic::body::Body::new(sent(inner))))
 }
 
 /// A response body whose messages are counted; the call is handled when it ends.
@@ -78,6 +92,7 @@ struct Sent {
     inner: ResponseBody,
     messages: Messages,
     call: Call,
+    requester: Requester,
 }
 
 impl Body for Sent {
@@ -93,6 +108,7 @@ impl Body for Sent {
             if let Some(bytes) = frame.data_ref() {
                 let Found { begun, bytes } = self.messages.find(bytes);
                 self.call.sent(begun, bytes);
+                count_bytes(&self.requester, 0, bytes);
             } else if let Some(code) = frame.trailers_ref().and_then(code_of) {
                 self.call.ends_with(code);
             }

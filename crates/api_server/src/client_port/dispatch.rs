@@ -11,6 +11,7 @@ use api::etcdserverpb::lease_server::Lease as _;
 use api::sinew::v1::import_server::ImportServer;
 use api::sinew::v1::insight_server::InsightServer;
 use api::sinew::v1::jobs_server::JobsServer;
+use api::sinew::v1::limits_server::LimitsServer;
 use api::sinew::v1::nodes_server::NodesServer;
 use api::sinew::v1::partitions_server::PartitionsServer;
 use api::v3electionpb::election_server::ElectionServer;
@@ -24,7 +25,6 @@ use member::metrics::calls::{Call, Calls};
 use member::request::{Authorizer, RequestPath};
 use member::shared::call_timing;
 use member::shared::clients::{Connection, ConnectionId};
-use member::shared::requester::Requester;
 use member::state::MemberState;
 use member::watch::LocalHub;
 use tonic::Streaming;
@@ -43,8 +43,8 @@ use crate::client_port::standard_services::StandardServices;
 use crate::client_port::{gzip, streaming, unary};
 use crate::console::Console;
 use crate::grpc::{
-    AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService, LockService,
-    MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
+    AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService,
+    LimitsService, LockService, MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
 };
 use crate::http::{Endpoints, Health, HttpEndpoints as _};
 use crate::jobs::JobsService;
@@ -58,6 +58,7 @@ const ELECTION: &str = "/v3electionpb.Election/";
 const AUTH: &str = "/etcdserverpb.Auth/";
 const IMPORT: &str = "/sinew.v1.Import/";
 const INSIGHT: &str = "/sinew.v1.Insight/";
+const LIMITS: &str = "/sinew.v1.Limits/";
 const PARTITIONS: &str = "/sinew.v1.Partitions/";
 const NODES: &str = "/sinew.v1.Nodes/";
 const JOBS: &str = "/sinew.v1.Jobs/";
@@ -96,6 +97,7 @@ pub(crate) struct Services {
     auth: pb::auth_server::AuthServer<AuthService>,
     import: ImportServer<ImportService>,
     insight: InsightServer<InsightService>,
+    limits: LimitsServer<LimitsService>,
     partitions: PartitionsServer<PartitionsService>,
     nodes: NodesServer<NodesService>,
     jobs: JobsServer<JobsService>,
@@ -156,6 +158,7 @@ impl Services {
             auth,
             import,
             insight,
+            limits: LimitsServer::new(LimitsService::new(path)).accept_compressed(GZIP),
             partitions,
             nodes,
             jobs,
@@ -188,12 +191,10 @@ impl Service for Services {
         let is_grpc = request.method() == http::Method::POST;
         let version = request.headers().get(&super::call_options::API_VERSION);
         let call = if is_grpc && open.is_some() { self.calls.start(request.uri().path(), version) } else { None };
-        if let Some(call) = &call {
-            connection.calls(call.begun());
-        }
+        let requester = self.authorizer.requester(connection, &request);
         let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, call));
         let responding = open.map(|open| (open, self.dispatch(connection.id, request, call)));
-        Box::pin(Requester::of(connection).scope(async move {
+        Box::pin(requester.scope(async move {
             let Some((open, responding)) = responding else { return Ok(open_calls::refusal()) };
             let Some(mut timed) = timed else { return responding.await.map(|response| open.hold(response, None)) };
             let Ok(response) = call_timing::follow(Arc::clone(&timed.timing), responding).await;
@@ -343,6 +344,8 @@ impl Services {
             self.import.clone().call(request).await?
         } else if grpc && path.starts_with(INSIGHT) {
             self.insight.clone().call(request).await?
+        } else if grpc && path.starts_with(LIMITS) {
+            self.limits.clone().call(request).await?
         } else if grpc && path.starts_with(PARTITIONS) {
             self.partitions.clone().call(request).await?
         } else if grpc && path.starts_with(NODES) {

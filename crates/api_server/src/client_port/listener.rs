@@ -31,7 +31,7 @@ use crate::client_port::admission::{Admission, Sender, Verdict};
 use crate::client_port::body::RequestBody;
 use crate::client_port::connection_limit::Permits;
 use crate::client_port::service::{Responding, Service};
-use crate::client_port::{connection, console_calls, json_calls};
+use crate::client_port::{connection, console_calls, json_calls, large_response};
 use crate::{console, gateway};
 
 /// How long open requests may take to finish at shutdown.
@@ -157,7 +157,7 @@ async fn connection(
             };
             let Ok(mut response) = responding.await;
             cors.add_to(response.headers_mut());
-            Ok(response.map(Either::Left))
+            Ok(large_response::maybe_guard(response).map(Either::Left))
         }
     });
     let io = Registered { io, _permit: permit, _connected: connected };

@@ -6,6 +6,7 @@
 //!   connection_limit, open_calls ── limits on connections per node and on calls per thread
 //!   connection ── HTTP settings of one connection, over `authority` (reads) and `tls::Coalesced` (writes)
 //!     presence ── notices that an HTTP/1 client has left
+//!     large_response ── holds the memory budget of a response until it is sent, or resets it
 //!     service ── what serves the calls, a member or an edge; `json_calls` passes JSON through `crate::gateway` first
 //!     console_calls ── passes `/console` to `crate::console`
 //!     dispatch ── a member's: finds the gRPC service of a call
@@ -27,6 +28,7 @@ pub mod dispatch;
 mod grpc_health;
 pub mod gzip;
 mod json_calls;
+mod large_response;
 pub mod listener;
 mod messages;
 pub mod open_calls;

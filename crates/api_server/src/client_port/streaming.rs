@@ -2,15 +2,22 @@
 //!
 //! The bytes on the wire are the same as with tonic's own streams. Those keep a buffer of 8 KiB each and pass every
 //! message through several layers, which is expensive on a node that reports each change to hundreds of watches.
+//!
+//! Invariant: a stream builds a message only while it has one of its connection's delivery permits. It keeps the permit
+//! until the connection has written all its messages, and then queues behind the other streams.
 
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame};
+use member::shared::requester::Requester;
 use prost::Message;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_stream::Stream;
+use tokio_util::sync::PollSemaphore;
 use tonic::Status;
 
 use crate::client_port::unary::framed;
@@ -21,14 +28,30 @@ where
     S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
     M: Message,
 {
-    let mut response = http::Response::new(tonic::body::Body::new(StreamedBody { messages, has_ended: false }));
+    let deliveries = Requester::current().deliveries().cloned().map(PollSemaphore::new);
+    let body = StreamedBody { messages, deliveries, permit: Weak::new(), has_ended: false };
+    let mut response = http::Response::new(tonic::body::Body::new(body));
     response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
 struct StreamedBody<S> {
     messages: S,
+    deliveries: Option<PollSemaphore>,
+    /// Owned by the unsent messages.
+    permit: Weak<OwnedSemaphorePermit>,
     has_ended: bool,
+}
+
+struct UnsentMessage {
+    bytes: Bytes,
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+impl AsRef<[u8]> for UnsentMessage {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl<S, M> Body for StreamedBody<S>
@@ -46,9 +69,16 @@ where
         if self.has_ended {
             return Poll::Ready(None);
         }
+        let permit = match (self.permit.upgrade(), &mut self.deliveries) {
+            (None, Some(deliveries)) => ready!(deliveries.poll_acquire(context)).map(Arc::new),
+            (held, _) => held,
+        };
         let message = ready!(Pin::new(&mut self.messages).poll_next(context));
+        self.permit = permit.as_ref().map(Arc::downgrade).unwrap_or_default();
         let status = match message.unwrap_or_else(|| Err(Status::ok(""))).and_then(|message| framed(&message)) {
-            Ok(message) => return Poll::Ready(Some(Ok(Frame::data(message)))),
+            Ok(bytes) => {
+                return Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(UnsentMessage { bytes, _permit: permit })))));
+            }
             Err(status) => status,
         };
         self.has_ended = true;
@@ -65,13 +95,30 @@ pub fn last(status: &Status) -> Result<Frame<Bytes>, Status> {
 #[cfg(test)]
 mod tests {
     use api::etcdserverpb::WatchResponse;
+    use futures_util::FutureExt as _;
     use http_body_util::BodyExt as _;
+    use member::shared::clients::Clients;
     use tonic::Code;
 
     use super::*;
 
     fn watch_response(id: i64) -> WatchResponse {
         WatchResponse { watch_id: id, cancel_reason: "x".repeat(300), ..WatchResponse::default() }
+    }
+
+    #[tokio::test]
+    async fn the_streams_of_a_connection_take_turns_once_too_many_have_unsent_messages() {
+        let connected = Arc::<Clients>::default().connected(([10, 0, 0, 1], 1).into());
+        let endless = || response(tokio_stream::iter(std::iter::repeat_with(|| Ok(watch_response(1))))).into_body();
+        let mut bodies: Vec<_> =
+            connected.connection.anonymous().scope(async { (0..130).map(|_| endless()).collect() }).await;
+        let mut next = |at: usize| tokio::task::unconstrained(bodies[at].frame()).now_or_never();
+        let mut unsent: Vec<_> = (0..130).map(&mut next).collect();
+        assert_eq!(unsent.iter().flatten().count(), 128);
+        assert!(next(1).is_some(), "a stream with unsent messages has its permit");
+        unsent[0] = None;
+        let [sent, later, first] = [0, 129, 128].map(&mut next);
+        assert_eq!([sent.is_some(), later.is_some(), first.is_some()], [false, false, true]);
     }
 
     #[tokio::test]

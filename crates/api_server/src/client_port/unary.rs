@@ -24,6 +24,8 @@ use crate::client_port::gzip;
 
 /// The size of a message's prefix: the compression flag and the length.
 pub const PREFIX_BYTES: usize = 5;
+/// Encoding a larger response would delay the other clients of this thread.
+const INLINE_ENCODING_BYTES: usize = 1024 * 1024;
 
 /// Reads the request's message of at most `bytes_max`, calls the handler, and encodes its response.
 pub(crate) async fn serve<B, M, R, F>(
@@ -56,11 +58,10 @@ where
     }
 }
 
-/// Encodes the response to a call.
+/// Encodes the response to a call. Its [`ResponsePermit`] stays in the extensions.
 pub async fn respond<R: Message + 'static>(mut response: Response<R>, compresses: bool) -> http::Response<UnaryBody> {
     let permit = response.extensions_mut().remove::<ResponsePermit>();
-    let mut reply = if permit.is_some() {
-        // A large response would delay the other clients of this thread.
+    let mut reply = if permit.as_ref().is_some_and(|permit| permit.bytes() >= INLINE_ENCODING_BYTES) {
         let encoded = tokio::task::spawn_blocking(|| encode_response(response)).await;
         encoded.unwrap_or_else(|_| Status::from(errors::stopped_while_deciding()).into_http())
     } else {
@@ -69,8 +70,8 @@ pub async fn respond<R: Message + 'static>(mut response: Response<R>, compresses
     if compresses {
         Box::pin(compress(&mut reply)).await;
     }
-    if let (Some(permit), Remaining::Message(message)) = (permit, &mut reply.body_mut().remaining) {
-        *message = Bytes::from_owner(Permitted { message: std::mem::take(message), _permit: permit });
+    if let Some(permit) = permit {
+        reply.extensions_mut().insert(permit);
     }
     reply
 }
@@ -170,18 +171,6 @@ async fn compress(reply: &mut http::Response<UnaryBody>) {
     if let Remaining::Message(message) = std::mem::take(&mut reply.body_mut().remaining) {
         reply.body_mut().remaining = Remaining::Message(gzip::pack(message).await);
         gzip::mark(reply.headers_mut());
-    }
-}
-
-/// A large message with its permit. The body cannot keep the permit: it is dropped while `h2` still has the message.
-struct Permitted {
-    message: Bytes,
-    _permit: ResponsePermit,
-}
-
-impl AsRef<[u8]> for Permitted {
-    fn as_ref(&self) -> &[u8] {
-        &self.message
     }
 }
 

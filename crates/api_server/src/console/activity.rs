@@ -1,4 +1,4 @@
-//! Hot prefixes, clients, transactions, jobs and advice: the responses of the gRPC services, in the console's encoding.
+//! Hot prefixes, clients, limits, transactions, jobs and advice: the gRPC responses, in the console's encoding.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::insight_server::Insight as _;
 use base::NodeId;
 use member::errors::Error;
-use member::request::{Context, Peers, RequestPath};
+use member::request::{Context, LimitEditor, Peers, RequestPath};
 use member::state::MemberState;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -35,6 +35,7 @@ pub(super) struct TopRequest {
 pub(super) struct Activity {
     state: Arc<MemberState>,
     peers: Arc<Peers>,
+    limits: Arc<LimitEditor>,
     advisor: Advisor,
     insight: InsightService,
     transactions: Transactions,
@@ -46,6 +47,7 @@ impl Activity {
         Self {
             state: Arc::clone(&path.state),
             peers: Arc::clone(&path.peers),
+            limits: Arc::clone(&path.limit_editor),
             advisor: Advisor::new(path),
             insight: InsightService::new(path),
             transactions: Transactions::new(path),
@@ -60,12 +62,29 @@ impl Activity {
     }
 
     pub(super) async fn top(&self, TopRequest { member }: TopRequest) -> Result<Value, Error> {
-        let request = pb::TopRequest { limit: TOP_ENTRIES };
+        let request = pb::TopRequest { limit: TOP_ENTRIES, clients_only: false };
         let Some(member) = member.filter(|member| *member != self.state.me.0) else {
             return Ok(top(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner()));
         };
         let unreachable = |reason| Error::unavailable(format!("sinew: cannot reach member {member:x}: {reason}"));
         self.peers.open(NodeId(member)).await.map_err(unreachable)?.call(TOP, request).await.map(top)
+    }
+
+    /// The busiest clients of all members together.
+    pub(super) async fn clients(&self) -> Result<Value, Error> {
+        let request = pb::TopRequest { limit: TOP_ENTRIES, clients_only: true };
+        let members: BTreeSet<_> = self.state.member_list.members().iter().map(|member| member.id).collect();
+        let others = members.iter().copied().filter(|id| *id != self.state.me).collect();
+        let mut responses: Vec<pb::TopResponse> = self.peers.call_each(others, TOP, &request).await;
+        responses.push(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner());
+        let silent_members = members.len().saturating_sub(responses.len());
+        let loads = pb::ClientLoad::busiest(responses.into_iter().flat_map(|it| it.clients), TOP_ENTRIES as usize);
+        Ok(json!({ "clients": loads.iter().map(client_load).collect::<Value>(), "silent_members": silent_members }))
+    }
+
+    pub(super) async fn limits(&self) -> Value {
+        let listed = self.limits.list().await;
+        json!({ "limits": listed.limits.into_iter().map(limit).collect::<Value>(), "silent_members": listed.silent_members })
     }
 
     pub(super) async fn transactions(&self) -> Result<Value, Error> {
@@ -115,6 +134,41 @@ fn top(top: pb::TopResponse) -> Value {
         "prefixes": top.prefixes.iter().map(prefix).collect::<Value>(),
         "largest": stored.largest.iter().map(large).collect::<Value>(),
         "clients": top.callers.iter().map(client).collect::<Value>(),
+    })
+}
+
+fn client_load(load: &pb::ClientLoad) -> Value {
+    json!({
+        "user": load.user,
+        "address": load.address,
+        "calls_per_second": load.calls_per_second(),
+        "methods": load.methods.iter().map(|method| &method.name[..]).collect::<Value>(),
+        "received_bytes_per_second": load.received_bytes_per_second,
+        "sent_bytes_per_second": load.sent_bytes_per_second,
+        "queued": load.queued,
+        "wait_ms": load.wait_ms(),
+    })
+}
+
+fn limit(status: pb::LimitStatus) -> Value {
+    let limit = status.limit.unwrap_or_default();
+    let (kind, subject) = match limit.subject {
+        Some(pb::limit::Subject::Prefix(prefix)) => ("prefix", json!(base64(&prefix))),
+        Some(pb::limit::Subject::User(user)) => ("user", json!(user)),
+        Some(pb::limit::Subject::Address(range)) => ("address", json!(range)),
+        None => ("address", Value::Null),
+    };
+    let bound = |bound: &pb::LimitBound| json!({ "resource": bound.resource, "max": bound.max, "used": bound.used });
+    json!({
+        "name": limit.name,
+        kind: subject,
+        "bounds": limit.bounds.iter().map(bound).collect::<Value>(),
+        "observe": limit.observe,
+        "remaining_ms": limit.duration_ms,
+        "delayed": status.delayed,
+        "refused": status.refused,
+        "incomplete": status.incomplete,
+        "exceeded": status.exceeded,
     })
 }
 

@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/keys/value.js",
     "pages/keys/watch.js",
     "pages/leases.js",
+    "pages/limits.js",
     "pages/login.js",
     "pages/map/marks.js",
     "pages/map/moves.js",

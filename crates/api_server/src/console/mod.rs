@@ -35,6 +35,7 @@ use hyper::body::Incoming;
 use member::access::caller::{Origin, Repeated};
 use member::errors::Error;
 use member::request::{Authorizer, NodeClient, OnLearner, RequestPath};
+use member::shared::clients::Connection;
 use mvcc::Reject;
 use serde_json::Value;
 use tonic::body::Body;
@@ -59,7 +60,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The requests, each with the gRPC method whose rule it must pass.
-const REQUESTS: [(&str, Kind, &str); 10] = [
+const REQUESTS: [(&str, Kind, &str); 12] = [
     ("session", Kind::Session, "/etcdserverpb.Auth/UserGet"),
     ("overview", Kind::Overview, "/sinew.v1.Nodes/Availability"),
     ("advice", Kind::Advice, "/sinew.v1.Nodes/Advise"),
@@ -67,6 +68,8 @@ const REQUESTS: [(&str, Kind, &str); 10] = [
     ("value", Kind::Value, "/etcdserverpb.KV/Range"),
     ("history", Kind::History, "/etcdserverpb.KV/Range"),
     ("top", Kind::Top, "/sinew.v1.Insight/Top"),
+    ("clients", Kind::Clients, "/sinew.v1.Insight/Top"),
+    ("limits", Kind::Limits, "/sinew.v1.Limits/List"),
     ("leases", Kind::Leases, "/etcdserverpb.Lease/LeaseLeases"),
     ("transactions", Kind::Transactions, "/sinew.v1.Partitions/Transactions"),
     ("jobs", Kind::Jobs, "/sinew.v1.Jobs/List"),
@@ -81,6 +84,8 @@ enum Kind {
     Value,
     History,
     Top,
+    Clients,
+    Limits,
     Leases,
     Transactions,
     Jobs,
@@ -150,7 +155,8 @@ impl Console {
     }
 
     /// Serves a request whose path satisfies [`is_path`], and that has no [`gateway_path`].
-    pub(crate) async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn serve(&self, connection: &Connection, request: Request<Incoming>) -> Response<Body> {
+        let requester = self.authorizer.requester(connection, &request);
         let (head, body) = request.into_parts();
         let Some(name) = head.uri.path().strip_prefix(API) else { return assets::serve(&head).map(Body::new) };
         // Browsers send no `Origin` with a GET, so the guard could not detect DNS rebinding.
@@ -160,7 +166,7 @@ impl Console {
         let Some(&(_, kind, method)) = REQUESTS.iter().find(|(found, ..)| *found == name) else {
             return not_found().map(Body::new);
         };
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.call(kind, method, head, body)).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, requester.scope(self.call(kind, method, head, body))).await {
             Ok(Ok(response)) => json_response(StatusCode::OK, &response).map(Body::new),
             Ok(Err(error)) => gateway::refusal(&status_of(error)),
             Err(_) => gateway::refusal(&Status::unavailable(format!(
@@ -172,7 +178,7 @@ impl Console {
     async fn call(&self, kind: Kind, method: &str, mut head: Parts, body: Incoming) -> Result<Value, Error> {
         let body = self.receive(body).await?;
         // Other members trust this one, so it must know the current users before it requests their data.
-        if matches!(kind, Kind::Top | Kind::Transactions | Kind::Advice) {
+        if matches!(kind, Kind::Top | Kind::Clients | Kind::Transactions | Kind::Advice) {
             self.node.read_point(OnLearner::Serve).await?;
         }
         let session = self.sessions.identify(&self.authorizer.context_of(&head.headers, &head.extensions)).await?;
@@ -215,6 +221,8 @@ impl Console {
             Kind::Value => self.keys.value(&context, parse(body)?).await,
             Kind::History => self.keys.history(&context, parse(body)?).await,
             Kind::Top => self.activity.top(parse(body)?).await,
+            Kind::Clients => self.activity.clients().await,
+            Kind::Limits => Ok(self.activity.limits().await),
             Kind::Leases => self.leases.page(&context, parse(body)?).await,
             Kind::Transactions => self.activity.transactions().await,
             Kind::Jobs => self.activity.jobs(context).await,

@@ -40,11 +40,13 @@ pub(super) fn request(mut head: Parts, route: &Route, body: Body) -> Request<Bod
     Request::from_parts(head, body)
 }
 
-/// The HTTP headers for the code of an error, if it has one.
+/// The HTTP headers for the code of an error and for the limit that caused it, if it has them.
 pub(super) fn error(status: &Status) -> HeaderMap {
     let header =
         |code: ErrorCode| (HeaderName::from_static(ErrorCode::METADATA), HeaderValue::from_static(code.name()));
-    response(&ErrorCode::of(status).map(header).into_iter().collect())
+    let limit = status.metadata().as_ref().get(ErrorCode::LIMIT_METADATA);
+    let limit = limit.map(|name| (HeaderName::from_static(ErrorCode::LIMIT_METADATA), name.clone()));
+    response(&ErrorCode::of(status).map(header).into_iter().chain(limit).collect())
 }
 
 /// The HTTP headers for the metadata of a response.

@@ -13,6 +13,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt as _, StreamBody};
+use member::request::ResponsePermit;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -29,6 +30,8 @@ pub(super) struct Reply {
     status: StatusCode,
     headers: HeaderMap,
     content: Content,
+    /// The share of the memory budget passes from the gRPC response to its JSON.
+    permit: Option<ResponsePermit>,
 }
 
 enum Content {
@@ -40,24 +43,24 @@ enum Content {
 impl Reply {
     pub(super) fn error(error: &Status) -> Self {
         let content = Content::Single(SingleBody { json: status::body(error), _call: None });
-        Self { status: status::http_status(error.code()), headers: metadata::error(error), content }
+        Self { status: status::http_status(error.code()), headers: metadata::error(error), content, permit: None }
     }
 
     /// Waits for the first message of a response, since an error in its place determines the HTTP status.
     pub(super) async fn read(response: Response<Body>, route: Arc<Route>, workers: Workers, failure: Failure) -> Self {
-        let (head, body) = response.into_parts();
-        let headers = metadata::response(&head.headers);
+        let (mut head, body) = response.into_parts();
+        let (headers, permit) = (metadata::response(&head.headers), head.extensions.remove());
         let end = Status::from_header_map(&head.headers);
         let mut responses = Responses { body, received: Bytes::new(), end, route, workers, failure };
         if responses.route.sends_many {
             let first = responses.next_json().await;
             let status = first.as_ref().map_or_else(|error| status::http_status(error.code()), |_| StatusCode::OK);
-            return Self { status, headers, content: Content::Lines(responses.into_lines(first)) };
+            return Self { status, headers, content: Content::Lines(responses.into_lines(first)), permit };
         }
         match responses.only_json().await {
             Ok(json) => {
                 let content = Content::Single(SingleBody { json, _call: Some(responses.body) });
-                Self { status: StatusCode::OK, headers, content }
+                Self { status: StatusCode::OK, headers, content, permit }
             }
             Err(error) if responses.route.is_range => Self::error(&error),
             Err(error) => Self::error(&status::of_write(error)),
@@ -70,6 +73,9 @@ impl Reply {
             Content::Single(body) => Body::new(body),
             Content::Lines(lines) => Body::new(StreamBody::new(lines.map(|line| Ok::<_, Status>(Frame::data(line))))),
         });
+        if let Some(permit) = self.permit {
+            response.extensions_mut().insert(permit);
+        }
         *response.status_mut() = self.status;
         *response.headers_mut() = self.headers;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -78,10 +84,11 @@ impl Reply {
 
     /// The JSON texts, without newlines. The call stays open as long as the stream exists.
     pub(super) fn into_texts(self) -> BoxStream<'static, Bytes> {
-        match self.content {
+        let texts = match self.content {
             Content::Single(body) => stream::iter([()]).map(move |()| body.whole()).boxed(),
             Content::Lines(lines) => lines.map(|line| line.slice(..line.len() - 1)).boxed(),
-        }
+        };
+        texts.zip(stream::repeat(self.permit)).map(|(text, _permit)| text).boxed()
     }
 }
 
@@ -175,7 +182,7 @@ impl Responses {
 /// A body of known length.
 struct SingleBody {
     json: Bytes,
-    /// Keeps the call open until the body is sent, and with it the permit of a large response.
+    /// Keeps the call open until the body is sent.
     _call: Option<Body>,
 }
 

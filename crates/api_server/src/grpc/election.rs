@@ -103,7 +103,7 @@ impl pb::election_server::Election for ElectionService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
-        let context = self.authorizer.context(&request);
+        let context = self.authorizer.context(&request).unthrottled();
         let prefix = recipe::prefix_of(&request.into_inner().name);
         let (sender, responses) = mpsc::channel(OBSERVED_AHEAD);
         let (state, reader) = (Arc::clone(&self.state), Arc::clone(&self.reader));
@@ -120,7 +120,7 @@ impl pb::election_server::Election for ElectionService {
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
-        let context = self.authorizer.context(&request);
+        let context = self.authorizer.context(&request).unthrottled();
         let leader = request.into_inner().leader.ok_or_else(leader_missing)?;
         let left = self.kv.txn(&context, recipe::leave(&leader.key, Revision(leader.rev))).await;
         let (revision, _) = left.map_err(Error::into_lock_status)?;

@@ -27,17 +27,18 @@ impl InsightService {
 #[tonic::async_trait]
 impl pb::insight_server::Insight for InsightService {
     async fn top(&self, request: Request<pb::TopRequest>) -> Result<Response<pb::TopResponse>, Status> {
-        let limit = match request.into_inner().limit {
+        let request = request.into_inner();
+        let limit = match request.limit {
             0 => ENTRIES,
             limit => ENTRIES_MAX.min(limit as usize),
         };
-        let found = self.inspector.report(limit).await?;
+        let found = self.inspector.report(limit, request.clients_only).await?;
         Ok(Response::new(top_response(self.state.me.0, found, limit)))
     }
 }
 
 fn top_response(member_id: u64, found: Insight, limit: usize) -> pb::TopResponse {
-    let Insight { all, prefixes, stored, connections, callers } = found;
+    let Insight { all, prefixes, stored, connections, callers, clients } = found;
     let prefixes = prefixes.into_iter().map(|(prefix, heat, size)| pb::Prefix {
         prefix: prefix.into(),
         reads_per_second: heat.reads,
@@ -48,12 +49,6 @@ fn top_response(member_id: u64, found: Insight, limit: usize) -> pb::TopResponse
     });
     let largest =
         stored.largest.iter().take(limit).map(|(key, bytes)| pb::LargeKey { key: key.clone(), bytes: *bytes });
-    let callers = callers.into_iter().map(|(address, caller)| pb::Caller {
-        address: address.to_string(),
-        connections: caller.connections,
-        calls_per_second: caller.calls_per_second,
-        watches: caller.watches,
-    });
     pb::TopResponse {
         member_id,
         reads_per_second: all.reads,
@@ -66,6 +61,7 @@ fn top_response(member_id: u64, found: Insight, limit: usize) -> pb::TopResponse
             largest: largest.collect(),
         }),
         connections: connections as u64,
-        callers: callers.collect(),
+        callers,
+        clients,
     }
 }

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use crate::grpc::range_stream;
 
 /// Chunks of a range stream read ahead of the client.
-const STREAM_AHEAD: usize = 2;
+const STREAM_AHEAD: usize = 1;
 
 /// Serves `etcdserverpb.KV`.
 #[derive(Clone)]
@@ -52,11 +52,7 @@ impl KvService {
 }
 
 fn with_permit<M>(message: M, permit: Option<ResponsePermit>) -> Response<M> {
-    let mut response = Response::new(message);
-    if let Some(permit) = permit {
-        response.extensions_mut().insert(permit);
-    }
-    response
+    ResponsePermit::attach(permit, Response::new(message))
 }
 
 #[tonic::async_trait]
@@ -77,11 +73,12 @@ impl pb::kv_server::Kv for KvService {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         self.state.metrics.ranges.add(1);
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
-        let cursor = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await?;
+        let mut cursor = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await?;
+        let permit = cursor.permit.take();
         let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
         let sending = range_stream::send(Arc::clone(&self.reader), Arc::clone(&self.state), cursor, sender);
         tokio::spawn(Requester::current().scope(sending));
-        Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
+        Ok(with_permit(Box::pin(ReceiverStream::new(chunks)) as _, permit))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {

@@ -52,7 +52,7 @@ impl pb::lock_server::Lock for LockService {
     }
 
     async fn unlock(&self, request: Request<pb::UnlockRequest>) -> Result<Response<pb::UnlockResponse>, Status> {
-        let context = self.authorizer.context(&request);
+        let context = self.authorizer.context(&request).unthrottled();
         let delete = DeleteRange { key: request.into_inner().key, ..DeleteRange::default() };
         let deleted = self.writer.write(&context, &Command::DeleteRange(delete)).await;
         let (revision, _) = deleted.map_err(Error::into_lock_status)?;

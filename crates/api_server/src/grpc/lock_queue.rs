@@ -24,7 +24,10 @@ pub(super) struct Queue {
 
 impl Store for Queue {
     async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
-        self.backend.kv.txn(&self.context, txn).await
+        // A contender that has joined must be able to wait for its turn, and to leave.
+        let is_first_step = txn.success.iter().any(|op| matches!(op, mvcc::Op::Put(_)));
+        let context = if is_first_step { self.context.clone() } else { self.context.clone().unthrottled() };
+        self.backend.kv.txn(&context, txn).await
     }
 
     async fn gone(&self, key: &Bytes, created: Revision) -> Result<(), Error> {

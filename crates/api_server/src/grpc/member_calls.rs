@@ -6,13 +6,14 @@ use api::etcdserverpb::cluster_server::Cluster as _;
 use api::etcdserverpb::maintenance_server::Maintenance as _;
 use api::sinew::v1::insight_server::Insight as _;
 use api::sinew::v1::partitions_server::Partitions as _;
-use api::sinew::v1::{CatchUpRequest, CatchUpResponse, ClockResponse};
+use api::sinew::v1::{CatchUpRequest, CatchUpResponse, ClockResponse, ListLimitsResponse};
 use base::Revision;
 use bytes::Bytes;
 use member::access::caller::FromMember;
 use member::clock;
+use member::limits::USAGE;
 use member::peer::call::{ADMIT, Incoming};
-use member::request::{Acks, CATCH_UP, CLOCK, Enrolment, REPORT, RequestPath, own_report};
+use member::request::{Acks, CATCH_UP, CLOCK, Enrolment, LIST_LIMITS, REPORT, RequestPath, own_report};
 use member::state::MemberState;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -87,6 +88,14 @@ impl MemberCalls {
             LOAD => encode_response(Ok(Response::new(own_load(&state.hot_prefixes)))),
             CALLS => encode_response(Ok(Response::new(self.state.metrics.calls.kv()))),
             TOP => encode_response(self.insight.top(decode_request(message)?).await),
+            LIST_LIMITS => encode_response(Ok(Response::new(ListLimitsResponse {
+                limits: state.limits.statuses(),
+                silent_members: 0,
+            }))),
+            USAGE => {
+                let states = state.limits.serve_usage(decode_request(message)?.into_inner());
+                encode_response(states.map(Response::new).map_err(|error| Status::invalid_argument(error.to_string())))
+            }
             ADMIT => {
                 let admitted = enrolment.admit(decode_request(message)?.get_ref(), has_certificate).await?;
                 encode_response(Ok(Response::new(admitted)))

@@ -7,13 +7,15 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
 use base::{Revision, limits};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use member::convert;
 use member::errors::{self, Error};
 use member::request::{self, Authorizer, BlockingReads, Feeds, RequestPath};
@@ -22,7 +24,9 @@ use member::state::MemberState;
 use member::watch::{LocalHub, Stopping};
 use mvcc::{Need, Right, Span, State};
 use node::remote::feed::Page;
+use prost::Message as _;
 use tokio_stream::Stream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
@@ -34,8 +38,9 @@ const ROUNDS_MAX: usize = 64;
 /// The backoff before a page of history is requested again while its partition is being split.
 const POSTPONED_BACKOFF: Duration = Duration::from_millis(20);
 
-/// A page of history that is being read for a watch.
-type PendingPage = Pin<Box<dyn Future<Output = (WatcherId, Result<Page, Error>)> + Send>>;
+/// A page of history that is being read for a watch. It has its own task, because the stream of a slow client is not
+/// polled, and would keep its turn to read.
+type PendingPage = AbortOnDropHandle<(WatcherId, Result<Page, Error>)>;
 
 /// A watch whose creation is pending, with the revision that it starts after, if that had to be fetched. Before this
 /// member refuses a watch, it catches up and checks the permission again.
@@ -77,6 +82,8 @@ pub(crate) struct WatchStream {
     /// The generation of users and roles that the watches were last authorized against.
     authorized_at: u64,
     pieces: VecDeque<pb::WatchResponse>,
+    /// What the client's rate limits demand before the next response.
+    pause: Option<BoxFuture<'static, ()>>,
     has_ended: bool,
 }
 
@@ -102,6 +109,7 @@ impl WatchStream {
             verdict: None,
             authorized_at,
             pieces: VecDeque::new(),
+            pause: None,
             has_ended: false,
         })
     }
@@ -194,7 +202,8 @@ impl WatchStream {
     /// Passes a requested page of history to the hub, if it has arrived. Returns whether it did.
     fn poll_read(&mut self, task: &mut Context<'_>) -> Result<bool, Error> {
         let Some(read) = &mut self.read else { return Ok(false) };
-        let Poll::Ready((watcher, page)) = read.as_mut().poll(task) else { return Ok(false) };
+        let Poll::Ready(read) = read.poll_unpin(task) else { return Ok(false) };
+        let (watcher, page) = read.map_err(|_| errors::stopped())?;
         self.read = None;
         self.hub.page(self.stream, watcher, page?);
         Ok(true)
@@ -203,7 +212,7 @@ impl WatchStream {
     fn start_read(&mut self, read: PageRead) {
         let (service, hub) = (Arc::clone(&self.service), Arc::clone(&self.hub));
         self.service.state.metrics.watch_history_reads.add(1);
-        self.read = Some(Box::pin(async move {
+        let reading = self.context.requester.clone().scope(async move {
             let page = loop {
                 if hub.has_feed() {
                     break service.feeds.page(&read).await;
@@ -219,7 +228,8 @@ impl WatchStream {
                 tokio::time::sleep(POSTPONED_BACKOFF).await;
             }
             (read.watcher, page)
-        }));
+        });
+        self.read = Some(AbortOnDropHandle::new(tokio::spawn(reading)));
     }
 
     /// Polls for the next response, or for the error that terminates the stream.
@@ -266,8 +276,16 @@ impl Stream for WatchStream {
         if self.has_ended {
             return Poll::Ready(None);
         }
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.poll_unpin(task));
+            self.pause = None;
+        }
         self.poll(task).map(|response| {
             self.has_ended = response.is_err();
+            if let Some(response) = response.as_ref().ok().filter(|response| !response.events.is_empty()) {
+                let mut charges = self.service.state.limits.of_watch(&self.context.requester);
+                self.pause = charges.pay(|| response.encoded_len());
+            }
             Some(response.map_err(Status::from))
         })
     }

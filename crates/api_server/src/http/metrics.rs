@@ -53,6 +53,8 @@ impl Exporter {
             compacted_revision: state.as_ref().map_or(0, |state| state.compacted.0),
             watch: self.state.publisher.counts(),
             client_connections: self.state.clients.count(),
+            queued_requests: self.state.clients.queued(),
+            limits: self.state.limits.statuses(),
             members: self.state.member_list.members().iter().map(|member| member.id).collect(),
             alarms: self.state.quota.alarms(),
             certificates: self.state.certificates.kept(),

@@ -93,7 +93,9 @@ impl pb::jobs_server::Jobs for JobsService {
     type WorkStream = Pin<Box<dyn Stream<Item = Result<pb::WorkResponse, Status>> + Send>>;
 
     async fn work(&self, request: Request<Streaming<pb::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
-        let client = self.client(&request);
+        // A pool serves the workers of several clients, and must not fail for the rate limit of one.
+        let context = self.authorizer.context(&request).unthrottled();
+        let client = Arc::new(Client::new(Arc::clone(&self.backend), context));
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.is);
         let Some(Is::Hello(hello)) = first else {

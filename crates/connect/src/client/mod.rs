@@ -230,7 +230,7 @@ impl Client {
 
     /// Returns the load statistics of one member.
     pub async fn top(&self, limit: u32) -> Result<TopResponse, Failure> {
-        self.call(Kind::Read, TopRequest { limit }).await
+        self.call(Kind::Read, TopRequest { limit, clients_only: false }).await
     }
 
     /// Lists the partitions and placement rules.
@@ -483,6 +483,8 @@ pub fn describe(status: &Status) -> String {
         is_timeout || status.code() == Code::Internal && ServerError::of(status) == Some(ServerError::TimedOut);
     if is_timeout && !message.starts_with("sinew: ") {
         "context deadline exceeded".to_owned()
+    } else if let Some(limit) = status.metadata().get(ErrorCode::LIMIT_METADATA) {
+        format!("{message} (limit {}; see `sinew limit list`)", limit.as_bytes().escape_ascii())
     } else if has_etcd_prefix(message) {
         message.to_owned()
     } else {

@@ -58,7 +58,8 @@ impl Client {
         self.try_call(kind, message, self.receive_bytes_max).await.map_err(Failure::from)
     }
 
-    pub(super) async fn try_call<M: UnaryRequest>(
+    /// Like [`Client::call`], for a caller that distinguishes errors.
+    pub async fn try_call<M: UnaryRequest>(
         &self,
         kind: Kind,
         message: M,

@@ -227,6 +227,11 @@ pub(crate) fn bytes(size: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
+/// Formats a rate, with one decimal if it is small.
+pub(crate) fn rate(per_second: f64) -> String {
+    if per_second < 9.95 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }
+}
+
 /// A duration the way Go prints it: `2.130054ms`, `1.5s`, `1m0s`.
 pub(crate) fn duration(took: Duration) -> String {
     let nanoseconds = took.as_nanos();

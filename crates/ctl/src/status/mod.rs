@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use api::etcdserverpb::{Member, StatusResponse};
 use api::sinew::v1::partition_placement::Health;
-use api::sinew::v1::{AdviseRequest, AdviseResponse, ImportStatusRequest};
+use api::sinew::v1::{AdviseRequest, AdviseResponse, ImportStatusRequest, LimitStatus, ListLimitsRequest};
 use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 use tokio::time::Instant;
 
+use crate::limit;
 use crate::nodes::{Listing, growth};
 use crate::print::{Object, bytes, duration, grid, list};
 use crate::quote::printable;
@@ -54,6 +55,7 @@ struct Report {
     import_cursor: Result<Option<i64>, String>,
     /// Why and how to add partitions, if that would help.
     advice: Option<AdviseResponse>,
+    limits: Vec<LimitStatus>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -112,8 +114,14 @@ impl Report {
                 Err(failure) => Err(failure.reason()),
             }
         };
-        let (statuses, read, placement, import_cursor, advice) =
-            tokio::join!(statuses, read, Listing::fetch_availability(&client), import_cursor(&client), advice(&client));
+        let (statuses, read, placement, import_cursor, advice, limits) = tokio::join!(
+            statuses,
+            read,
+            Listing::fetch_availability(&client),
+            import_cursor(&client),
+            advice(&client),
+            limits(&client)
+        );
         let placement = placement.map_err(Failure::reason);
         let cluster = known.header.map_or(0, |header| header.cluster_id);
         let members = members
@@ -122,7 +130,7 @@ impl Report {
             .zip(statuses)
             .map(|((member, url), status)| MemberStatus::verified(cluster, member, url, status))
             .collect();
-        Ok(Self { cluster, members, placement, import_cursor, advice, read }.reconciled())
+        Ok(Self { cluster, members, placement, import_cursor, advice, limits, read }.reconciled())
     }
 
     /// Corrects the view of a member that cannot connect to running nodes. Their partitions must not be recovered.
@@ -237,6 +245,7 @@ impl Report {
             let entry = self.members.iter().find(|entry| entry.member.id == alarm.member());
             alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
         }));
+        lines.extend(self.limits.iter().filter(|it| !it.problem.is_empty()).map(|it| printable(&it.problem)));
         lines
     }
 
@@ -301,6 +310,9 @@ impl Report {
                 text.push_str(&format!("{:<16}{line}\n", if number == 0 { title } else { "" }));
             }
         };
+        if !self.limits.is_empty() {
+            lines("Limits", self.limits.iter().map(limit::summary).collect(), "");
+        }
         lines("Moving", self.movements(), "nothing");
         lines("Trouble", self.problems(), "none");
         if let Some(advice) = &self.advice {
@@ -393,6 +405,7 @@ impl Report {
         object.raw("trouble", Some(strings(self.problems())));
         let members = list(self.members.iter().map(|entry| self.member_json(entry)));
         object.raw("members", Some(members.unwrap_or_else(|| "[]".to_owned())));
+        object.raw("limits", (!self.limits.is_empty()).then(|| limit::to_json(&self.limits).to_string()));
         let mut text = object.finish();
         text.push('\n');
         text
@@ -434,6 +447,11 @@ async fn advice(client: &Client) -> Option<AdviseResponse> {
     client.call(Kind::Read, AdviseRequest {}).await.ok().filter(|advice| !advice.finding.is_empty())
 }
 
+/// As with [`advice`], there are none for some users and servers.
+async fn limits(client: &Client) -> Vec<LimitStatus> {
+    client.call(Kind::Read, ListLimitsRequest {}).await.map(|response| response.limits).unwrap_or_default()
+}
+
 /// Explains how to authenticate if the request had no user.
 fn with_advice(failure: Failure) -> Failure {
     match failure {
@@ -472,7 +490,15 @@ mod tests {
 
     fn report(members: Vec<MemberStatus>, available: bool) -> Report {
         let read = if available { Ok(Duration::from_millis(2)) } else { Err("etcdserver: no leader".to_owned()) };
-        Report { cluster: 0xc, members, placement: Ok(None), import_cursor: Ok(None), advice: None, read }
+        Report {
+            cluster: 0xc,
+            members,
+            placement: Ok(None),
+            import_cursor: Ok(None),
+            advice: None,
+            limits: Vec::new(),
+            read,
+        }
     }
 
     #[test]

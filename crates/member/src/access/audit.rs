@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use bytes::Bytes;
-use mvcc::{AuthChange, Command, Need, Right, Span};
+use mvcc::{AuthChange, Command, Limit, LimitChange, Need, Right, Span};
 use serde_json::{Map, Value, json};
 
 use crate::clock;
@@ -47,16 +47,23 @@ pub(crate) struct Entry<'a> {
     pub(crate) user: Option<&'a str>,
     pub(crate) from: Option<SocketAddr>,
     pub(crate) call: &'a str,
-    /// The users and roles that the call changes.
+    /// The users, roles and limits that the call changes.
     pub(crate) about: &'a [&'a str],
     pub(crate) needs: &'a [Need],
     /// The reason, if the call was denied.
     pub(crate) refused: Option<&'a str>,
 }
 
-/// The users and roles that a command changes, and the keys that it grants to a role or revokes from it.
+/// The users, roles and limits that a command changes, and the keys that it grants to a role or revokes from it.
 pub(crate) fn changed(command: &Command) -> (Vec<&str>, Vec<Need>) {
-    let Command::Auth(change) = command else { return Default::default() };
+    let change = match command {
+        Command::Auth(change) => change,
+        Command::Limit(change) => {
+            let (LimitChange::Set { limit: Limit { name, .. }, .. } | LimitChange::Remove(name)) = &**change;
+            return (vec![name], Vec::new());
+        }
+        _ => return Default::default(),
+    };
     let rights = |read: bool, write: bool, span: Span| {
         let rights = [(read, Right::Read), (write, Right::Write)].into_iter().filter(|(has, _)| *has);
         rights.map(|(_, right)| Need::Keys(right, span.clone())).collect()

@@ -71,6 +71,9 @@ const RULES: &[(&str, Rule)] = &[
     ("sinew.v1.Import/Finish", Rule::Root),
     // The response reveals keys and client addresses.
     ("sinew.v1.Insight/Top", Rule::Root),
+    ("sinew.v1.Limits/Set", Rule::Root),
+    ("sinew.v1.Limits/Remove", Rule::Root),
+    ("sinew.v1.Limits/List", Rule::Root),
     ("sinew.v1.Partitions/AddRule", Rule::Root),
     // The responses reveal key counts, and other users' transactions.
     ("sinew.v1.Partitions/List", Rule::Root),

@@ -15,6 +15,7 @@ mod member_comparison;
 mod peer_address;
 mod quota_advice;
 mod quota_alarm;
+mod quota_usage;
 mod readiness;
 mod revision_gaps;
 
@@ -24,6 +25,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(readiness::Startup::new(state, mailbox).follow(stop.clone()));
     tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
     tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
+    tokio::spawn(quota_usage::QuotaUsage::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
     tokio::spawn(disk_full_handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));

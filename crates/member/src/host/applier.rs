@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision, limits};
+use bytes::Bytes;
 use kernel::Mark;
 use mvcc::{AddedRules, Auth, Command, Machine, Space, View};
 use node::moves::ReplicaChange;
@@ -24,6 +25,7 @@ use crate::host::maintenance::Maintenance;
 use crate::host::replica_files::ReplicaFiles;
 use crate::host::topology_follower::TopologyFollower;
 use crate::host::usage::ReceivedBytes;
+use crate::limits::ClientLimits;
 use crate::metrics::Metrics;
 use crate::shared::key_waits::KeyWaits;
 use crate::shared::mailbox::{Completion, Outbox};
@@ -97,6 +99,7 @@ pub(crate) struct Dependencies {
     pub(crate) key_waits: Arc<KeyWaits>,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) quota: Arc<StorageQuota>,
+    pub(crate) limits: Arc<ClientLimits>,
     pub(crate) auth: Arc<AuthState>,
     pub(crate) member_list: Arc<MemberList>,
     pub(crate) applied: Arc<AppliedEvents>,
@@ -140,11 +143,13 @@ impl Applier {
         dependencies.stores.routing.learn_rules(group, machine.rules())?;
         dependencies.stores.freshness.applied(group, &[], &machine.state());
         dependencies.publisher.applied(group, machine.state().revision, &machine, None);
-        // Only the meta group decides alarms, users, members and the cluster version.
+        dependencies.limits.meters.forget(group);
+        // Only the meta group decides alarms, limits, users, members and the cluster version.
         if group == GroupId::META {
+            dependencies.limits.publish(machine.limits());
             dependencies.quota.alarmed(machine.alarms());
             dependencies.auth.publish(machine.auth());
-            dependencies.auth.reached(position(&machine)?);
+            dependencies.auth.reached(position_of(machine.mark())?);
             self.publish_import(&machine);
         }
         self.machines.lock().by_group.insert(group, machine);
@@ -217,6 +222,7 @@ impl Applier {
                 publisher.enable_feed();
             }
             stores.remove(group);
+            self.dependencies.limits.meters.forget(group);
             publisher.forget(group);
             key_waits.anything();
         }
@@ -265,7 +271,8 @@ impl Applier {
     fn publish_installed(&self, group: GroupId, id: SnapshotId) -> Result<(Machine, Vec<Event>), Fault> {
         let store = self.dependencies.stores.of(group)?;
         let machine = Machine::open(&*store)?;
-        self.publish_auth(group, machine.auth(), position(&machine)?);
+        self.dependencies.limits.meters.forget(group);
+        self.publish_auth(group, machine.auth(), position_of(machine.mark())?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
         // Watches read the changes up to here from the history that came with the snapshot.
         self.dependencies.publisher.applied(group, Revision::default(), &machine, None);
@@ -280,6 +287,7 @@ impl Applier {
         let (view, version) = (store.view(), machine.cluster_version());
         let mut events = Vec::new();
         if group == GroupId::META {
+            self.dependencies.limits.publish(machine.limits());
             self.dependencies.quota.alarmed(machine.alarms());
             self.dependencies.member_list.load(mvcc::members(&*view)?);
             self.dependencies.data.raise_format(version)?;
@@ -349,6 +357,10 @@ impl Applier {
         if is_kept {
             apply.keep_changes();
         }
+        let meters = &self.dependencies.limits.meters;
+        if meters.has_any(group) {
+            apply.keep_usage_changes();
+        }
         let mut replies = Vec::new();
         for task in commands {
             let outcome = apply.command(&task.payload, task.reply.is_some())?;
@@ -370,8 +382,10 @@ impl Applier {
         if !Arc::ptr_eq(&rules_before, apply.rules()) {
             self.publish_rules(group, &rules_before, apply.rules())?;
         }
+        let usage_changes = apply.take_usage_changes();
         let (batch, changes) = apply.finish(encoded.into());
         store.write(batch)?;
+        meters.applied(group, index, machine.state().newest(), usage_changes.as_deref());
         if let Some(first_stamp) = revisions.first().filter(|_| is_stamped) {
             self.dependencies.publisher.stamped(group, &machine.state(), *first_stamp);
         }
@@ -391,6 +405,7 @@ impl Applier {
             self.publish_import(machine);
         }
         if group == GroupId::META {
+            self.dependencies.limits.publish(machine.limits());
             self.dependencies.quota.alarmed(machine.alarms());
         }
         self.dependencies.maintenance.compacted(compacted);
@@ -494,9 +509,9 @@ pub(crate) fn loaded_events(group: GroupId, view: &dyn View) -> Result<[Event; 4
     ])
 }
 
-/// The last index that a state machine has applied.
-fn position(machine: &Machine) -> Result<Index, Fault> {
-    let mark = machine.mark().map(kernel::wire::decode_mark).transpose();
+/// The last index that a store with this mark has applied.
+pub(crate) fn position_of(mark: Option<Bytes>) -> Result<Index, Fault> {
+    let mark = mark.map(kernel::wire::decode_mark).transpose();
     let mark = mark.map_err(|error| Fault::Corrupt { place: "row mmark".into(), detail: error.to_string() })?;
     Ok(mark.unwrap_or_default().position.index)
 }

@@ -168,6 +168,7 @@ mod tests {
                 key_waits: Arc::default(),
                 publisher: Arc::default(),
                 quota: Arc::new(StorageQuota::new(Arc::default(), None, Arc::default())),
+                limits: Arc::default(),
                 auth: Arc::default(),
                 member_list,
                 follower,

@@ -41,7 +41,7 @@ impl Kind {
 }
 
 /// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 78] = [
+const METHODS: [(&str, &str, Kind); 81] = [
     ("etcdserverpb.KV", "Range", Kind::Unary),
     ("etcdserverpb.KV", "Put", Kind::Unary),
     ("etcdserverpb.KV", "Txn", Kind::Unary),
@@ -97,6 +97,9 @@ const METHODS: [(&str, &str, Kind); 78] = [
     ("sinew.v1.Import", "Users", Kind::Unary),
     ("sinew.v1.Import", "Finish", Kind::Unary),
     ("sinew.v1.Insight", "Top", Kind::Unary),
+    ("sinew.v1.Limits", "Set", Kind::Unary),
+    ("sinew.v1.Limits", "Remove", Kind::Unary),
+    ("sinew.v1.Limits", "List", Kind::Unary),
     ("sinew.v1.Partitions", "List", Kind::Unary),
     ("sinew.v1.Partitions", "Locate", Kind::Unary),
     ("sinew.v1.Partitions", "AddRule", Kind::Unary),

@@ -4,6 +4,7 @@
 pub mod calls;
 pub(crate) mod disks;
 pub mod edge;
+mod limits;
 pub(crate) mod line_limit;
 pub(crate) mod peers;
 pub(crate) mod process;
@@ -172,6 +173,8 @@ pub struct Gauges {
     pub compacted_revision: i64,
     pub watch: watch_hub::Counts,
     pub client_connections: usize,
+    pub queued_requests: u64,
+    pub limits: Vec<api::sinew::v1::LimitStatus>,
     pub members: Vec<NodeId>,
     pub alarms: Vec<Alarm>,
     /// Certificates, and what they are used for.
@@ -286,6 +289,8 @@ impl Metrics {
         );
         gauge(o, "sinew_client_connections_open", "Client connections that are open.", gauges.client_connections);
         counter(o, "sinew_slow_requests_total", "Requests over the slow-request threshold.", &self.slow_calls);
+        gauge(o, "sinew_requests_queued", "Requests that wait for their turn or a rate limit.", gauges.queued_requests);
+        limits::render(o, &gauges.limits);
         self.refusals.write(o);
         self.disks.write(o);
         write_alarms(o, &gauges.members, &gauges.alarms);

@@ -28,9 +28,11 @@ pub(crate) enum Reason {
     MemberMissing,
     /// The cluster is a standby.
     Standby,
+    /// The write exceeds a rate limit, or the quota of a prefix.
+    Limit,
 }
 
-const REASONS: [(Reason, &str); 9] = [
+const REASONS: [(Reason, &str); 10] = [
     (Reason::Corrupt, "corrupt"),
     (Reason::NoSpace, "no_space"),
     (Reason::TooLarge, "too_large"),
@@ -40,6 +42,7 @@ const REASONS: [(Reason, &str); 9] = [
     (Reason::Invalid, "invalid"),
     (Reason::MemberMissing, "member_missing"),
     (Reason::Standby, "standby"),
+    (Reason::Limit, "limit"),
 ];
 
 impl From<Reject> for Reason {

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use api::sinew::v1::{Limit, LimitBound, LimitStatus};
 use base::NodeId;
 use tls::{CertificateInfo, LoadedCertificate};
 
@@ -17,6 +18,8 @@ pub struct MetricSamples {
     pub member: String,
     /// A member with TLS.
     pub tls: String,
+    /// A member with a limit for clients.
+    pub limited: String,
     /// A member with several partitions.
     pub partitioned: String,
     /// A member of a managed cluster.
@@ -36,6 +39,9 @@ impl MetricSamples {
         let member = metrics.render(&gauges);
         gauges.certificates = vec![("clients", certificate()), ("members", certificate())];
         let tls = metrics.render(&gauges);
+        let limit = Limit { bounds: vec![LimitBound::default()], ..Limit::default() };
+        gauges.limits = vec![LimitStatus { limit: Some(limit), ..LimitStatus::default() }];
+        let limited = metrics.render(&gauges);
         gauges.partitions = Some((2, 0));
         gauges.transactions = Some(node::TxnCounts::default());
         let partitioned = metrics.render(&gauges);
@@ -51,7 +57,7 @@ impl MetricSamples {
             client_connections: 0,
             copy: Some(CopyGauges { state: Some(mvcc::State::FRESH), ..CopyGauges::default() }),
         };
-        Self { member, tls, partitioned, managed: metrics.render(&gauges), edge: edge.render(&metrics) }
+        Self { member, tls, limited, partitioned, managed: metrics.render(&gauges), edge: edge.render(&metrics) }
     }
 }
 

@@ -1,7 +1,8 @@
-//! Which keys a request reads and writes, for hot-prefix statistics and the log of slow requests.
+//! Which keys a request reads and writes, for limits, hot-prefix statistics and the log of slow requests.
 
 use bytes::Bytes;
-use mvcc::{Command, Op, Txn};
+use mvcc::{Command, Need, Op, Put, Span, Txn};
+use node::read::Subject;
 
 use crate::shared::call_timing;
 use crate::shared::hot_prefixes::ThreadHeat;
@@ -76,6 +77,35 @@ pub(crate) fn of_txn<'a>(txn: &'a Txn, each: &mut dyn FnMut(KeyAccess<'a>)) {
     }
 }
 
+/// Calls `each` for the puts of a client's command, in all branches.
+pub(super) fn puts<'a>(command: &'a Command, each: &mut dyn FnMut(&'a Put)) {
+    match command {
+        Command::Put(put) => each(put),
+        Command::Txn(txn) => puts_of_txn(txn, each),
+        _ => {}
+    }
+}
+
+fn puts_of_txn<'a>(txn: &'a Txn, each: &mut dyn FnMut(&'a Put)) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            Op::Put(put) => each(put),
+            Op::Txn(nested) => puts_of_txn(nested, each),
+            Op::Range(_) | Op::DeleteRange(_) | Op::Empty => {}
+        }
+    }
+}
+
+/// Whether a read names anything but single keys.
+pub(super) fn reads_ranges(subject: Subject<'_>) -> bool {
+    match subject {
+        Subject::Range(range) => !range.range_end.is_empty(),
+        Subject::Txn(txn) => {
+            txn.needs().iter().any(|need| matches!(need, Need::Keys(_, Span::Range(..) | Span::From(_))))
+        }
+    }
+}
+
 static EMPTY: Bytes = Bytes::new();
 
 const fn write<'a>(key: &'a Bytes, range_end: &'a Bytes, value_bytes: usize) -> KeyAccess<'a> {
@@ -84,7 +114,7 @@ const fn write<'a>(key: &'a Bytes, range_end: &'a Bytes, value_bytes: usize) -> 
 
 #[cfg(test)]
 mod tests {
-    use mvcc::{DeleteRange, LeaseGrant, Put, RangeRequest};
+    use mvcc::{DeleteRange, LeaseGrant, RangeRequest};
 
     use super::*;
 

@@ -19,9 +19,10 @@ use placement::Reach;
 use super::context::Sender;
 use super::{Context, NodeClient, OnLearner, Partitioned};
 use crate::access::audit::{self, Entry};
-use crate::access::caller::{Caller, FromMember};
+use crate::access::caller::{Caller, FromMember, TOKEN_HEADERS};
 use crate::access::rules;
 use crate::errors::{self, Denial, Error};
+use crate::shared::clients::Connection;
 use crate::shared::requester::Requester;
 use crate::state::MemberState;
 
@@ -54,10 +55,24 @@ impl Authorizer {
 
     /// The context of a request that is not decoded yet.
     pub fn context_of(&self, headers: &HeaderMap, extensions: &Extensions) -> Context {
-        Context::of(match extensions.get::<FromMember>() {
+        let sender = match extensions.get::<FromMember>() {
             Some(FromMember) => Sender::Member,
             None if self.state.access.is_on() => Sender::Client(Arc::new(Caller::of(headers, extensions))),
             None => Sender::Anonymous,
+        };
+        Context::of(sender, Requester::current())
+    }
+
+    /// On whose behalf a call runs. That is known before its request has arrived, and before it is authorized.
+    pub fn requester<B>(&self, connection: &Connection, request: &http::Request<B>) -> Requester {
+        let access = &self.state.access;
+        if !access.state.is_enabled() {
+            return connection.anonymous();
+        }
+        let token = TOKEN_HEADERS.iter().find_map(|name| request.headers().get(*name));
+        connection.requester(Some((self.generation(), token.cloned())), || {
+            let identity = access.identify(&access.state.get().1, &Caller::of(request.headers(), request.extensions()));
+            Some(Some(identity.ok()??.user))
         })
     }
 
@@ -106,10 +121,7 @@ impl Authorizer {
         let needs = needs();
         let checked = self.check_fresh(context, &needs).await;
         self.audit(caller, &needs, checked.as_ref().err());
-        let (generation, identity) = checked?;
-        if let Some(identity) = identity {
-            Requester::set_user(identity.user);
-        }
+        let (generation, _) = checked?;
         Ok(Verdict { generation, needs: Some(needs) })
     }
 

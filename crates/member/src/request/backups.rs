@@ -81,8 +81,7 @@ impl Backups {
                 contents => return contents,
             }
         }
-        // Not a permit for a large read: the pages of the local replicas need those.
-        let permit = self.member.blocking.merge_permit().await?;
+        let permit = self.member.blocking.snapshot_permit().await?;
         let host = self.member.host(OnLearner::Reject);
         let download = Download::open(&host, clock::random(), self.state.stores.routing.founded(), WINDOW).await?;
         Ok(Contents::Remote(RemoteBackup { member: Arc::clone(&self.member), download, permit }))
@@ -101,7 +100,7 @@ impl Backups {
     }
 
     async fn open_local(&self) -> Result<Contents, Error> {
-        let permit = self.member.blocking.read_permit().await?;
+        let permit = self.member.blocking.snapshot_permit().await?;
         let (cluster, partitions) = match self.state.stores.routing.has_several() {
             // A store that is only sealed has all its keys, so a member without a leader can save them too.
             false => match self.state.stores.cluster() {

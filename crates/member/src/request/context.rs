@@ -19,11 +19,14 @@ use txn::CommitProtocol;
 
 use crate::access::caller::Caller;
 use crate::errors::Error;
+use crate::shared::requester::Requester;
 
 /// The sender and the options of a request.
 #[derive(Clone)]
 pub struct Context {
     pub(super) sender: Sender,
+    /// The client whose rate limits and turns apply.
+    pub requester: Requester,
     /// Without a level, etcd's field `serializable` decides.
     pub(super) consistency: Option<Consistency>,
     pub(super) ack: Ack,
@@ -43,10 +46,16 @@ pub(super) enum Sender {
 
 impl Context {
     /// The context of the member's own requests, which need no permission.
-    pub const MEMBER: Self = Self::of(Sender::Member);
+    pub const MEMBER: Self = Self::of(Sender::Member, Requester::Internal);
 
-    pub(super) const fn of(sender: Sender) -> Self {
-        Self { sender, consistency: None, ack: Ack::Majority, commit_protocol: None }
+    pub(super) const fn of(sender: Sender, requester: Requester) -> Self {
+        Self { sender, requester, consistency: None, ack: Ack::Majority, commit_protocol: None }
+    }
+
+    /// The context of the later steps of a request, which no rate limit may interrupt. Quotas still apply.
+    #[must_use]
+    pub fn unthrottled(self) -> Self {
+        Self { requester: Requester::Internal, ..self }
     }
 
     /// Adds the read options in `metadata`.

@@ -71,7 +71,7 @@ impl Holder {
 impl Handler for Holder {
     async fn handle(&self, from: NodeId, call: Call) -> Reply {
         self.state.metrics.remote_calls.count_served(call.service);
-        let result = Requester::member(from).scope(self.serve(from, &call)).await;
+        let result = Requester::Member(from).scope(self.serve(from, &call)).await;
         self.state.locator.with(|locator| Reply {
             leaders: locator.leaders(&call.partitions),
             result: result.map_err(|error| match call.service {

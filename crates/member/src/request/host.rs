@@ -3,7 +3,7 @@
 //!
 //! The file of each feature implements its subtrait for the same [`ServerHost`].
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Ack, GroupId, Instant, NodeId, Revision};
@@ -12,16 +12,17 @@ use node::consistency::Freshness;
 use node::member::Member;
 use node::remote::{Call, CallFailure, Caller, Locator, Reply, Service};
 use node::routing::Routing;
+use parking_lot::Mutex;
 use txn::CommitProtocol;
 
 use super::backups::PinnedViews;
+use super::read_limits::Reservation;
 use super::write_limits::WriteLimits;
 use super::{BlockingReads, NodeClient, OnLearner};
 use crate::clock;
 use crate::errors::Error;
 use crate::peer::remote::Connections;
 use crate::shared::call_timing::{self, Stage};
-use crate::shared::fair_queue::Permit;
 use crate::shared::mailbox::Mailbox;
 use crate::state::MemberState;
 
@@ -43,20 +44,14 @@ pub(crate) struct ServerHost<'a> {
     /// `None` for the member's default.
     pub(super) commit_protocol: Option<CommitProtocol>,
     pub(super) ack: Ack,
-    /// Held from when the response to a remote read becomes large.
-    pub(super) merge_permit: OnceLock<Permit>,
+    /// The memory of the response to a remote read.
+    pub(super) reservation: Option<&'a Mutex<Reservation>>,
 }
 
 impl LocalMember {
     /// A host with the default options. It costs no allocation.
     pub(crate) const fn host(self: &Arc<Self>, on_learner: OnLearner) -> ServerHost<'_> {
-        ServerHost {
-            member: self,
-            on_learner,
-            commit_protocol: None,
-            ack: Ack::Majority,
-            merge_permit: OnceLock::new(),
-        }
+        ServerHost { member: self, on_learner, commit_protocol: None, ack: Ack::Majority, reservation: None }
     }
 }
 

@@ -4,17 +4,16 @@
 //! requires the root role for the calls.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::sinew::v1::{Caller, ClientLoad};
 use bytes::Bytes;
 use mvcc::Sampled;
 use parking_lot::Mutex;
 
 use super::Inspection;
 use crate::errors::Error;
-use crate::shared::clients::Caller;
 use crate::shared::hot_prefixes::{Heat, prefix_of};
 use crate::state::MemberState;
 
@@ -39,7 +38,9 @@ pub struct Insight {
     /// The number of open client connections.
     pub connections: usize,
     /// The clients, by IP address.
-    pub callers: Vec<(IpAddr, Caller)>,
+    pub callers: Vec<Caller>,
+    /// The clients, by user and address.
+    pub clients: Vec<ClientLoad>,
 }
 
 /// Keys, and the bytes of their latest versions.
@@ -77,17 +78,18 @@ pub struct Inspector {
 }
 
 impl Inspector {
-    /// Reports the top `limit` entries of each list, by each of its measures.
-    pub async fn report(&self, limit: usize) -> Result<Insight, Error> {
-        let stored = self.stored().await?;
+    /// Reports the top `limit` entries of each list, by each of its measures. With `clients_only`, it samples no keys.
+    pub async fn report(&self, limit: usize, clients_only: bool) -> Result<Insight, Error> {
+        let stored = if clients_only { Arc::default() } else { self.stored().await? };
         let now = Instant::now();
         let (heat, all) = self.state.hot_prefixes.rates(now);
-        let callers = self.state.clients.callers(now, &self.state.publisher.watches());
+        let (clients, callers) = self.state.clients.loads(now, &self.state.publisher.watches());
         Ok(Insight {
             all,
             prefixes: first_by_any(&heat, &stored.prefixes, limit),
             connections: self.state.clients.count(),
             callers: busiest(callers, limit),
+            clients: ClientLoad::busiest(clients, limit),
             stored,
         })
     }
@@ -176,9 +178,8 @@ fn first_by_any(
 }
 
 /// The clients with the highest call rate, then those with the most watches.
-fn busiest(callers: BTreeMap<IpAddr, Caller>, limit: usize) -> Vec<(IpAddr, Caller)> {
-    let mut callers: Vec<_> = callers.into_iter().collect();
-    callers.sort_by(|(_, one), (_, other)| {
+fn busiest(mut callers: Vec<Caller>, limit: usize) -> Vec<Caller> {
+    callers.sort_by(|one, other| {
         other.calls_per_second.total_cmp(&one.calls_per_second).then(other.watches.cmp(&one.watches))
     });
     callers.truncate(limit);

@@ -14,8 +14,10 @@
 //! | [`Importer`] | the steps of an import into a standby |
 //! | [`Enrolment`] | the admission of nodes that start with `--join` |
 //! | [`TopologyEditor`] | an operator's changes of the topology, and the reports that they depend on |
+//! | [`LimitEditor`] | an operator's changes of the limits for clients |
 //! | [`Writer`] | a write, from validation to acknowledgement |
 //! | [`Reader`] | a read, from validation to its result |
+//! | [`Throttle`] | rate limits, and the turns of writes |
 //! | [`Acks`] | confirmation of a write by all members |
 //! | [`Authorizer`] | permission checks and the audit log |
 //! | [`Partitioned`] | requests that take several steps in a partitioned cluster |
@@ -45,13 +47,16 @@ mod inspection;
 mod kv;
 mod lease_ids;
 mod leases;
+mod limit_editor;
 mod members;
 mod node_client;
 mod other_member;
 mod partitioned;
+mod quota_check;
 mod read;
 mod read_limits;
 mod split;
+mod throttle;
 mod topology;
 mod views;
 mod write;
@@ -75,6 +80,7 @@ pub use insight::{Insight, Inspector, Size, Stored};
 pub use inspection::Inspection;
 pub use kv::Kv;
 pub use leases::Leases;
+pub use limit_editor::{LIST_LIMITS, LimitEditor};
 pub use members::{ListedMember, Members};
 pub use node_client::{NodeClient, OnLearner};
 pub use other_member::{CLOCK, OtherMember, Peers};
@@ -94,6 +100,7 @@ use crate::clock::random;
 use crate::errors::{self, Error};
 use crate::peer::remote::Connections;
 use crate::shared::call_timing;
+use crate::shared::fair_queue::FairQueue;
 use crate::shared::mailbox::Mailbox;
 use crate::shared::member_list::MemberList;
 use crate::shared::quota::Reserve;
@@ -103,6 +110,7 @@ use admission::Admission;
 use backups::PinnedViews;
 use insight::LastStored;
 use lease_ids::LeaseIds;
+use throttle::Throttle;
 use write_authorizer::WriteAuthorizer;
 use write_limits::WriteLimits;
 
@@ -115,6 +123,7 @@ const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Shared {
     admission: Arc<Admission>,
     blocking: Arc<BlockingReads>,
+    writes: FairQueue,
     lease_ids: Arc<LeaseIds>,
     last_stored: Arc<LastStored>,
     ack_links: Arc<AckLinks>,
@@ -128,6 +137,7 @@ impl Shared {
         Self {
             admission: Arc::default(),
             blocking: Arc::new(BlockingReads::new(state)),
+            writes: throttle::write_queue(),
             lease_ids: Arc::new(LeaseIds::new(random())),
             last_stored: Arc::default(),
             ack_links: Arc::default(),
@@ -153,6 +163,7 @@ pub struct RequestPath {
     pub importer: Arc<Importer>,
     pub enrolment: Arc<Enrolment>,
     pub topology_editor: Arc<TopologyEditor>,
+    pub limit_editor: Arc<LimitEditor>,
     pub acks: Arc<Acks>,
     pub peers: Arc<Peers>,
     pub inspector: Arc<Inspector>,
@@ -189,8 +200,11 @@ impl RequestPath {
         let authorizer = Arc::new(Authorizer { state: state(), node: node.clone(), partitioned: partitioned.clone() });
         let links = shared.ack_links.clone();
         let acks = Arc::new(Acks { state: state(), links, views: views.clone(), peers: peers.clone() });
+        let throttle =
+            Arc::new(Throttle { state: state(), authorizer: authorizer.clone(), writes: shared.writes.clone() });
         let reader = Arc::new(Reader {
             state: state(),
+            throttle: throttle.clone(),
             views,
             member: local.clone(),
             feeds: feeds.clone(),
@@ -200,6 +214,8 @@ impl RequestPath {
         });
         let writer = Arc::new(Writer {
             state: state(),
+            throttle,
+            reader: reader.clone(),
             write_limits: WriteLimits { state: state(), reserve: Reserve::StateMachine },
             write_authorizer: WriteAuthorizer {
                 state: state(),
@@ -231,6 +247,12 @@ impl RequestPath {
             }),
             enrolment: Arc::new(Enrolment { state: state(), editor: editor.clone(), writer: writer.clone() }),
             members: Arc::new(Members::new(&editor)),
+            limit_editor: Arc::new(LimitEditor {
+                state: state(),
+                node: node.clone(),
+                writer: writer.clone(),
+                peers: peers.clone(),
+            }),
             importer: Arc::new(Importer { state: state(), node: node.clone(), writer: writer.clone() }),
             authenticator: Arc::new(Authenticator {
                 state: state(),

@@ -1,9 +1,9 @@
-//! The path of a read: validate, open the state, authorize, read, and confirm the authorization.
+//! The path of a read: validate, throttle, open the state, authorize, read, and confirm the authorization.
 //!
 //! [`node::read`] decides which [`Source`] a read sees. The futures of a remote one are boxed, so that they do not
 //! enlarge those of local reads. A read that a split interrupts starts again.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use base::limits::RESPONSE_BYTES_MAX;
@@ -11,20 +11,23 @@ use base::{Consistency, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{
-    Chunk, EventBudget, EventPage, EventQuery, Need, OpOutcome, OpResult, OutcomeResult, RangeRequest, RangeResponse,
-    RangeResult, RangeStream, Reject, Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
+    Chunk, EventBudget, EventPage, EventQuery, Need, OpResult, OutcomeResult, RangeRequest, RangeResponse, RangeResult,
+    RangeStream, Reject, Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
 use node::consistency::Recency;
 use node::member::{Member as _, retry_moved};
 use node::read::{ReadView, Source, Subject};
-use node::remote::read::{Snapshot, Stream};
+use node::remote::read::{self as remote, Snapshot, Stream};
+use parking_lot::Mutex;
 
 use super::authorizer::Verdict;
+use super::throttle::Throttle;
 use super::{
     AccessKind, Authorizer, BlockingReads, Context, Feeds, KeyAccess, LocalMember, OnLearner, ResponsePermit,
     ServerHost, Views, accesses,
 };
 use crate::errors::{self, Error};
+use crate::limits::Charges;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
 use crate::store::{Bookmark, StoreError, read_in};
@@ -49,6 +52,8 @@ pub struct Cursor {
     /// `None` once the last chunk has been returned.
     source: Option<ChunkSource>,
     progress: Box<Progress>,
+    /// The memory of the chunks that are on their way to the client.
+    pub permit: Option<ResponsePermit>,
 }
 
 enum ChunkSource {
@@ -70,10 +75,14 @@ struct Progress {
     skipped: i64,
     /// The revision for the header.
     opened_at: Revision,
+    charges: Charges,
+    /// What the rate limits demand before the next chunk.
+    pause: Option<BoxFuture<'static, ()>>,
 }
 
 impl Progress {
     fn advance(&mut self, chunk: &mut Chunk) {
+        self.pause = self.charges.pay(|| chunk.kvs.iter().map(mvcc::stored_bytes).sum());
         if let Some(end) = &mut chunk.end {
             (end.revision, end.count) = (self.opened_at, end.count.saturating_add(self.skipped));
         } else if let Some(last) = chunk.kvs.last() {
@@ -91,6 +100,7 @@ impl Progress {
 /// Serves reads.
 pub struct Reader {
     pub(super) state: Arc<MemberState>,
+    pub(super) throttle: Arc<Throttle>,
     pub(super) views: Arc<Views>,
     pub(super) member: Arc<LocalMember>,
     pub(super) feeds: Arc<Feeds>,
@@ -104,16 +114,24 @@ impl Reader {
     pub fn range<'a>(&'a self, context: &'a Context, request: RangeRequest) -> BoxFuture<'a, Result<Ranged, Error>> {
         Box::pin(async move {
             request.validate()?;
+            let mut charges = self.throttle.admit_read(context, Subject::Range(&request)).await?;
             self.count(&request);
-            self.read(context, Subject::Range(&request), |source| self.read_range(context, source, &request)).await
+            let ranged = self
+                .read(context, Subject::Range(&request), |source| self.read_range(context, source, &request))
+                .await?;
+            drop(charges.pay(|| range_bytes(&ranged.response.result)));
+            Ok(ranged)
         })
     }
 
     /// Runs a validated read-only transaction.
     pub(super) fn txn<'a>(&'a self, context: &'a Context, txn: Txn) -> BoxFuture<'a, Result<TxnRead, Error>> {
         Box::pin(async move {
+            let mut charges = self.throttle.admit_read(context, Subject::Txn(&txn)).await?;
             accesses::of_txn(&txn, &mut |access| access.count(&self.heat));
-            self.read(context, Subject::Txn(&txn), |source| self.read_txn(context, source, &txn)).await
+            let read = self.read(context, Subject::Txn(&txn), |source| self.read_txn(context, source, &txn)).await?;
+            drop(charges.pay(|| txn_bytes(&read.1)));
+            Ok(read)
         })
     }
 
@@ -171,21 +189,28 @@ impl Reader {
         if !RangeStream::supports(&request) {
             return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
         }
+        let charges = self.throttle.admit_read(&context, Subject::Range(&request)).await?;
+        let permit = self.blocking.stream_permit(self.state.config.max_request_bytes).await?;
         self.count(&request);
         let open = || self.open_source(&context, &request, Subject::Range(&request).recency(context.consistency));
         let (verdict, source, opened_at) = retry_moved(&self.host(None), open).await?;
         let revision = if request.revision.0 > 0 { request.revision } else { opened_at };
-        let progress = Progress { rest: RangeRequest { revision, ..request }, returned: 0, skipped: 0, opened_at };
-        Ok(Cursor { context, verdict, source: Some(source), progress: Box::new(progress) })
+        let rest = RangeRequest { revision, ..request };
+        let progress = Progress { rest, returned: 0, skipped: 0, opened_at, charges, pause: None };
+        Ok(Cursor { context, verdict, source: Some(source), progress: Box::new(progress), permit })
     }
 
     /// Reads the next chunk of at most `keys_max` pairs; `None` at the end of the range.
     pub async fn next_chunk(&self, cursor: Cursor, keys_max: usize) -> Result<Option<(Cursor, Chunk)>, Error> {
-        let Cursor { context, verdict, source: Some(source), mut progress } = cursor else { return Ok(None) };
+        let Cursor { context, verdict, source: Some(source), mut progress, permit } = cursor else { return Ok(None) };
+        if let Some(pause) = progress.pause.take() {
+            pause.await;
+        }
         let read = match self.read_chunk(source, keys_max).await {
             Err(Error::Rejected(Reject::Moved)) => {
                 progress.skipped = progress.returned;
-                boxed(retry_moved(&self.host(None), || self.resume(&progress.rest, keys_max))).await
+                let rest = &progress.rest;
+                boxed(retry_moved(&self.host(None), || self.resume(rest, keys_max))).await
             }
             read => read,
         };
@@ -193,7 +218,7 @@ impl Reader {
         progress.advance(&mut chunk);
         self.authorizer.confirm(&context, &verdict)?;
         let source = chunk.end.is_none().then_some(source);
-        Ok(Some((Cursor { context, verdict, source, progress }, chunk)))
+        Ok(Some((Cursor { context, verdict, source, progress, permit }, chunk)))
     }
 
     /// Authorizes a range and opens its chunks. Returns the revision for the header too.
@@ -309,15 +334,46 @@ impl Reader {
         self.feeds.history(&partitions, query, current, budget).await?.map_err(|_| Reject::Compacted.into())
     }
 
+    /// Reads from holders, and reserves memory as the response grows. If there is none, it waits and starts again.
+    async fn read_remote(
+        &self,
+        context: &Context,
+        snapshot: Snapshot,
+        subject: Subject<'_>,
+    ) -> Result<(Revision, OpResult, Option<ResponsePermit>), Error> {
+        let mut turn = if accesses::reads_ranges(subject) { Some(self.blocking.remote_permit().await?) } else { None };
+        let mut reservation = Mutex::new(self.blocking.reservation());
+        loop {
+            let result = {
+                let host = ServerHost { reservation: Some(&reservation), ..self.host(context.consistency) };
+                let reading = pin!(read_from_holders(&host, snapshot.clone(), subject));
+                match turn.take() {
+                    Some(turn) => turn.hold_briefly(reading).await,
+                    None => reading.await,
+                }
+            };
+            match result {
+                Ok((revision, result)) => {
+                    let permit = reservation.into_inner().finish(result_bytes(&result));
+                    return Ok((revision, result, permit));
+                }
+                Err(remote::Error::TooLarge) if reservation.get_mut().is_lacking() => {}
+                Err(error) => return Err(error.into()),
+            }
+            reservation.get_mut().wait().await?;
+        }
+    }
+
     async fn read_range(&self, context: &Context, source: Source, request: &RangeRequest) -> Result<Ranged, Error> {
         let view = match source {
             Source::Local(view) => view,
             Source::Remote(snapshot) => {
-                let host = self.host(context.consistency);
-                let response = boxed(snapshot.range(&host, request, RESPONSE_BYTES_MAX)).await?;
-                // The host still has its permit to merge, which bounds the responses that wait here.
-                let permit = boxed(self.blocking.response_permit(range_bytes(&response.result))).await?;
-                return Ok(Ranged { response, permit });
+                return match boxed(self.read_remote(context, *snapshot, Subject::Range(request))).await? {
+                    (revision, OpResult::Range(result), permit) => {
+                        Ok(Ranged { response: RangeResponse { revision, result }, permit })
+                    }
+                    _ => Err(errors::mismatched_response()),
+                };
             }
         };
         if request.is_cheap() {
@@ -343,10 +399,10 @@ impl Reader {
         let view = match source {
             Source::Local(view) => view,
             Source::Remote(snapshot) => {
-                let host = self.host(context.consistency);
-                let (revision, result) = boxed(snapshot.txn(&host, txn, RESPONSE_BYTES_MAX)).await?;
-                let permit = boxed(self.blocking.response_permit(txn_bytes(&result))).await?;
-                return Ok((revision, result, permit));
+                return match boxed(self.read_remote(context, *snapshot, Subject::Txn(txn))).await? {
+                    (revision, OpResult::Txn(result), permit) => Ok((revision, result, permit)),
+                    _ => Err(errors::mismatched_response()),
+                };
             }
         };
         if txn.reads_are_cheap() {
@@ -378,17 +434,37 @@ pub fn read_whole_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Op
     }
 }
 
+async fn read_from_holders(
+    host: &ServerHost<'_>,
+    snapshot: Snapshot,
+    subject: Subject<'_>,
+) -> Result<(Revision, OpResult), remote::Error<Error>> {
+    Ok(match subject {
+        Subject::Range(range) => {
+            let RangeResponse { revision, result } = snapshot.range(host, range, RESPONSE_BYTES_MAX).await?;
+            (revision, OpResult::Range(result))
+        }
+        Subject::Txn(txn) => {
+            let (revision, result) = boxed(snapshot.txn(host, txn, RESPONSE_BYTES_MAX)).await?;
+            (revision, OpResult::Txn(result))
+        }
+    })
+}
+
 fn range_bytes(result: &RangeResult) -> usize {
     result.kvs.iter().map(mvcc::stored_bytes).sum()
 }
 
 fn txn_bytes(result: &TxnResult) -> usize {
-    let bytes = |response: &OpOutcome| match &response.result {
+    result.responses.iter().map(|response| result_bytes(&response.result)).sum()
+}
+
+fn result_bytes(result: &OpResult) -> usize {
+    match result {
         OpResult::Range(range) => range_bytes(range),
         OpResult::Txn(nested) => txn_bytes(nested),
         OpResult::Put(_) | OpResult::DeleteRange(_) => 0,
-    };
-    result.responses.iter().map(bytes).sum()
+    }
 }
 
 fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {

@@ -11,7 +11,6 @@ use std::time::Duration;
 use base::limits::{RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
 use mvcc::{ListCounts, View};
 use node::read::ReadView;
-use tokio::sync::Semaphore;
 
 use crate::errors::{self, Error};
 use crate::shared::call_timing::{self, Stage};
@@ -22,19 +21,83 @@ use crate::store::{Stores, read_in};
 
 /// Concurrent large reads per member.
 const LARGE_READS_MAX: usize = 4;
-/// Concurrent large responses per member that are being merged from the pages of holders. They do not count as large
-/// reads, because each of them waits for such reads.
-const LARGE_MERGES_MAX: usize = 4;
-/// A larger response counts against the response budget until the client has received it.
-const SMALL_RESPONSE_BYTES: usize = 1024 * 1024;
+/// Concurrent downloads of snapshots per member. They last too long to count as large reads.
+const SNAPSHOTS_MAX: usize = 4;
+/// Concurrent reads of remote ranges per member, and for each client. Their first pages arrive before any reservation.
+const REMOTE_READS_MAX: (usize, usize) = (256, 64);
+/// The unit of the response budget. A smaller response does not count.
+const UNIT_BYTES: usize = 64 * 1024;
+/// What a read on a blocking thread may return before it has reserved memory.
+const FIRST_ATTEMPT_BYTES: usize = 1024 * 1024;
 /// What a read reserves for a large response before it knows the size. If that is too little, it takes the next.
 const RESERVATIONS: [usize; 3] = [RESPONSE_BYTES_MAX / 16, RESPONSE_BYTES_MAX / 4, RESPONSE_BYTES_MAX];
 /// The waiting requests of a client are refused if none of them has got a permit for this long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Holds a large response's share of the budget until the client has received the response or has disconnected.
 #[derive(Clone)]
-pub struct ResponsePermit(#[expect(dead_code, reason = "held, not used")] Arc<Permit>);
+pub struct ResponsePermit(Arc<Permit>);
+
+/// The memory of a response that is being read.
+pub(crate) struct Reservation {
+    budget: FairQueue,
+    permit: Option<Permit>,
+    /// The size that the reservation could not cover without waiting.
+    lacking: Option<usize>,
+}
+
+impl ResponsePermit {
+    /// Puts a permit into the extensions of its response, where the client port finds it.
+    pub fn attach<M>(permit: Option<Self>, mut response: tonic::Response<M>) -> tonic::Response<M> {
+        if let Some(permit) = permit {
+            response.extensions_mut().insert(permit);
+        }
+        response
+    }
+
+    /// The size of the response, rounded down.
+    pub fn bytes(&self) -> usize {
+        self.0.units() * UNIT_BYTES
+    }
+
+    /// Whether a request of another connection waits for the memory.
+    pub fn is_needed_elsewhere(&self) -> bool {
+        self.0.is_needed_elsewhere()
+    }
+}
+
+impl Reservation {
+    /// Grows to this size, if that needs no wait.
+    pub(super) fn try_cover(&mut self, bytes: usize) -> bool {
+        let units = units(bytes.min(RESPONSE_BYTES_MAX));
+        if self.permit.is_none() && units > 0 {
+            self.permit = self.budget.try_acquire(&Requester::current(), units);
+        }
+        let covers = self.permit.as_mut().map_or(units == 0, |permit| permit.try_grow_to(units));
+        self.lacking = (!covers).then_some(bytes);
+        covers
+    }
+
+    pub(super) const fn is_lacking(&self) -> bool {
+        self.lacking.is_some()
+    }
+
+    /// Releases everything, and waits for at least the size that was lacking. Returns the size that it has then.
+    pub(super) async fn wait(&mut self) -> Result<usize, Error> {
+        self.permit = None;
+        let lacking = self.lacking.take().unwrap_or(0);
+        let bytes = RESERVATIONS.into_iter().find(|bytes| *bytes >= lacking).unwrap_or(RESPONSE_BYTES_MAX);
+        self.permit = Some(acquire(&self.budget, units(bytes)).await?);
+        Ok(bytes)
+    }
+
+    /// Keeps only what a response of this size needs.
+    pub(super) fn finish(self, bytes: usize) -> Option<ResponsePermit> {
+        let mut permit = self.permit.filter(|_| units(bytes) > 0)?;
+        permit.shrink_to(units(bytes));
+        Some(ResponsePermit(Arc::new(permit)))
+    }
+}
 
 /// A member's expensive reads: its permits, and the stores that they are for.
 pub struct BlockingReads {
@@ -46,9 +109,10 @@ pub struct BlockingReads {
 /// The permits of one process for expensive reads.
 pub struct ReadPermits {
     large_reads: FairQueue,
-    large_merges: FairQueue,
-    history_reads: Arc<Semaphore>,
-    /// In units of [`SMALL_RESPONSE_BYTES`].
+    snapshots: FairQueue,
+    remote_reads: FairQueue,
+    history_reads: FairQueue,
+    /// In units of [`UNIT_BYTES`].
     large_responses: FairQueue,
 }
 
@@ -92,15 +156,16 @@ impl ReadPermits {
     pub fn new() -> Self {
         Self {
             large_reads: FairQueue::new(LARGE_READS_MAX, LARGE_READS_MAX),
-            large_merges: FairQueue::new(LARGE_MERGES_MAX, LARGE_MERGES_MAX),
-            history_reads: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
+            snapshots: FairQueue::new(SNAPSHOTS_MAX, SNAPSHOTS_MAX),
+            remote_reads: FairQueue::new(REMOTE_READS_MAX.0, REMOTE_READS_MAX.1),
+            history_reads: FairQueue::new(WATCH_HISTORY_READS_MAX, WATCH_HISTORY_READS_MAX),
             large_responses: FairQueue::new(units(RESPONSES_BYTES_MAX), units(RESPONSE_BYTES_MAX)),
         }
     }
 
     /// Like [`BlockingReads::read`], for a read that has its own view.
     pub async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let permit = self.read_permit().await?;
+        let permit = acquire(&self.large_reads, 1).await?;
         call_timing::waits(Stage::Reading, run(permit, read)).await
     }
 
@@ -110,45 +175,55 @@ impl ReadPermits {
         &self,
         mut read: impl Fn(usize) -> Result<Option<(T, usize)>, Error> + Send + 'static,
     ) -> Result<(T, Option<ResponsePermit>), Error> {
-        let mut reservations = RESERVATIONS.into_iter();
-        let (mut bytes_max, mut permit) = (SMALL_RESPONSE_BYTES, None::<Permit>);
+        let (mut bytes_max, mut reservation) = (FIRST_ATTEMPT_BYTES, self.reservation());
         loop {
             let found;
             // The thread keeps the reservation if the request is cancelled.
-            (found, read, permit) = self.run(move || (read(bytes_max), read, permit)).await?;
-            // A read returns its first pair whatever the limit.
-            if let Some((response, bytes)) = found?.filter(|it| it.1 <= bytes_max || reservations.len() == 0) {
-                permit.iter_mut().for_each(|permit| permit.shrink_to(units(bytes)));
-                return Ok((response, permit.map(|permit| ResponsePermit(Arc::new(permit)))));
+            (found, read, reservation) = self.run(move || (read(bytes_max), read, reservation)).await?;
+            match found? {
+                Some((response, bytes)) if reservation.try_cover(bytes) => {
+                    return Ok((response, reservation.finish(bytes)));
+                }
+                Some(_) => {}
+                None if bytes_max == RESPONSE_BYTES_MAX => return Err(errors::response_too_large()),
+                None => reservation.lacking = Some(bytes_max + 1),
             }
-            drop(permit);
-            bytes_max = reservations.next().ok_or_else(errors::response_too_large)?;
-            permit = Some(acquire(&self.large_responses, units(bytes_max)).await?);
+            bytes_max = reservation.wait().await?;
         }
     }
 
-    /// A permit to merge a large response from pages.
-    pub(super) async fn merge_permit(&self) -> Result<Permit, Error> {
-        acquire(&self.large_merges, 1).await
+    /// An empty reservation.
+    pub(super) fn reservation(&self) -> Reservation {
+        Reservation { budget: self.large_responses.clone(), permit: None, lacking: None }
+    }
+
+    /// A permit to request the first pages of remote ranges.
+    pub(super) async fn remote_permit(&self) -> Result<Permit, Error> {
+        acquire(&self.remote_reads, 1).await
     }
 
     /// Reads a page of history for a watch on a blocking thread. It waits for its permit without a timeout.
     pub async fn read_history<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let permit = Arc::clone(&self.history_reads).acquire_owned().await.map_err(|_| errors::stopped())?;
+        let permit = self.history_reads.acquire(&Requester::current(), 1, None).await.ok_or_else(errors::stopped)?;
         run(permit, read).await
     }
 
-    /// A permit for a large read that the caller runs itself.
-    pub(crate) async fn read_permit(&self) -> Result<Permit, Error> {
-        acquire(&self.large_reads, 1).await
+    /// A permit to send a snapshot to a client.
+    pub(super) async fn snapshot_permit(&self) -> Result<Permit, Error> {
+        acquire(&self.snapshots, 1).await
     }
 
-    /// The permit that a finished response of this size must hold; a small response needs none.
+    /// The permit for a stream of chunks of up to this size: those that are read ahead, encoded and being sent.
+    pub async fn stream_permit(&self, chunk_bytes: usize) -> Result<Option<ResponsePermit>, Error> {
+        self.response_permit(4 * chunk_bytes).await
+    }
+
+    /// The permit that the finished response to a write must hold; a small response needs none.
     pub async fn response_permit(&self, bytes: usize) -> Result<Option<ResponsePermit>, Error> {
-        match units(bytes) {
-            0 => Ok(None),
-            units => Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units).await?)))),
+        if bytes < FIRST_ATTEMPT_BYTES {
+            return Ok(None);
         }
+        Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units(bytes)).await?))))
     }
 }
 
@@ -165,10 +240,9 @@ async fn run<T: Send + 'static>(
 }
 
 const fn units(bytes: usize) -> usize {
-    bytes / SMALL_RESPONSE_BYTES
+    bytes / UNIT_BYTES
 }
 
 async fn acquire(queue: &FairQueue, units: usize) -> Result<Permit, Error> {
-    let permit = queue.acquire(Requester::current(), units, STALL_TIMEOUT);
-    call_timing::waits(Stage::Queueing, permit).await.ok_or_else(errors::overloaded)
+    queue.acquire(&Requester::current(), units, Some(STALL_TIMEOUT)).await.ok_or_else(errors::overloaded)
 }

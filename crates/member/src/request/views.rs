@@ -117,12 +117,8 @@ impl remote::Host for ServerHost<'_> {
         self.run(move || metrics.time_read(|| query.run(&view))).await
     }
 
-    async fn admit_large_response(&self) -> Result<(), Error> {
-        if self.merge_permit.get().is_none() {
-            let permit = self.member.blocking.merge_permit().await?;
-            self.merge_permit.get_or_init(|| permit);
-        }
-        Ok(())
+    fn may_hold(&self, bytes: usize) -> bool {
+        self.reservation.is_none_or(|reservation| reservation.lock().try_cover(bytes))
     }
 }
 

@@ -1,8 +1,9 @@
-//! The path of a write: validate, authorize, admit, route, propose, wait.
+//! The path of a write: validate, throttle, authorize, admit, route, propose, wait.
 //!
 //! Invariant: a write is proposed again only after an error that proves it was not applied. It is proposed in the
 //! layout for which it was authorized, because with one partition only the state machine checks the keys of leases.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,9 +13,11 @@ use mvcc::{AuthChange, Command, Outcome, OutcomeResult, Reject};
 use node::member::wait_for_move;
 use node::routing::{Layout, MoveWait};
 
+use super::context::Sender;
+use super::throttle::Throttle;
 use super::write_authorizer::{Authorized, WriteAuthorizer};
 use super::write_limits::WriteLimits;
-use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, accesses};
+use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, Reader, accesses, quota_check};
 use crate::errors::{self, Error};
 use crate::metrics::refusals::Reason;
 use crate::shared::hot_prefixes::ThreadHeat;
@@ -26,6 +29,8 @@ const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves writes.
 pub struct Writer {
     pub(super) state: Arc<MemberState>,
+    pub(super) throttle: Arc<Throttle>,
+    pub(super) reader: Arc<Reader>,
     pub(super) write_limits: WriteLimits,
     pub(super) write_authorizer: WriteAuthorizer,
     pub(super) node: Arc<NodeClient>,
@@ -42,13 +47,20 @@ impl Writer {
         self.write_validated(context, command).await
     }
 
-    /// Authorizes, proposes and audits a validated command.
+    /// Throttles, authorizes, proposes and audits a validated command.
     pub(super) fn write_validated<'a>(
         &'a self,
         context: &'a Context,
         command: &'a Command,
     ) -> BoxFuture<'a, Result<(Revision, OutcomeResult), Error>> {
-        Box::pin(self.authorize_and_propose(context, command))
+        Box::pin(async move {
+            let turn = self.throttle.admit_write(context, command).await?;
+            let writing = pin!(self.authorize_and_propose(context, command));
+            match turn {
+                Some(turn) => turn.hold_briefly(writing).await,
+                None => writing.await,
+            }
+        })
     }
 
     async fn authorize_and_propose(
@@ -95,6 +107,9 @@ impl Writer {
     ) -> Result<Option<(Revision, OutcomeResult)>, Error> {
         if self.state.quota.is_corrupt() && !is_repair(command) {
             return Err(self.state.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
+        }
+        if self.state.limits.has_exceeded_quota() && !matches!(context.sender, Sender::Member) {
+            Box::pin(quota_check::check(&self.reader, command)).await?;
         }
         accesses::of_command(command, &mut |access| access.count(&self.heat));
         // A learner rejects the proposal below.

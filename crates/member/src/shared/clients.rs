@@ -1,17 +1,28 @@
-//! The open client connections and their request rates.
+//! The open client connections, and who uses them.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use api::sinew::v1::{Caller, ClientLoad};
+use http::HeaderValue;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use crate::shared::sliding::Sliding;
+use crate::shared::accounts::Accounts;
+use crate::shared::requester::{Requester, Session};
+
+/// The streams of one connection that may have unsent messages at a time. This bounds their memory, and the work that
+/// the connection causes before other connections get their turn.
+const DELIVERIES_MAX: usize = 128;
 
 /// The id of a client connection; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(u64);
+
+/// What the user of a call depends on, apart from its connection: the generation of users and roles, and its token.
+pub(crate) type Credentials = (u64, Option<HeaderValue>);
 
 /// One connection of a client.
 #[derive(Debug)]
@@ -20,30 +31,40 @@ pub struct Connection {
     pub id: ConnectionId,
     /// The client's address.
     pub address: SocketAddr,
-    calls: Mutex<Sliding<u64>>,
+    accounts: Arc<Mutex<Accounts>>,
+    deliveries: Arc<Semaphore>,
+    /// The requester of the last call, so that a token is not verified twice for each.
+    last: Mutex<Option<(Option<Credentials>, Requester)>>,
 }
 
 impl Connection {
-    /// Counts the start of a call.
-    pub fn calls(&self, now: Instant) {
-        *self.calls.lock().at(now) += 1;
+    /// The requester of a call whose user is not known.
+    pub fn anonymous(&self) -> Requester {
+        self.requester(None, || Some(None))
     }
-}
 
-/// All connections from one address.
-#[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Caller {
-    /// Its open connections.
-    pub connections: u64,
-    /// Its recent rate of calls.
-    pub calls_per_second: f64,
-    /// Its open watches.
-    pub watches: u64,
+    /// The requester of a call. `identify` returns its user, or `None` if the credentials are not valid.
+    pub(crate) fn requester(
+        &self,
+        credentials: Option<Credentials>,
+        identify: impl FnOnce() -> Option<Option<String>>,
+    ) -> Requester {
+        if let Some((_, requester)) = self.last.lock().as_ref().filter(|(last, _)| *last == credentials) {
+            return requester.clone();
+        }
+        let Some(user) = identify() else { return self.anonymous() };
+        let account = self.accounts.lock().open(self.address.ip(), user.map(Arc::from), Instant::now());
+        let session = Session { connection: self.id, account, deliveries: Arc::clone(&self.deliveries) };
+        self.last.lock().insert((credentials, Requester::Client(Arc::new(session)))).1.clone()
+    }
 }
 
 /// All open connections of clients.
 #[derive(Debug, Default)]
-pub struct Clients(Mutex<Open>);
+pub struct Clients {
+    open: Mutex<Open>,
+    accounts: Arc<Mutex<Accounts>>,
+}
 
 #[derive(Debug, Default)]
 struct Open {
@@ -54,30 +75,48 @@ struct Open {
 impl Clients {
     /// Registers a connection until the returned guard is dropped.
     pub fn connected(self: &Arc<Self>, address: SocketAddr) -> Connected {
-        let mut open = self.0.lock();
+        let mut open = self.open.lock();
         let id = ConnectionId(open.next);
         open.next += 1;
-        let connection = Arc::new(Connection { id, address, calls: Mutex::new(Sliding::new(Instant::now())) });
+        let (accounts, deliveries) = (Arc::clone(&self.accounts), Arc::new(Semaphore::new(DELIVERIES_MAX)));
+        let connection = Arc::new(Connection { id, address, accounts, deliveries, last: Mutex::default() });
         open.connections.insert(id, Arc::clone(&connection));
         Connected { clients: Arc::clone(self), connection }
     }
 
     /// How many connections are open.
     pub fn count(&self) -> usize {
-        self.0.lock().connections.len()
+        self.open.lock().connections.len()
     }
 
-    /// The totals per client address. `watches` is the number of watches on each connection.
-    pub(crate) fn callers(&self, now: Instant, watches: &BTreeMap<ConnectionId, usize>) -> BTreeMap<IpAddr, Caller> {
+    /// How many requests are waiting for their turn or for a rate limit.
+    pub fn queued(&self) -> u64 {
+        self.accounts.lock().queued()
+    }
+
+    /// The recent load of each client, and the totals of each address that is connected. `watches` is the number of
+    /// watches on each connection.
+    pub(crate) fn loads(
+        &self,
+        now: Instant,
+        watches: &BTreeMap<ConnectionId, usize>,
+    ) -> (Vec<ClientLoad>, Vec<Caller>) {
         let mut callers = BTreeMap::<IpAddr, Caller>::new();
-        for connection in self.0.lock().connections.values() {
+        for connection in self.open.lock().connections.values() {
             let caller = callers.entry(connection.address.ip()).or_default();
-            let rates = connection.calls.lock().rates(now).map(|(count, factor)| *count as f64 * factor);
             caller.connections += 1;
-            caller.calls_per_second += rates.iter().sum::<f64>();
             caller.watches += watches.get(&connection.id).map_or(0, |watches| *watches as u64);
         }
-        callers
+        let loads = self.accounts.lock().loads(now);
+        for load in &loads {
+            if let Some(caller) = load.address.parse().ok().and_then(|address| callers.get_mut(&address)) {
+                caller.calls_per_second += load.calls_per_second();
+            }
+        }
+        (
+            loads,
+            callers.into_iter().map(|(address, caller)| Caller { address: address.to_string(), ..caller }).collect(),
+        )
     }
 }
 
@@ -91,7 +130,7 @@ pub struct Connected {
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        self.clients.0.lock().connections.remove(&self.connection.id);
+        self.clients.open.lock().connections.remove(&self.connection.id);
     }
 }
 
@@ -107,11 +146,11 @@ mod tests {
         let [one, two, other] = ["10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1"]
             .map(|address| clients.connected(address.parse().expect("an address")));
         let now = Instant::now();
-        (0..20).for_each(|_| two.connection.calls(now));
+        (0..20).for_each(|_| two.connection.anonymous().account().expect("a client").called(("KV", "Put"), now));
         let watches = BTreeMap::from([(one.connection.id, 3), (two.connection.id, 4)]);
         let of = |address: &str| -> Option<Caller> {
             let later = now + Duration::from_secs(4);
-            clients.callers(later, &watches).get(&address.parse::<IpAddr>().expect("an address")).copied()
+            clients.loads(later, &watches).1.into_iter().find(|caller| caller.address == address)
         };
         let first = of("10.0.0.1").expect("connected");
         assert_eq!((first.connections, first.watches), (2, 7));

@@ -1,6 +1,7 @@
 //! State that several threads read, each piece behind a lock of its own; and helpers that several modules use: [`port`]
 //! (TLS or plain text on a listener), [`peer_url`] and [`mailbox`] (matches responses with requests).
 
+pub mod accounts;
 pub mod call_timing;
 pub mod certificates;
 pub mod clients;
@@ -21,5 +22,5 @@ pub mod port;
 pub mod quota;
 pub mod readiness;
 pub mod requester;
-mod sliding;
+pub(crate) mod sliding;
 pub mod topology;

@@ -1,60 +1,96 @@
-//! On whose behalf the current task works, so that [fair queues](super::fair_queue) can tell clients apart.
+//! On whose behalf the current task works: for [fair queues](super::fair_queue), rate limits and statistics.
 //!
-//! Invariant: this only orders work. No permission depends on it.
+//! Invariant: no permission depends on it.
 
-use std::cell::RefCell;
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
 
 use base::NodeId;
+use tokio::sync::Semaphore;
 
-use crate::shared::clients::{Connection, ConnectionId};
+use crate::shared::accounts::{Account, Queued};
+use crate::shared::clients::ConnectionId;
 
 tokio::task_local! {
-    static REQUESTER: RefCell<Requester>;
+    static REQUESTER: Requester;
 }
 
 /// The unit of fairness.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) enum Client {
-    /// This process's own work.
+    #[default]
+    Internal,
+    Member(NodeId),
+    /// The source of requests without a known user.
+    Address(IpAddr),
+    User(Arc<str>),
+}
+
+/// Who has requested some work.
+#[derive(Debug, Clone, Default)]
+pub enum Requester {
+    /// This process itself.
     #[default]
     Internal,
     /// Another member, for all its clients.
     Member(NodeId),
-    /// The source of requests without a known user.
-    Address(IpAddr),
-    User(String),
+    /// A client.
+    Client(Arc<Session>),
 }
 
-/// A client, and the connection that it uses.
-#[derive(Debug, Clone, Default)]
-pub struct Requester {
-    pub(crate) client: Client,
-    pub(crate) connection: Option<ConnectionId>,
+/// One user, or none, on one connection.
+#[derive(Debug)]
+pub struct Session {
+    pub(super) connection: ConnectionId,
+    pub(crate) account: Arc<Account>,
+    pub(super) deliveries: Arc<Semaphore>,
 }
 
 impl Requester {
-    /// The sender of a request on this connection, until it is authenticated.
-    pub const fn of(connection: &Connection) -> Self {
-        Self { client: Client::Address(connection.address.ip()), connection: Some(connection.id) }
-    }
-
-    pub(crate) const fn member(node: NodeId) -> Self {
-        Self { client: Client::Member(node), connection: None }
-    }
-
     /// The requester of the current task.
     pub fn current() -> Self {
-        REQUESTER.try_with(|requester| requester.borrow().clone()).unwrap_or_default()
+        REQUESTER.try_with(Self::clone).unwrap_or_default()
     }
 
     /// Runs `work` on behalf of this requester.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        REQUESTER.scope(RefCell::new(self), work)
+        REQUESTER.scope(self, work)
     }
 
-    /// The current request was sent by this user. Outside a request, there is nothing to record.
-    pub(crate) fn set_user(user: String) {
-        REQUESTER.try_with(|requester| requester.borrow_mut().client = Client::User(user)).unwrap_or_default();
+    /// Who the client is, and its statistics.
+    pub fn account(&self) -> Option<&Account> {
+        self.session().map(|session| &*session.account)
+    }
+
+    /// The permits of the connection's streams to send messages.
+    pub fn deliveries(&self) -> Option<&Arc<Semaphore>> {
+        self.session().map(|session| &session.deliveries)
+    }
+
+    /// Counts a request as waiting until the result is dropped.
+    pub(crate) fn queued(&self) -> Option<Queued<'_>> {
+        self.account().map(|account| account.queued(Instant::now()))
+    }
+
+    pub(super) fn client(&self) -> Client {
+        match self {
+            Self::Internal => Client::Internal,
+            Self::Member(node) => Client::Member(*node),
+            Self::Client(session) => {
+                session.account.user.clone().map_or(Client::Address(session.account.address), Client::User)
+            }
+        }
+    }
+
+    pub(super) fn connection(&self) -> Option<ConnectionId> {
+        self.session().map(|session| session.connection)
+    }
+
+    fn session(&self) -> Option<&Session> {
+        match self {
+            Self::Client(session) => Some(session),
+            Self::Internal | Self::Member(_) => None,
+        }
     }
 }

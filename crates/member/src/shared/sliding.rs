@@ -40,6 +40,11 @@ impl<T: Default> Sliding<T> {
         [(&self.current, 1.0 / covered), (&self.before, (1.0 - passed) / covered)]
     }
 
+    /// Whether nothing was counted or read for two windows.
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.begun) >= 2 * WINDOW
+    }
+
     fn turn(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.begun);
         if passed < WINDOW {

@@ -73,7 +73,8 @@ const RESPONSES: &[Key] = &[
          than this long ago",
     ],
     ["sinew-error", "an [error code](#error-codes)", "From a failed call: identifies an error that etcd does not have"],
-    ["grpc-retry-pushback-ms", "milliseconds", "From an overloaded member: the time to wait before a retry"],
+    ["sinew-limit", "the name of a limit", "From a call that a [rate limit or a quota](../quotas.md) has refused"],
+    ["grpc-retry-pushback-ms", "milliseconds", "After `too many requests`: the time to wait before a retry"],
     ["grpc-status", "a gRPC status code", "The [outcome](../guarantees.md#write-outcomes) of the call"],
 ];
 

@@ -92,8 +92,9 @@ pub trait Host: Member {
         self.run(move || query.run(&view))
     }
 
-    /// Waits until this read may build a large response. It is called at most once per attempt.
-    fn admit_large_response(&self) -> impl Future<Output = Result<(), Self::Error>> {
-        std::future::ready(Ok(()))
+    /// Whether a read may hold this many bytes. If not, it fails with [`Error::TooLarge`]. It must not wait for memory
+    /// while it holds some.
+    fn may_hold(&self, _bytes: usize) -> bool {
+        true
     }
 }

@@ -17,8 +17,8 @@ use super::host::{Error, Host};
 use super::message::{At, Body, Request};
 use super::scatter::{Header, scatter};
 
-/// A read that has received more than this needs [`Host::admit_large_response`].
-const SMALL_READ_BYTES: usize = 1024 * 1024;
+/// [`Host::may_hold`] is called whenever a read has received this many further bytes.
+const RESERVATION_STEP_BYTES: usize = 64 * 1024;
 
 /// A range whose first pages have arrived.
 #[derive(Debug)]
@@ -130,10 +130,10 @@ impl Merge {
         let mut offered = 0;
         while !assembler.is_full() {
             let Some(kv) = self.next(host, assembler.limit_after(offered)).await? else { break };
-            let was_small = budget.received <= SMALL_READ_BYTES;
+            let steps = budget.received / RESERVATION_STEP_BYTES;
             budget.received = budget.received.saturating_add(stored_bytes(&kv));
-            if was_small && budget.received > SMALL_READ_BYTES {
-                host.admit_large_response().await.map_err(Error::Host)?;
+            if budget.received / RESERVATION_STEP_BYTES > steps && !host.may_hold(budget.received) {
+                return Err(Error::TooLarge);
             }
             assembler.offer(kv);
             offered += 1;

@@ -1,0 +1,56 @@
+// The rate limits and quotas with their usage, as in `sinew limit list`.
+
+import { prefixLink } from "../components/data.js";
+import { empty, loaded } from "../components/feedback.js";
+import { card, meter } from "../components/layout.js";
+import { table } from "../components/table.js";
+import { visible } from "../core/bytes.js";
+import { h } from "../core/dom.js";
+import { bytes, counted, duration, number } from "../core/format.js";
+import { load } from "../core/resource.js";
+
+const INTERVAL_MS = 3000;
+
+/** @type {Page} */
+export function limitsPage({ signal }) {
+  const limits = load("limits", {}, { signal, intervalMs: INTERVAL_MS });
+  return () => loaded(limits, render, "This page needs the role `root`.");
+}
+
+/** @param {Limits} response */
+function render({ limits, silent_members }) {
+  if (limits.length === 0) return card("Limits", "", empty("No limits", "Add one with `sinew limit set`."));
+  const uncounted = silent_members > 0 ? `. Not counted: ${counted(silent_members, "silent member")}` : "";
+  return card(
+    "Limits",
+    `A quota covers the cluster; a rate applies to each member, and the busiest is shown${uncounted}`,
+    table(limits, (row) => row.name, [
+      ["Name", (row) => h("span.data", {}, row.name)],
+      ["Applies to", subject],
+      ["Usage", (row) => row.bounds.map((bound) => usage(bound, row.incomplete)), "wide"],
+      ["Delayed", (row) => number(row.delayed), "number"],
+      ["Refused", (row) => number(row.refused), "number"],
+      ["State", state],
+    ]),
+  );
+}
+
+/** @param {Limit} limit */
+function subject({ prefix, user, address }) {
+  if (prefix) return prefixLink(prefix);
+  return h("span.data", {}, user ? `user ${visible(user)}` : address);
+}
+
+/** @type {(bound: Limit["bounds"][number], isIncomplete: boolean) => View} */
+function usage({ resource, used, max }, isIncomplete) {
+  const format = resource.includes("bytes") ? bytes : number;
+  const atLeast = isIncomplete && !resource.endsWith("per-second") ? "at least " : "";
+  const text = `${resource}: ${atLeast}${format(used)} of ${format(max)}`;
+  return h("div", { key: resource }, meter(Math.min(used, max), max, text));
+}
+
+/** @param {Limit} limit */
+function state({ observe, exceeded, remaining_ms }) {
+  const notes = [observe ? "observed" : "enforced", exceeded && "exceeded", remaining_ms && `for ${duration(remaining_ms)}`];
+  return notes.filter(Boolean).join(", ");
+}
