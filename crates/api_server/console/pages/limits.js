@@ -3,6 +3,7 @@
 import { prefixLink } from "../components/data.js";
 import { empty, loaded } from "../components/feedback.js";
 import { card, meter } from "../components/layout.js";
+import { badge } from "../components/status.js";
 import { table } from "../components/table.js";
 import { visible } from "../core/bytes.js";
 import { h } from "../core/dom.js";
@@ -25,8 +26,8 @@ function render({ limits, silent_members }) {
     "Limits",
     `A quota covers the cluster; a rate applies to each member, and the busiest is shown${uncounted}`,
     table(limits, (row) => row.name, [
-      ["Name", (row) => h("span.data", {}, row.name)],
-      ["Applies to", subject],
+      ["Name", (row) => h("span.data.name", {}, row.name)],
+      ["Applies to", subject, "wide"],
       ["Usage", (row) => row.bounds.map((bound) => usage(bound, row.incomplete)), "wide"],
       ["Delayed", (row) => number(row.delayed), "number"],
       ["Refused", (row) => number(row.refused), "number"],
@@ -45,12 +46,15 @@ function subject({ prefix, user, address }) {
 function usage({ resource, used, max }, isIncomplete) {
   const format = resource.includes("bytes") ? bytes : number;
   const atLeast = isIncomplete && !resource.endsWith("per-second") ? "at least " : "";
-  const text = `${resource}: ${atLeast}${format(used)} of ${format(max)}`;
-  return h("div", { key: resource }, meter(Math.min(used, max), max, text));
+  const amount = h("span", {}, `${atLeast}${format(used)} of ${format(max)}`);
+  return h("div.bound", { key: resource }, meter(used, max, [h("small", {}, resource), " ", amount]));
 }
 
 /** @param {Limit} limit */
 function state({ observe, exceeded, remaining_ms }) {
-  const notes = [observe ? "observed" : "enforced", exceeded && "exceeded", remaining_ms && `for ${duration(remaining_ms)}`];
-  return notes.filter(Boolean).join(", ");
+  return [
+    h("div", {}, observe ? "Observed" : "Enforced"),
+    exceeded && badge(observe ? "warning" : "critical", "Exceeded"),
+    remaining_ms > 0 && h("small", {}, `${duration(remaining_ms)} left`),
+  ];
 }

@@ -42,14 +42,14 @@ export function clientsPage(context) {
 function busiest({ clients, silent_members }) {
   const uncounted = silent_members > 0 ? `, except ${counted(silent_members, "silent one")}` : "";
   const listed = table(clients, (row) => `${row.address} ${row.user}`, [
-    ["User", (row) => h("span.data", {}, visible(row.user) || "–")],
-    ["Address", (row) => h("span.data", {}, row.address)],
+    ["User", (row) => h("span.data.name", {}, visible(row.user) || "–")],
+    ["Address", (row) => h("span.data.name", {}, row.address)],
     ["Calls/s", (row) => number(row.calls_per_second), "number"],
     ["Received/s", (row) => bytes(row.received_bytes_per_second), "number"],
     ["Sent/s", (row) => bytes(row.sent_bytes_per_second), "number"],
     ["Queued", (row) => number(row.queued), "number"],
     ["Wait", (row) => duration(row.wait_ms), "number"],
-    ["Methods", (row) => row.methods.slice(0, METHODS_MAX).join(", ")],
+    ["Methods", (row) => row.methods.slice(0, METHODS_MAX).join(", "), "wide"],
   ]);
   const content = clients.length > 0 ? listed : empty("No recent requests", "Generate some load with `sinew bench`.");
   return card("Busiest clients", `By user and address, on all members${uncounted}`, content);
