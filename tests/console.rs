@@ -229,7 +229,8 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         let (app, root) = (anonymous.login("app").await, anonymous.login("root").await);
         let secret = json!({"key": base64("secret/c")});
         let open = ["session", "overview", "keys"].map(|name| (name, json!({}), 200));
-        let closed = ["top", "transactions", "advice", "jobs", "leases"].map(|name| (name, json!({}), 403));
+        let closed =
+            ["top", "clients", "limits", "transactions", "advice", "jobs", "leases"].map(|name| (name, json!({}), 403));
         let keyed =
             [("value", secret.clone(), 403), ("history", secret.clone(), 403), ("leases", json!({"id": "c"}), 403)];
         for (name, body, restricted) in open.into_iter().chain(closed).chain(keyed) {

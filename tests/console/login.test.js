@@ -7,6 +7,9 @@ import { assertUsable, lists, shows } from "./support/checks.js";
 const ROOT = "--user=root:secret";
 const READABLE = ["/app/a", "/app/b", "/shared/motd"];
 const HIDDEN = ["/payroll/boss", "/shared/motd2"];
+/** A user name and a prefix with markup, and with a character that reverses the text after it. */
+const HOSTILE = "<img/src=x>\u202eeve";
+const HOSTILE_SHOWN = String.raw`<img/src=x>\xe2\x80\xaeeve`;
 
 const { cluster, check } = suite(async (cluster) => {
   await cluster.start(1, "--bcrypt-cost=4");
@@ -19,6 +22,11 @@ const { cluster, check } = suite(async (cluster) => {
     "role grant-permission app read /app/ --prefix",
     "role grant-permission app read /shared/motd",
     "user grant-role alice app",
+    `user add ${HOSTILE}:secret`,
+    `user grant-role ${HOSTILE} app`,
+    "limit set app --prefix=/app/ --keys=10",
+    `limit set hostile-prefix --prefix=${HOSTILE} --bytes=1MiB`,
+    `limit set hostile-user --client-user=${HOSTILE} --write-bytes-per-second=1000KiB`,
     "auth enable",
   ];
   for (const command of commands) await cluster.run(...command.split(" "));
@@ -59,13 +67,36 @@ check("a restricted user sees and watches only their keys", async (tab) => {
     "Value",
     READABLE.map(() => "changed"),
   );
-  for (const page of ["key?key=/payroll/boss", "prefixes", "clients", "transactions"]) {
+  for (const page of ["key?key=/payroll/boss", "prefixes", "clients", "limits", "transactions"]) {
     await click(tab, "Overview");
     await shows(card(tab, "Members"), /node1/);
     await tab.goto(`#/${page}`);
     await shows(tab.locator("main"), /Your user may not see this/);
-    assert.doesNotMatch(await tab.content(), /classified/);
+    assert.doesNotMatch(await tab.content(), /classified|Busiest clients|request failed|hostile/);
   }
+});
+
+check("limits show their usage, and their subjects as text", async (tab) => {
+  await tab.goto("#/limits");
+  await logIn(tab, "root");
+  await lists(card(tab, "Limits"), "Applies to", ["/app/", HOSTILE_SHOWN, `user ${HOSTILE_SHOWN}`]);
+  await lists(card(tab, "Limits"), "Usage", [
+    "keys 2 of 10",
+    "bytes 0 B of 1 MiB",
+    "write-bytes-per-second 0 B of 1,000 KiB",
+  ]);
+  await assertUsable(tab);
+});
+
+check("the busiest clients include a user, whose name is shown as text", async (tab) => {
+  await tab.goto("#/clients");
+  await logIn(tab, "root");
+  await cluster.run("get", "/app/a", `--user=${HOSTILE}:secret`);
+  await shows(
+    card(tab, "Busiest clients").getByRole("row").filter({ hasText: HOSTILE_SHOWN }),
+    /127\.0\.0\.1.*KV\/Range/s,
+  );
+  await assertUsable(tab);
 });
 
 check("a token that is no longer valid leads back to the login", async (tab) => {

@@ -24,6 +24,7 @@ check("the charts, hot prefixes and clients show the load", async (tab) => {
   await shows(card(tab, "Prefixes"), /^\/orders\/\S+\s+[1-9].*^\/config\//ms);
   await click(tab, "Clients");
   await shows(card(tab, "Busiest clients"), /127\.0\.0\.1\s+[1-9]/);
+  await shows(card(tab, "Open connections"), /127\.0\.0\.1\s+[1-9]/);
 });
 
 check("sampled sizes are rounded and marked as estimates, and exact ones are not", async (tab) => {
@@ -77,7 +78,7 @@ check("only the current page of a visible tab polls", async (tab) => {
   assert.deepEqual(await tab.evaluate("sent"), []);
   await tab.evaluate(`delete document.hidden; document.dispatchEvent(new Event("visibilitychange"))`);
   await eventually(async () =>
-    assert.deepEqual(new Set(await tab.evaluate("sent")), new Set(["api/overview", "api/top"])),
+    assert.deepEqual(new Set(await tab.evaluate("sent")), new Set(["api/overview", "api/top", "api/clients"])),
   );
 });
 
