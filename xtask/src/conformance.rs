@@ -13,6 +13,7 @@ mod faults;
 mod guide;
 mod helm;
 mod jobs;
+mod limits;
 mod lint;
 mod scenarios;
 mod security;
@@ -60,6 +61,7 @@ const CHECKS: &[(&str, Check)] = &[
     (guide::NAME, guide::run),
     (jobs::NAME, jobs::run),
     (faults::NAME, faults::run),
+    (limits::NAME, limits::run),
     (scenarios::PATRONI, scenarios::patroni),
     (scenarios::HAPROXY, scenarios::haproxy),
     (scenarios::ROUND_TRIP, scenarios::round_trip),

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::{
     GO_ROOT, PYTHON, RUST_CLIENT, etcd_client_cargo, faults, go, guide, install, install_clientv3, install_etcd_client,
-    install_requirements, run_command, unpack,
+    install_requirements, limits, run_command, unpack,
 };
 use crate::{output_of, say};
 
@@ -41,7 +41,7 @@ fn lint_go(root: &Path, work: &Path) -> Result<(), String> {
     install("clientv3", work, install_clientv3)?;
     say("==> gofmt and go vet");
     let folder = work.join("clientv3");
-    for program in [faults::PROGRAM, guide::GO].map(|path| root.join(path)) {
+    for program in [faults::PROGRAM, limits::PROGRAM, guide::GO].map(|path| root.join(path)) {
         let difference = output_of(Command::new(folder.join(GO_ROOT).join("bin/gofmt")).arg("-d").arg(&program))?;
         if !difference.is_empty() {
             return Err(format!("run gofmt:\n{difference}"));
