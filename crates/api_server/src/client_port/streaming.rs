@@ -4,7 +4,7 @@
 //! message through several layers, which is expensive on a node that reports each change to hundreds of watches.
 //!
 //! Invariant: a stream builds a message only while it has one of its connection's delivery permits. It keeps the permit
-//! until the connection has written all its messages, and then queues behind the other streams.
+//! until the connection has written all its messages or its turn is over, and then queues behind the other streams.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -22,6 +22,9 @@ use tonic::Status;
 
 use crate::client_port::unary::framed;
 
+/// What a stream may send with one permit. It exceeds the send buffer, so a stream that is not read has at most two.
+const TURN_BYTES: usize = 256 * 1024;
+
 /// Builds a response from the messages of a stream, followed by its final status.
 pub fn response<S, M>(messages: S) -> http::Response<tonic::body::Body>
 where
@@ -29,7 +32,7 @@ where
     M: Message,
 {
     let deliveries = Requester::current().deliveries().cloned().map(PollSemaphore::new);
-    let body = StreamedBody { messages, deliveries, permit: Weak::new(), has_ended: false };
+    let body = StreamedBody { messages, deliveries, permit: Weak::new(), turn_bytes: 0, has_ended: false };
     let mut response = http::Response::new(tonic::body::Body::new(body));
     response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
@@ -40,6 +43,8 @@ struct StreamedBody<S> {
     deliveries: Option<PollSemaphore>,
     /// Owned by the unsent messages.
     permit: Weak<OwnedSemaphorePermit>,
+    /// Sent with that permit.
+    turn_bytes: usize,
     has_ended: bool,
 }
 
@@ -69,7 +74,11 @@ where
         if self.has_ended {
             return Poll::Ready(None);
         }
-        let permit = match (self.permit.upgrade(), &mut self.deliveries) {
+        let held = self.permit.upgrade().filter(|_| self.turn_bytes < TURN_BYTES);
+        if held.is_none() {
+            (self.permit, self.turn_bytes) = (Weak::new(), 0);
+        }
+        let permit = match (held, &mut self.deliveries) {
             (None, Some(deliveries)) => ready!(deliveries.poll_acquire(context)).map(Arc::new),
             (held, _) => held,
         };
@@ -77,6 +86,7 @@ where
         self.permit = permit.as_ref().map(Arc::downgrade).unwrap_or_default();
         let status = match message.unwrap_or_else(|| Err(Status::ok(""))).and_then(|message| framed(&message)) {
             Ok(bytes) => {
+                self.turn_bytes += bytes.len();
                 return Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(UnsentMessage { bytes, _permit: permit })))));
             }
             Err(status) => status,
@@ -111,13 +121,15 @@ mod tests {
         let connected = Arc::<Clients>::default().connected(([10, 0, 0, 1], 1).into());
         let endless = || response(tokio_stream::iter(std::iter::repeat_with(|| Ok(watch_response(1))))).into_body();
         let mut bodies: Vec<_> =
-            connected.connection.anonymous().scope(async { (0..130).map(|_| endless()).collect() }).await;
+            connected.connection.anonymous().scope(async { (0..34).map(|_| endless()).collect() }).await;
         let mut next = |at: usize| tokio::task::unconstrained(bodies[at].frame()).now_or_never();
-        let mut unsent: Vec<_> = (0..130).map(&mut next).collect();
-        assert_eq!(unsent.iter().flatten().count(), 128);
+        let mut unsent: Vec<_> = (0..34).map(&mut next).collect();
+        assert_eq!(unsent.iter().flatten().count(), 32);
         assert!(next(1).is_some(), "a stream with unsent messages has its permit");
+        let turn = std::iter::from_fn(|| next(1)).take(TURN_BYTES).count();
+        assert!((TURN_BYTES / 400..TURN_BYTES / 300).contains(&turn), "its turn ends after {turn} messages");
         unsent[0] = None;
-        let [sent, later, first] = [0, 129, 128].map(&mut next);
+        let [sent, later, first] = [0, 33, 32].map(&mut next);
         assert_eq!([sent.is_some(), later.is_some(), first.is_some()], [false, false, true]);
     }
 

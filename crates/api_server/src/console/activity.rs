@@ -84,7 +84,8 @@ impl Activity {
 
     pub(super) async fn limits(&self) -> Value {
         let listed = self.limits.list().await;
-        json!({ "limits": listed.limits.into_iter().map(limit).collect::<Value>(), "silent_members": listed.silent_members })
+        let limits: Value = listed.limits.into_iter().map(limit).collect();
+        json!({ "limits": limits, "silent_members": listed.silent_members })
     }
 
     pub(super) async fn transactions(&self) -> Result<Value, Error> {

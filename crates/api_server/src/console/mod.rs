@@ -178,7 +178,7 @@ impl Console {
     async fn call(&self, kind: Kind, method: &str, mut head: Parts, body: Incoming) -> Result<Value, Error> {
         let body = self.receive(body).await?;
         // Other members trust this one, so it must know the current users before it requests their data.
-        if matches!(kind, Kind::Top | Kind::Clients | Kind::Transactions | Kind::Advice) {
+        if matches!(kind, Kind::Top | Kind::Clients | Kind::Limits | Kind::Transactions | Kind::Advice) {
             self.node.read_point(OnLearner::Serve).await?;
         }
         let session = self.sessions.identify(&self.authorizer.context_of(&head.headers, &head.extensions)).await?;

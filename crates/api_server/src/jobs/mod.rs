@@ -57,6 +57,7 @@ fn store_response(result: Result<(Revision, TxnResult), Error>) -> StoreResponse
 fn is_permanent(error: &Error) -> bool {
     match error {
         Error::Rejected(Reject::NoSpace) | Error::Denied(Denial::Exhausted(_) | Denial::ResponseTooLarge) => false,
+        Error::Denied(Denial::RateLimited(_) | Denial::QuotaExceeded(_)) => false,
         Error::Rejected(_) | Error::Denied(_) => true,
         Error::Unknown(_) | Error::Unconfirmed(..) | Error::ResponseDropped(_) => false,
         Error::NotDone(_) | Error::Fault(_) | Error::Internal(_) | Error::Foreign(_) => false,

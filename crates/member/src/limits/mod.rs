@@ -168,6 +168,7 @@ impl ClientLimits {
 
     /// Forgets the reports of other members, which would be out of date when this one leads again.
     pub(crate) fn forget_reports(&self) {
+        self.update_quotas(|enforced| enforced.quota());
         *self.ledger.lock() = Ledger::default();
     }
 

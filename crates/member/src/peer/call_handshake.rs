@@ -27,7 +27,7 @@ pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Diall
     }
     match legacy::dial(shared, to, url).await {
         // The other member may be the first to learn of cluster version 4.
-        Err(reason) => connect(shared, to, url).await.map_err(|_| reason),
+        Err(reason) => connect(shared, to, url).await.map_err(|second| format!("{reason}; {second}")),
         dialled => dialled,
     }
 }

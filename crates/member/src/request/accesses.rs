@@ -1,7 +1,7 @@
 //! Which keys a request reads and writes, for limits, hot-prefix statistics and the log of slow requests.
 
 use bytes::Bytes;
-use mvcc::{Command, Need, Op, Put, Span, Txn};
+use mvcc::{Command, CompareTarget, Need, Op, Put, Span, Txn};
 use node::read::Subject;
 
 use crate::shared::call_timing;
@@ -75,6 +75,29 @@ pub(crate) fn of_txn<'a>(txn: &'a Txn, each: &mut dyn FnMut(KeyAccess<'a>)) {
             Op::Empty => {}
         }
     }
+}
+
+/// The size of all keys and values in a client's command.
+pub(super) fn bytes(command: &Command) -> usize {
+    match command {
+        Command::Put(put) => put.key.len() + put.value.len(),
+        Command::DeleteRange(delete) => delete.key.len() + delete.range_end.len(),
+        Command::Txn(txn) => bytes_of_txn(txn),
+        _ => 0,
+    }
+}
+
+fn bytes_of_txn(txn: &Txn) -> usize {
+    let operand = |target: &CompareTarget| if let CompareTarget::Value(value) = target { value.len() } else { 0 };
+    let compares = txn.compares.iter().map(|it| it.key.len() + it.range_end.len() + operand(&it.target));
+    let ops = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        Op::Range(range) => range.key.len() + range.range_end.len(),
+        Op::Put(put) => put.key.len() + put.value.len(),
+        Op::DeleteRange(delete) => delete.key.len() + delete.range_end.len(),
+        Op::Txn(nested) => bytes_of_txn(nested),
+        Op::Empty => 0,
+    });
+    compares.chain(ops).sum()
 }
 
 /// Calls `each` for the puts of a client's command, in all branches.

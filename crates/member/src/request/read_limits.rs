@@ -25,6 +25,8 @@ const LARGE_READS_MAX: usize = 4;
 const SNAPSHOTS_MAX: usize = 4;
 /// Concurrent reads of remote ranges per member, and for each client. Their first pages arrive before any reservation.
 const REMOTE_READS_MAX: (usize, usize) = (256, 64);
+/// The memory of the open range streams per member, and for each client.
+const STREAMS_BYTES_MAX: (usize, usize) = (RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX / 4 * 3);
 /// The unit of the response budget. A smaller response does not count.
 const UNIT_BYTES: usize = 64 * 1024;
 /// What a read on a blocking thread may return before it has reserved memory.
@@ -114,6 +116,10 @@ pub struct ReadPermits {
     history_reads: FairQueue,
     /// In units of [`UNIT_BYTES`].
     large_responses: FairQueue,
+    /// Likewise. A stream may stay open for long, and must not hold up a list that needs a client's whole share.
+    streams: FairQueue,
+    /// Likewise, for responses to writes, which occupy memory while they wait for `large_responses`.
+    waiting_responses: FairQueue,
 }
 
 impl BlockingReads {
@@ -160,6 +166,8 @@ impl ReadPermits {
             remote_reads: FairQueue::new(REMOTE_READS_MAX.0, REMOTE_READS_MAX.1),
             history_reads: FairQueue::new(WATCH_HISTORY_READS_MAX, WATCH_HISTORY_READS_MAX),
             large_responses: FairQueue::new(units(RESPONSES_BYTES_MAX), units(RESPONSE_BYTES_MAX)),
+            streams: FairQueue::new(units(STREAMS_BYTES_MAX.0), units(STREAMS_BYTES_MAX.1)),
+            waiting_responses: FairQueue::new(units(RESPONSES_BYTES_MAX), units(RESPONSE_BYTES_MAX)),
         }
     }
 
@@ -215,7 +223,8 @@ impl ReadPermits {
 
     /// The permit for a stream of chunks of up to this size: those that are read ahead, encoded and being sent.
     pub async fn stream_permit(&self, chunk_bytes: usize) -> Result<Option<ResponsePermit>, Error> {
-        self.response_permit(4 * chunk_bytes).await
+        let units = units((4 * chunk_bytes).min(STREAMS_BYTES_MAX.1));
+        Ok(Some(ResponsePermit(Arc::new(acquire(&self.streams, units.max(1)).await?))))
     }
 
     /// The permit that the finished response to a write must hold; a small response needs none.
@@ -223,7 +232,9 @@ impl ReadPermits {
         if bytes < FIRST_ATTEMPT_BYTES {
             return Ok(None);
         }
-        Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units(bytes)).await?))))
+        let units = units(bytes.min(RESPONSE_BYTES_MAX));
+        let _waiting = self.waiting_responses.try_acquire(&Requester::current(), units).ok_or_else(errors::overloaded)?;
+        Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units).await?))))
     }
 }
 

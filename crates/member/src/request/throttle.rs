@@ -56,8 +56,7 @@ impl Throttle {
         if context.requester.account().is_none() || !has_keys && !matches!(command, Command::LeaseGrant(_)) {
             return Ok(None);
         }
-        let mut bytes = 0;
-        accesses::puts(command, &mut |put| bytes += put.key.len() + put.value.len());
+        let bytes = accesses::bytes(command);
         let refusals = &self.state.metrics.refusals;
         if self.state.limits.has_rates() {
             let admitted = Box::pin(self.wait_for_rates(context, command.needs(), Right::Write, Cost::Write(bytes)));
@@ -107,11 +106,12 @@ const fn span_of(need: &Need) -> Option<&Span> {
     if let Need::Keys(_, span) = need { Some(span) } else { None }
 }
 
-/// Whether this is the read of `endpoint health`, or that of `sinew status`, which counts an empty range.
+/// Whether this is the read of `endpoint health` or of Kubernetes' probes, the heartbeat of an edge, which counts one
+/// key, or the read of `sinew status`, which counts an empty range.
 fn is_health_check(range: &RangeRequest) -> bool {
     match (&range.key[..], &range.range_end[..]) {
-        (b"health", b"") => true,
-        (b"sinew-jobs/", b"sinew-jobs/!") => range.count_only,
+        (b"health" | b"/health" | b"/registry/health", b"") => true,
+        (_, b"") | (b"sinew-jobs/", b"sinew-jobs/!") => range.count_only,
         _ => false,
     }
 }

@@ -15,7 +15,7 @@ use crate::shared::requester::{Requester, Session};
 
 /// The streams of one connection that may have unsent messages at a time. This bounds their memory, and the work that
 /// the connection causes before other connections get their turn.
-const DELIVERIES_MAX: usize = 128;
+const DELIVERIES_MAX: usize = 32;
 
 /// The id of a client connection; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
