@@ -2,7 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use base::ClusterVersion;
+
 use crate::cluster::{Cluster, is_reference};
+use crate::upgrade::wait_for_format;
 use crate::{eventually, http, run};
 
 /// What etcd's alert rules and dashboards read (`contrib/mixin` in its repository, `op-guide/grafana.json` in its
@@ -108,6 +111,18 @@ fn everything_that_dashboards_and_alert_rules_read_is_there_and_measured() {
     run(async {
         let cluster = Cluster::start_with(3, flags).await;
         let leader = cluster.leader().await;
+        if !is_reference() {
+            // Its metrics exist only while there is a limit.
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            cluster.succeeds(leader, &["limit", "set", "all", "--prefix=metrics/", "--bytes=1GB"]).await;
+            for at in 0..3 {
+                eventually("the limit applies", || async {
+                    let found = metrics(&cluster, at).await;
+                    if found.values("sinew_limit_max", "").is_empty() { Err(found.0) } else { Ok(()) }
+                })
+                .await;
+            }
+        }
         for at in 0..3 {
             cluster.client(at).put("metrics/large", vec![7; 100_000]).await.expect("a put");
             cluster.client(at).get("metrics/large").await.expect("a get");

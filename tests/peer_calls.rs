@@ -69,10 +69,16 @@ fn single_call(cluster: &Cluster, method: &[u8], message: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Sends the first frame of a connection to member 1, and returns the response.
-async fn exchange(cluster: &Cluster, body: &[u8]) -> Reader {
+/// Sends the first frame of a connection to member 1.
+async fn send(cluster: &Cluster, body: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[1].peer_port)).await.expect("a connection");
     stream.write_all(&frame(body)).await.expect("a request");
+    stream
+}
+
+/// Like [`send`], and returns the response.
+async fn exchange(cluster: &Cluster, body: &[u8]) -> Reader {
+    let mut stream = send(cluster, body).await;
     let mut response = vec![0; stream.read_u32_le().await.expect("a length") as usize];
     let _checksum = stream.read_u32_le().await.expect("a checksum");
     stream.read_exact(&mut response).await.expect("a response");
@@ -111,7 +117,7 @@ fn a_member_with_a_stale_data_directory_cannot_call_another() {
 
         // The calls of release 0.3 have no starts, so they must not be served any more.
         let for_holders = [b"SINEWR\x02", &hello(&cluster)[..]].concat();
-        assert_eq!(exchange(&cluster, &for_holders).await.u8("refused"), Ok(2));
+        assert_eq!(send(&cluster, &for_holders).await.read(&mut [0]).await.expect("a closed connection"), 0);
         let method = single_call(&cluster, b"/etcdserverpb.Maintenance/Status", b"");
         assert_eq!(exchange(&cluster, &method).await.u8("error"), Ok(3));
     });

@@ -119,7 +119,7 @@ mod tests {
     #[tokio::test]
     async fn the_streams_of_a_connection_take_turns_once_too_many_have_unsent_messages() {
         let connected = Arc::<Clients>::default().connected(([10, 0, 0, 1], 1).into());
-        let endless = || response(tokio_stream::iter(std::iter::repeat_with(|| Ok(watch_response(1))))).into_body();
+        let endless = || response(futures_util::stream::repeat_with(|| Ok(watch_response(1)))).into_body();
         let mut bodies: Vec<_> =
             connected.connection.anonymous().scope(async { (0..34).map(|_| endless()).collect() }).await;
         let mut next = |at: usize| tokio::task::unconstrained(bodies[at].frame()).now_or_never();

@@ -233,7 +233,8 @@ impl ReadPermits {
             return Ok(None);
         }
         let units = units(bytes.min(RESPONSE_BYTES_MAX));
-        let _waiting = self.waiting_responses.try_acquire(&Requester::current(), units).ok_or_else(errors::overloaded)?;
+        let _waiting =
+            self.waiting_responses.try_acquire(&Requester::current(), units).ok_or_else(errors::overloaded)?;
         Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units).await?))))
     }
 }

@@ -45,11 +45,14 @@ pub(crate) struct Queued<'a> {
     since: Instant,
 }
 
+/// The thread that serves a client, and the client's address and user.
+type AccountKey = (ThreadId, IpAddr, Option<Arc<str>>);
+
 /// The accounts of a process.
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     /// Each with the time at which it was last seen in use.
-    listed: HashMap<(ThreadId, IpAddr, Option<Arc<str>>), (Arc<Account>, Instant)>,
+    listed: HashMap<AccountKey, (Arc<Account>, Instant)>,
     pruned_at: Option<Instant>,
 }
 

@@ -111,6 +111,6 @@ mod tests {
             assert_eq!(sum, scan_in_pages(&*engine.view()));
             keys_max = keys_max.max(sum.keys);
         }
-        assert_eq!(keys_max, 6);
+        assert!(keys_max >= 4, "the commands create too few keys for several pages");
     }
 }

@@ -646,7 +646,7 @@ mod tests {
         refused(&["--name="], "is empty");
         refused(&["--name=a=b"], "letters and digits");
         refused(&["--max-request-bytes=0"], "not between 1");
-        refused(&["--quota-backend-bytes=8GB"], "without a unit");
+        refused(&["--quota-backend-bytes=8GX"], "optional unit");
         assert_eq!(convert(&["--quota-backend-bytes=0x100000000"]).expect("fine").quota_backend_bytes, 1 << 32);
         refused(&["--max-txn-ops=0"], "no transaction");
         refused(&["--auto-compaction-mode=never"], "neither periodic nor revision");
