@@ -12,6 +12,7 @@ mod figures;
 mod floods;
 mod kubernetes;
 mod leases;
+mod limits;
 mod options;
 mod ranges;
 mod scale_out;
