@@ -98,6 +98,7 @@ mod remote_watches;
 mod remote_writes;
 mod restarts;
 mod restored_layout;
+mod revert;
 mod routing;
 mod saved_partitions;
 mod scale;

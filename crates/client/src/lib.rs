@@ -36,7 +36,7 @@ mod transaction;
 use std::sync::Arc;
 
 pub use api::ErrorCode;
-pub use outcome::{Outcome, Recorded, TxnId};
+pub use outcome::{Outcome, RECORDS, Recorded, TxnId};
 pub use retry::Retries;
 pub use store::{Credentials, Options, Store, Wire};
 pub use transaction::{Isolation, Transaction};

@@ -19,8 +19,8 @@ use tonic::{Code, Status};
 use crate::store::Store;
 use crate::{Client, Error, ErrorCode};
 
-/// The key prefix of records.
-const RECORDS: &str = "sinew-txn/";
+/// The prefix of the keys that record the outcomes of transactions.
+pub const RECORDS: &str = "sinew-txn/";
 const NOT_DONE: &str = "not done";
 /// A record expires with its lease. New records are attached to a lease only during the first half of its TTL.
 const REMEMBERED_S: i64 = 1200;

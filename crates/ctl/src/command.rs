@@ -7,8 +7,8 @@ use crate::print::Output;
 use crate::snapshot::SnapshotFiles;
 use crate::streams::Streams;
 use crate::{
-    admin, endpoint, explain, history, job, kv, lease, limit, lock, member, nodes, partition, role, snapshot, txn,
-    users, watch,
+    admin, endpoint, explain, history, job, kv, lease, limit, lock, member, nodes, partition, revert, role, snapshot,
+    txn, users, watch,
 };
 
 /// The version of the etcd API that the subcommands use.
@@ -23,6 +23,8 @@ pub enum Command {
     Get(kv::GetArgs),
     /// Delete a key or a range of keys
     Del(kv::DelArgs),
+    /// Return a key or a range of keys to an earlier state
+    Revert(revert::RevertArgs),
     /// Run a transaction read from standard input
     Txn(txn::TxnArgs),
     /// Run a transaction and show its partitions, message rounds and wait times
@@ -130,6 +132,7 @@ pub(crate) async fn run(
             };
             streams.show(&Output::Delete(response), &settings)
         }
+        Command::Revert(arguments) => revert::run(&arguments, &settings, snapshots, streams).await,
         Command::Txn(txn::TxnArgs { interactive: true, subcommand: Some(_) }) => Err(Failure::Usage(
             "-i prompts for a three-section transaction and cannot be used with a subcommand".to_owned(),
         )),

@@ -141,6 +141,7 @@ impl PutArgs {
   sinew get color -w json
   sinew get color --consistency bounded=1s  a value that is at most one second stale
   sinew get color --history --limit 5       the last five values, including deleted ones
+  sinew get --prefix users/ --history       the revisions that changed these keys
   sinew get color --snapshot backup.snap    the value stored in the snapshot"
 )]
 pub struct GetArgs {
@@ -197,7 +198,8 @@ pub struct GetArgs {
     /// Omit keys created after this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
     max_create_rev: i64,
-    /// List the retained versions of KEY, newest first; restore one with `sinew put --from-revision`
+    /// List the retained versions of KEY, newest first; restore one with `sinew put --from-revision`. For a range, list
+    /// the revisions that changed it
     #[arg(long)]
     pub(crate) history: bool,
     /// Read from this snapshot file instead of the cluster
@@ -229,15 +231,16 @@ impl GetArgs {
         self.any_request()
     }
 
-    /// Builds the request. With `--history` it may specify only one key, the latest revision to show, and a limit.
+    /// Builds the request. With `--history` it may specify only the keys, the latest revision to show, and a limit.
     pub(crate) fn any_request(&self) -> Result<RangeRequest, Failure> {
         let request = self.range_request()?;
-        let RangeRequest { key, revision, limit, .. } = request.clone();
-        let is_plain =
-            self.level()?.is_none() && request == RangeRequest { key, revision, limit, ..Default::default() };
+        let RangeRequest { key, range_end, revision, limit, .. } = request.clone();
+        let is_plain = self.level()?.is_none()
+            && (range_end.is_empty() || !self.print_value_only)
+            && request == RangeRequest { key, range_end, revision, limit, ..Default::default() };
         if self.history && !is_plain {
             return Err(usage(
-                "--history lists the versions of one key and can be combined only with --limit, --rev, --snapshot and \
+                "--history can be combined only with --prefix, --from-key, --limit, --rev, --snapshot and, for one key, \
                  --print-value-only",
             ));
         }
@@ -489,10 +492,11 @@ mod tests {
     }
 
     #[test]
-    fn history_requires_a_single_key() {
+    fn history_accepts_no_filter_or_order() {
         let request = |line: &[&str]| parse::<GetArgs>(&[line, &["--history"]].concat()).any_request();
         assert!(request(&["k", "--limit=3", "--rev=9", "--snapshot=f"]).is_ok());
-        for line in [&["k", "--prefix"][..], &["a", "b"], &["k", "--keys-only"], &["k", "--order=descend"]] {
+        assert!(request(&["k", "--prefix", "--limit=3"]).is_ok());
+        for line in [&["k", "--prefix", "--print-value-only"][..], &["k", "--keys-only"], &["k", "--order=descend"]] {
             assert!(matches!(request(line), Err(Failure::Usage(_))), "{line:?}");
         }
         assert!(parse::<GetArgs>(&["k", "--history"]).request().is_err(), "in a transaction");

@@ -22,6 +22,7 @@ mod partition;
 mod partition_flags;
 mod print;
 mod quote;
+mod revert;
 mod role;
 mod session;
 mod snapshot;

@@ -18,6 +18,11 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     out
 }
 
+/// A number with its noun, such as `1 key` or `1,200 keys`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", connect::grouped(count), if count == 1 { "" } else { "s" })
+}
+
 /// `text` on one line that is safe to print: control characters and bidirectional overrides are escaped.
 pub(crate) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());

@@ -23,6 +23,15 @@ pub(super) fn render(output: &Output) -> Vec<u8> {
             }
             page.field("Count", history.versions.len());
         }
+        Output::Revisions(header, revisions) => {
+            page.header(header.as_ref());
+            for changes in revisions {
+                page.field("ModRevision", changes.revision);
+                page.field("Puts", changes.puts);
+                page.field("Deletes", changes.deletes);
+            }
+            page.field("Count", revisions.len());
+        }
         Output::Delete(response) => page.delete(response),
         Output::Txn(response) => page.txn(response),
         Output::LeaseGrant(response) => {

@@ -26,6 +26,19 @@ pub(super) fn render(output: &Output, hex: bool) -> String {
             object.always_number("count", history.versions.len() as i64);
             object.finish()
         }
+        Output::Revisions(response_header, revisions) => {
+            let revisions = revisions.iter().map(|changes| {
+                let mut object = Object::new();
+                object.always_number("revision", changes.revision);
+                object.always_number("puts", changes.puts.cast_signed());
+                object.always_number("deletes", changes.deletes.cast_signed());
+                object.finish()
+            });
+            let mut object = Object::new();
+            object.raw("header", response_header.as_ref().map(header));
+            object.raw("revisions", list(revisions));
+            object.finish()
+        }
         Output::Delete(response) => delete(response),
         Output::Txn(response) => txn(response),
         Output::LeaseGrant(response) => {

@@ -36,6 +36,8 @@ pub(crate) enum Output {
     Get(RangeResponse),
     /// The result of `get --history`.
     History(History),
+    /// The result of `get --history` for a range, the newest revision first.
+    Revisions(Option<ResponseHeader>, Vec<Changes>),
     /// The result of `del`.
     Delete(DeleteRangeResponse),
     /// The result of `txn`.
@@ -96,6 +98,14 @@ pub(crate) struct History {
     pub(crate) header: Option<ResponseHeader>,
     /// The newest one first.
     pub(crate) versions: Vec<Version>,
+}
+
+/// What one revision did to a range.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Changes {
+    pub(crate) revision: i64,
+    pub(crate) puts: u64,
+    pub(crate) deletes: u64,
 }
 
 /// One version of a key.
@@ -193,9 +203,12 @@ fn encoded(output: &Output) -> Option<Vec<u8>> {
         Output::LeaseTimeToLive(response, _) => Some(response.encode_to_vec()),
         Output::Leases(response) => Some(response.encode_to_vec()),
         Output::Alarms(response) => Some(response.encode_to_vec()),
-        Output::History(_) | Output::Health(_) | Output::Status(_) | Output::HashKv(_) | Output::SnapshotStatus(_) => {
-            None
-        }
+        Output::History(_)
+        | Output::Revisions(..)
+        | Output::Health(_)
+        | Output::Status(_)
+        | Output::HashKv(_)
+        | Output::SnapshotStatus(_) => None,
     }
 }
 

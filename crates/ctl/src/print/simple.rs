@@ -9,6 +9,7 @@ use connect::Style;
 
 use super::table::{member_row, snapshot_row, status_row};
 use super::{HashKv, Output, Printed, Version, alarm_text, duration, event_type};
+use crate::quote::counted;
 
 /// Renders `output`.
 pub(super) fn render(output: &Output, style: Style) -> Printed {
@@ -23,6 +24,12 @@ pub(super) fn render(output: &Output, style: Style) -> Printed {
                     line(out, heading(version).as_bytes());
                 }
                 word(out, &version.kv.value, style.hex);
+            }
+        }
+        Output::Revisions(_, revisions) => {
+            for changes in revisions {
+                let (puts, deletes) = (counted(changes.puts, "put"), counted(changes.deletes, "delete"));
+                line(out, format!("revision {}: {puts}, {deletes}", changes.revision).as_bytes());
             }
         }
         Output::Delete(response) => delete(out, response, style),

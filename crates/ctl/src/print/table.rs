@@ -52,6 +52,11 @@ pub(super) fn render(output: &Output) -> Option<String> {
             let titles = ["REVISION", "VERSION", "DELETED AT", "LEASE", "VALUE"];
             Some(grid(&titles, &history.versions.iter().map(version_row).collect::<Vec<_>>()))
         }
+        Output::Revisions(_, revisions) => {
+            let rows =
+                revisions.iter().map(|it| vec![it.revision.to_string(), it.puts.to_string(), it.deletes.to_string()]);
+            Some(grid(&["REVISION", "PUTS", "DELETES"], &rows.collect::<Vec<_>>()))
+        }
         Output::HashKv(list) => {
             let row = |one: &HashKv| vec![one.endpoint.clone(), one.response.hash.to_string()];
             Some(grid(&["ENDPOINT", "HASH"], &list.iter().map(row).collect::<Vec<_>>()))

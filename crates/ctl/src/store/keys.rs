@@ -1,15 +1,17 @@
-//! Reads all keys of a [`Store`] at one revision, in pages of bounded size.
+//! Reads the keys of a [`Store`] or a snapshot file at one revision, in pages of bounded size.
 
 use std::collections::VecDeque;
 
-use api::etcdserverpb::RangeRequest;
+use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
+use connect::client::describe;
 use connect::server_error::ServerError;
 use prost::Message as _;
 use tonic::Code;
 
 use super::{Error, Store};
+use crate::snapshot::SnapshotKeys;
 
 /// As both the key and the end of a range, this selects every key.
 pub(crate) const ALL_KEYS: Bytes = Bytes::from_static(&[0]);
@@ -21,10 +23,28 @@ const PAGE_KEYS_FIRST: usize = 32;
 /// The most keys in a page. etcd counts the remaining keys for each page, so small pages are slow.
 const PAGE_KEYS_MAX: usize = 10_000;
 
-/// The keys of a store in ascending order.
+/// Where pages are read from.
+pub(crate) enum PageSource<'a> {
+    Store(&'a Store),
+    File(&'a dyn SnapshotKeys),
+}
+
+impl PageSource<'_> {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        match self {
+            Self::Store(store) => store.call(request).await,
+            Self::File(file) => {
+                file.range(request).map_err(|status| Error::Rejected { message: describe(&status), status })
+            }
+        }
+    }
+}
+
+/// The keys of a range in ascending order.
 pub(crate) struct Pages<'a> {
-    store: &'a Store,
+    source: PageSource<'a>,
     revision: i64,
+    range_end: Bytes,
     /// The first key of the next page; `None` after the last page.
     next: Option<Bytes>,
     limit: usize,
@@ -35,17 +55,31 @@ pub(crate) struct Pages<'a> {
 }
 
 impl<'a> Pages<'a> {
-    /// Starts before the first key.
+    /// All keys of a store.
     pub(crate) fn new(store: &'a Store, revision: i64) -> Self {
-        Self { store, revision, next: Some(ALL_KEYS), limit: PAGE_KEYS_FIRST, keys: VecDeque::new(), total: None }
+        Self::of_range(PageSource::Store(store), revision, (ALL_KEYS, ALL_KEYS))
+    }
+
+    /// The keys that a key and a range end select.
+    pub(crate) fn of_range(source: PageSource<'a>, revision: i64, (key, range_end): (Bytes, Bytes)) -> Self {
+        Self {
+            source,
+            revision,
+            range_end,
+            next: Some(key),
+            limit: PAGE_KEYS_FIRST,
+            keys: VecDeque::new(),
+            total: None,
+        }
     }
 
     /// Reads the next page if all keys were taken. Afterwards `keys` is empty only at the end.
     pub(crate) async fn fill(&mut self) -> Result<(), Error> {
         while let Some(key) = self.next.clone().filter(|_| self.keys.is_empty()) {
             let (limit, revision) = (self.limit as i64, self.revision);
-            let request = RangeRequest { key, range_end: ALL_KEYS, limit, revision, ..RangeRequest::default() };
-            let page = match self.store.call(request).await {
+            let request =
+                RangeRequest { key, range_end: self.range_end.clone(), limit, revision, ..RangeRequest::default() };
+            let page = match self.source.range(request).await {
                 Err(error) if self.limit > 1 && may_be_too_large(&error) => {
                     self.limit = self.limit.div_ceil(16);
                     continue;

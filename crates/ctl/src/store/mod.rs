@@ -1,7 +1,7 @@
-//! A cluster that `migrate` and `verify` work with for a long time: Sinew, or etcd 3.4 or later.
+//! A cluster that `migrate`, `verify` and `revert` work with for a long time: Sinew, or etcd 3.4 or later.
 //!
 //! Unlike [`Client`], which connects for each request, a [`Store`] keeps one [`Session`] and replaces it when it fails.
-//! Invariants: it sends only requests that are safe to repeat, and every member that it uses belongs to the cluster
+//! Invariants: it repeats only requests that are safe to repeat, and every member that it uses belongs to the cluster
 //! that it reached first.
 
 mod flags;
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 pub(crate) use flags::{AgainstFlags, FromFlags};
-pub(crate) use keys::{ALL_KEYS, Pages};
+pub(crate) use keys::{ALL_KEYS, PageSource, Pages};
 pub(crate) use users::{AuthVersion, Users};
 
 /// The delay after all endpoints have failed.
@@ -92,9 +92,11 @@ impl From<std::io::Error> for Error {
 pub(crate) struct Store {
     /// What messages call it.
     name: &'static str,
-    /// The flag that gives its credentials.
-    user_flag: &'static str,
+    /// The flag that gives its credentials, if they must be those of a root user.
+    user_flag: Option<&'static str>,
     settings: Settings,
+    /// The read that finds the revision.
+    probe: RangeRequest,
     /// The index of the next endpoint to try.
     next: Cell<usize>,
     cluster: Cell<Option<u64>>,
@@ -106,7 +108,7 @@ pub(crate) struct Store {
 /// An authenticated connection to one member.
 pub(crate) struct Link {
     name: &'static str,
-    user_flag: &'static str,
+    user_flag: Option<&'static str>,
     pub(crate) session: Session,
     has_password: bool,
     timeout: Duration,
@@ -116,7 +118,21 @@ impl Store {
     /// Connects lazily.
     pub(crate) fn new(name: &'static str, user_flag: &'static str, settings: Settings) -> Self {
         let (next, cluster, link) = Default::default();
-        Self { name, user_flag, settings, next, cluster, link, connecting: Mutex::new(()) }
+        Self {
+            name,
+            user_flag: Some(user_flag),
+            settings,
+            probe: probe(),
+            next,
+            cluster,
+            link,
+            connecting: Mutex::new(()),
+        }
+    }
+
+    /// For a user who may read only some keys, among them this one.
+    pub(crate) fn with_probe_of(self, key: Bytes) -> Self {
+        Self { probe: RangeRequest { key, count_only: true, ..RangeRequest::default() }, user_flag: None, ..self }
     }
 
     /// What messages call this cluster.
@@ -221,7 +237,7 @@ impl Store {
     /// Reads the revision at one member. Afterwards that member has applied everything that was committed before,
     /// including leases and users.
     pub(crate) async fn revision_at(&self, link: &Link) -> Result<i64, Error> {
-        let read = link.call(probe()).await?;
+        let read = link.call(self.probe.clone()).await?;
         let header = read.header.unwrap_or_default();
         match self.cluster.get() {
             Some(first) if first != header.cluster_id => Err(Error::fatal(format!(
@@ -277,9 +293,9 @@ impl Link {
                     | Code::ResourceExhausted
             ),
         };
-        let advice = match error {
-            Some(ServerError::UserNameEmpty) => format!("; authentication is enabled: add {} root", self.user_flag),
-            Some(ServerError::PermissionDenied) => format!("; give {} a user with the root role", self.user_flag),
+        let advice = match (error, self.user_flag) {
+            (Some(ServerError::UserNameEmpty), Some(flag)) => format!("; authentication is enabled: add {flag} root"),
+            (Some(ServerError::PermissionDenied), Some(flag)) => format!("; give {flag} a user with the root role"),
             _ => String::new(),
         };
         let Session { endpoint, client, .. } = &self.session;

@@ -5,7 +5,7 @@ use connect::grouped;
 use serde_json::{Value, json};
 
 use super::compare::{Detail, Difference, Subject};
-use crate::quote::quoted;
+use crate::quote::{counted, quoted};
 
 /// What was compared, and what differs. Pairs of revisions are those of this store and of the other one.
 pub(super) struct Report {
@@ -92,10 +92,6 @@ impl Report {
         });
         format!("{report}\n")
     }
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
 }
 
 fn line(difference: &Difference) -> String {

@@ -3,50 +3,27 @@
 //!
 //! Invariant: only historical reads and watches are used, which every server of the etcd API supports.
 
+mod replay;
+mod revisions;
+
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
-use api::etcdserverpb::watch_request::RequestUnion;
-use api::etcdserverpb::{Compare, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest};
+use api::etcdserverpb::{Compare, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
-use connect::client::describe;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
-use tokio::time::{Instant, timeout};
 
+use self::replay::{Collector, Source};
 use crate::kv::{GetArgs, PutArgs};
 use crate::print::{History, Output, Version};
 use crate::quote::quoted;
-use crate::snapshot::{SnapshotFiles, SnapshotKeys};
+use crate::snapshot::SnapshotFiles;
 use crate::streams::Streams;
-
-/// How long a historical watch may be idle before progress is requested. The interval doubles up to the maximum.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// The number of progress notifications required. etcd before 3.5.8 may send one before it has read the history.
-const CONFIRMATIONS: u32 = 2;
-/// The capacity of the request queue.
-const REQUESTS_AHEAD: usize = 4;
-
-/// Where the history is read from.
-enum Source {
-    Cluster(Box<Client>),
-    File(Box<dyn SnapshotKeys>),
-}
-
-impl Source {
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
-        match self {
-            Self::Cluster(client) => client.range(request).await,
-            Self::File(saved) => saved.range(request).map_err(|status| Failure::Request(describe(&status))),
-        }
-    }
-}
 
 /// Runs `get` with `--history`, with `--snapshot`, or with both.
 pub(crate) async fn get(
@@ -67,6 +44,9 @@ pub(crate) async fn get(
     if !arguments.history {
         return streams.show(&Output::Get(source.range(request).await?), &settings);
     }
+    if !request.range_end.is_empty() {
+        return revisions::list(&source, &request, &settings, streams).await;
+    }
     let (history, floor) = history(&source, &request, &settings).await?;
     if history.versions.is_empty() {
         let key = quoted(&request.key);
@@ -85,10 +65,7 @@ pub(crate) async fn get(
 async fn history(source: &Source, request: &RangeRequest, settings: &Settings) -> Result<(History, i64), Failure> {
     let at = |revision| RangeRequest { key: request.key.clone(), revision, ..Default::default() };
     let limit = usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
-    let mut floor = match source {
-        Source::Cluster(_) => 0,
-        Source::File(saved) => saved.floor().map_err(|status| Failure::Request(describe(&status)))?,
-    };
+    let mut floor = source.floor()?;
     loop {
         let now = source.range(at(request.revision)).await?;
         let revision = now.header.as_ref().map_or(0, |header| header.revision);
@@ -105,15 +82,7 @@ async fn history(source: &Source, request: &RangeRequest, settings: &Settings) -
                 Err(failure) => return Err(failure),
             }
         }
-        let new_floor = match source {
-            Source::Cluster(client) => collect(client, settings, &request.key, from, &mut versions).await?,
-            Source::File(saved) => {
-                let events = saved.events(from).map_err(|status| Failure::Request(describe(&status)))?;
-                events.into_iter().for_each(|event| versions.take(event));
-                None
-            }
-        };
-        match new_floor {
+        match source.replay(request, from, &mut versions, settings).await? {
             Some(higher) => floor = higher,
             None => return Ok((History { header: now.header, versions: versions.newest_first() }, floor)),
         }
@@ -139,6 +108,16 @@ impl Versions {
         Self { limit, until, last, is_passed: false, kept: VecDeque::new() }
     }
 
+    fn newest_first(self) -> Vec<Version> {
+        self.kept.into_iter().rev().take(self.limit).collect()
+    }
+}
+
+impl Collector for Versions {
+    fn until(&self) -> i64 {
+        self.until
+    }
+
     fn take(&mut self, event: Event) {
         let is_delete = event.r#type() == EventType::Delete;
         let kv = event.kv.unwrap_or_default();
@@ -161,8 +140,7 @@ impl Versions {
         }
     }
 
-    /// Whether all versions have been received. `confirmed` means that the server has no more events to send.
-    fn are_complete(&self, confirmed: bool) -> bool {
+    fn is_complete(&self, confirmed: bool) -> bool {
         let newest = self.kept.back();
         self.is_passed
             || match self.last {
@@ -170,80 +148,6 @@ impl Versions {
                 None => confirmed && newest.is_none_or(|newest| newest.deleted > 0),
             }
     }
-
-    fn newest_first(self) -> Vec<Version> {
-        self.kept.into_iter().rev().take(self.limit).collect()
-    }
-}
-
-/// Collects the events of a key starting at revision `from`, from the first endpoint that delivers all of them. If
-/// `from` is compacted, returns the oldest revision that is not.
-async fn collect(
-    client: &Client,
-    settings: &Settings,
-    key: &Bytes,
-    from: i64,
-    versions: &mut Versions,
-) -> Result<Option<i64>, Failure> {
-    let create = WatchCreateRequest { key: key.clone(), start_revision: from, ..Default::default() };
-    let mut errors = Vec::new();
-    for endpoint in &settings.endpoints {
-        let mut received = versions.clone();
-        match collect_from(client, endpoint, create.clone(), settings.command_timeout, &mut received).await {
-            Ok(new_floor) => {
-                *versions = received;
-                return Ok(new_floor);
-            }
-            Err(reason) => errors.push(format!("{endpoint}: {reason}")),
-        }
-    }
-    Err(Failure::Request(format!("cannot read the history ({})", errors.join("; "))))
-}
-
-async fn collect_from(
-    client: &Client,
-    endpoint: &str,
-    create: WatchCreateRequest,
-    idle_timeout: Duration,
-    versions: &mut Versions,
-) -> Result<Option<i64>, String> {
-    let stream = client.watch(endpoint, vec![create.clone()], REQUESTS_AHEAD).await;
-    let mut stream = stream.map_err(|error| error.to_string())?;
-    let (mut last_event, mut interval, mut confirmations, mut id) = (Instant::now(), PROGRESS_INTERVAL, 0, None);
-    while !versions.are_complete(confirmations >= CONFIRMATIONS) {
-        if last_event.elapsed() > idle_timeout {
-            return Err(format!(
-                "no history received for {idle_timeout:?}; if the history is long, increase --command-timeout"
-            ));
-        }
-        let Ok(response) = timeout(interval, stream.responses.message()).await else {
-            // The second watch serves only as a barrier. etcd before 3.5.8 reports progress while it is still reading
-            // the history, but creates no watch during that time, so the progress response has to wait too. If the
-            // queue is full, earlier requests are pending and no more are needed.
-            let later = WatchCreateRequest { start_revision: 0, ..create.clone() };
-            let _ = stream.send(RequestUnion::CreateRequest(later));
-            stream.request_progress();
-            interval = (interval * 2).min(PROGRESS_INTERVAL_MAX);
-            continue;
-        };
-        let response = response.map_err(|status| describe(&status))?.ok_or("the stream ended")?;
-        if response.canceled {
-            return match response.compact_revision {
-                0 => Err(response.cancel_reason),
-                floor => Ok(Some(floor)),
-            };
-        }
-        if response.created {
-            id.get_or_insert(response.watch_id);
-        } else if id == Some(response.watch_id) && !response.events.is_empty() {
-            (last_event, interval, confirmations) = (Instant::now(), PROGRESS_INTERVAL, 0);
-            response.events.into_iter().for_each(|event| versions.take(event));
-        } else if response.events.is_empty() && response.header.is_some_and(|header| header.revision >= versions.until)
-        {
-            confirmations += 1;
-        }
-    }
-    Ok(None)
 }
 
 /// Runs `put` with `--from-revision`, `--snapshot` or both: writes a previous value, unless the key is modified
@@ -361,7 +265,7 @@ mod tests {
         ] {
             let mut versions = Versions::new(usize::MAX, 10, last);
             events.iter().for_each(|(kind, revision)| versions.take(event(*kind, *revision)));
-            assert_eq!(versions.are_complete(confirmed), expected, "{last:?}, {confirmed}, {events:?}");
+            assert_eq!(versions.is_complete(confirmed), expected, "{last:?}, {confirmed}, {events:?}");
         }
     }
 }
