@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::ErrorCode;
+use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::range_request::{SortOrder, SortTarget};
-use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use api::etcdserverpb::{CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest};
 use base::Consistency;
 use base::limits::REQUEST_BYTES_CEILING;
 use bytes::Bytes;
@@ -426,6 +427,17 @@ pub(crate) fn span(operands: &[OsString], prefix: bool, from_key: bool) -> Resul
         operands.get(1).map(bytes_of).unwrap_or_default()
     };
     Ok((key.into(), end.into()))
+}
+
+/// The condition that a key still has this `mod_revision`; with 0, that it is still missing.
+pub(crate) fn unchanged(key: &Bytes, mod_revision: i64) -> Compare {
+    Compare {
+        key: key.clone(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..Compare::default()
+    }
 }
 
 /// Parses a signed hexadecimal number.

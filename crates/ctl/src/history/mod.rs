@@ -8,10 +8,9 @@ mod revisions;
 
 use std::collections::VecDeque;
 
-use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
-use api::etcdserverpb::{Compare, PutResponse, RangeRequest, RequestOp, TxnRequest};
+use api::etcdserverpb::{PutResponse, RangeRequest, RequestOp, TxnRequest};
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
@@ -19,7 +18,7 @@ use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 
 use self::replay::{Collector, Source};
-use crate::kv::{GetArgs, PutArgs};
+use crate::kv::{GetArgs, PutArgs, unchanged};
 use crate::print::{History, Output, Version};
 use crate::quote::quoted;
 use crate::snapshot::SnapshotFiles;
@@ -178,15 +177,9 @@ pub(crate) async fn restore_value(
         )));
     };
     put.value = old.value;
-    let unchanged = Compare {
-        key: key.clone(),
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(present)),
-        ..Default::default()
-    };
+    let compare = vec![unchanged(&key, present)];
     let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
-    let result = client.txn(TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }).await?;
+    let result = client.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
     if !result.succeeded {
         let key = quoted(&key);
         return Err(Failure::Request(format!("{key} was modified concurrently, so nothing was written; try again")));

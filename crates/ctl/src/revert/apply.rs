@@ -4,19 +4,18 @@
 
 use std::io::Write;
 
-use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
-use api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use base::limits::TXN_OPS_MAX;
 use connect::{Failure, progress_bar};
 use prost::Message as _;
 use tonic::Code;
 
 use super::plan::{Change, Plan};
+use crate::kv::unchanged;
 use crate::quote::{counted, quoted};
 use crate::store::Store;
 
-/// The default of `--max-txn-ops`.
-const BATCH_KEYS: usize = 128;
 /// Each key is sent twice, so this is below half of the default of `--max-request-bytes`.
 const BATCH_BYTES: usize = 512 * 1024;
 
@@ -31,7 +30,7 @@ pub(super) struct Applied {
 
 /// Whether the plan fits into one transaction of a server with the default limits.
 pub(super) const fn is_one_transaction(plan: &Plan) -> bool {
-    plan.changes() <= 1 || plan.changes() <= BATCH_KEYS as u64 && plan.bytes <= BATCH_BYTES
+    plan.changes() <= 1 || plan.changes() <= TXN_OPS_MAX as u64 && plan.bytes <= BATCH_BYTES
 }
 
 pub(super) async fn apply(
@@ -48,7 +47,7 @@ pub(super) async fn apply(
     loop {
         let next = changes.next().transpose()?;
         let is_full =
-            next.as_ref().is_none_or(|next| batch.len() == BATCH_KEYS || bytes + next.encoded_len() > BATCH_BYTES);
+            next.as_ref().is_none_or(|next| batch.len() == TXN_OPS_MAX || bytes + next.encoded_len() > BATCH_BYTES);
         if is_full && !batch.is_empty() {
             write(store, &batch, applied, &mut |key| {
                 bar.suspend(|| writeln!(err, "{} was changed by another client", quoted(key)))
@@ -104,17 +103,11 @@ async fn write(
 }
 
 fn transaction(changes: &[Change]) -> TxnRequest {
-    let unchanged = |change: &Change| Compare {
-        key: change.key.clone(),
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(change.expected)),
-        ..Compare::default()
-    };
+    let compare = changes.iter().map(|change| unchanged(&change.key, change.expected)).collect();
     let write = |Change { key, value, .. }| match value {
         Some(value) => Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }),
         None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }),
     };
     let success = changes.iter().map(|change| RequestOp { request: Some(write(change.clone())) }).collect();
-    TxnRequest { compare: changes.iter().map(unchanged).collect(), success, failure: Vec::new() }
+    TxnRequest { compare, success, failure: Vec::new() }
 }

@@ -3,7 +3,6 @@
 //! They are kept in an unnamed temporary file: memory stays bounded, and once a plan exists, no compaction can take the
 //! earlier state away.
 
-use std::cmp::Ordering;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
@@ -13,7 +12,7 @@ use connect::server_error::ServerError;
 use connect::{Failure, progress_bar};
 use prost::Message;
 
-use crate::store::Pages;
+use crate::store::{Error, Pages, Pairs};
 
 /// The changes that a plan names without `--dry-run`, and the skipped keys that it names.
 pub(super) const KEYS_SHOWN: usize = 10;
@@ -81,36 +80,14 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Merges the two sorted sequences of keys.
-    pub(super) async fn compare(
-        mut earlier: Pages<'_>,
-        mut present: Pages<'_>,
-        only_deleted: bool,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn compare(earlier: Pages<'_>, present: Pages<'_>, only_deleted: bool) -> Result<Self, Failure> {
         let file = BufWriter::new(tempfile::tempfile().map_err(file_error)?);
-        let (recreated, changed, deleted, skipped, first_skipped, keys, bytes) = Default::default();
+        let (mut pairs, keys) = Pairs::open(earlier, present).await.map_err(read_error)?;
+        let (recreated, changed, deleted, skipped, first_skipped, bytes) = Default::default();
         let mut plan = Self { file, recreated, changed, deleted, skipped, first_skipped, keys, bytes };
-        let bar = progress_bar(0, "Comparing keys [{bar:30}] {human_pos} of {human_len}, {eta} left");
-        loop {
-            if earlier.keys.is_empty() || present.keys.is_empty() {
-                tokio::try_join!(earlier.fill(), present.fill()).map_err(|error| {
-                    match error.is(ServerError::Compacted) {
-                        true => Failure::Request("a compaction interrupted the plan; nothing was changed".to_owned()),
-                        false => error.into(),
-                    }
-                })?;
-                plan.keys = [earlier.total, present.total].map(|total| total.map_or(0, i64::unsigned_abs));
-                bar.set_length(plan.keys.iter().sum());
-            }
-            let order = match (earlier.keys.front(), present.keys.front()) {
-                (None, None) => break,
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(old), Some(new)) => old.key.cmp(&new.key),
-            };
-            let (old, new) =
-                (earlier.keys.pop_front_if(|_| order.is_le()), present.keys.pop_front_if(|_| order.is_ge()));
-            bar.inc(1 + u64::from(order.is_eq()));
+        let bar = progress_bar(keys.iter().sum(), "Comparing keys [{bar:30}] {human_pos} of {human_len}, {eta} left");
+        while let Some((old, new)) = pairs.next().await.map_err(read_error)? {
+            bar.inc(u64::from(old.is_some()) + u64::from(new.is_some()));
             match verdict(old.as_ref(), new.as_ref(), only_deleted) {
                 Verdict::Keep => {}
                 Verdict::Skip(key) => {
@@ -152,6 +129,13 @@ impl Plan {
             Ok(Change::decode(Bytes::from(encoded))?)
         };
         Ok((0..self.changes()).map(move |_| next().map_err(file_error)))
+    }
+}
+
+fn read_error(error: Error) -> Failure {
+    match error.is(ServerError::Compacted) {
+        true => Failure::Request("a compaction interrupted the plan; nothing was changed".to_owned()),
+        false => error.into(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Reads the keys of a [`Store`] or a snapshot file at one revision, in pages of bounded size.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -93,6 +94,35 @@ impl<'a> Pages<'a> {
             self.keys = page.kvs.into();
         }
         Ok(())
+    }
+}
+
+/// A key as each of two sources has it. At least one does.
+type Pair = (Option<KeyValue>, Option<KeyValue>);
+
+/// The keys of two sources, merged in ascending order.
+pub(crate) struct Pairs<'a>(Pages<'a>, Pages<'a>);
+
+impl<'a> Pairs<'a> {
+    /// Reads the first pages, and returns the number of keys in each source too.
+    pub(crate) async fn open(mut one: Pages<'a>, mut other: Pages<'a>) -> Result<(Self, [u64; 2]), Error> {
+        tokio::try_join!(one.fill(), other.fill())?;
+        let totals = [one.total, other.total].map(|total| total.map_or(0, i64::unsigned_abs));
+        Ok((Self(one, other), totals))
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<Pair>, Error> {
+        let Self(one, other) = self;
+        if one.keys.is_empty() || other.keys.is_empty() {
+            tokio::try_join!(one.fill(), other.fill())?;
+        }
+        let order = match (one.keys.front(), other.keys.front()) {
+            (None, None) => return Ok(None),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(first), Some(second)) => first.key.cmp(&second.key),
+        };
+        Ok(Some((one.keys.pop_front_if(|_| order.is_le()), other.keys.pop_front_if(|_| order.is_ge()))))
     }
 }
 

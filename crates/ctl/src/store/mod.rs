@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 pub(crate) use flags::{AgainstFlags, FromFlags};
-pub(crate) use keys::{ALL_KEYS, PageSource, Pages};
+pub(crate) use keys::{ALL_KEYS, PageSource, Pages, Pairs};
 pub(crate) use users::{AuthVersion, Users};
 
 /// The delay after all endpoints have failed.

@@ -6,7 +6,6 @@
 mod compare;
 mod report;
 
-use std::cmp::Ordering;
 use std::io::Write;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use tokio::time::sleep;
 
 use self::compare::Difference;
 use self::report::Report;
-use crate::store::{AgainstFlags, Error, Pages, Store};
+use crate::store::{AgainstFlags, Error, Pages, Pairs, Store};
 
 /// The exit code if the stores differ. It is not 1, which means that they could not be compared.
 const EXIT_DIFFERENT: u8 = 4;
@@ -119,29 +118,19 @@ async fn cursor(store: &Store) -> Result<Option<i64>, Error> {
     Ok(store.import_status().await?.filter(|status| status.importing).map(|status| status.cursor))
 }
 
-/// Merges the two sorted sequences of keys.
 async fn compare_keys(this: &Store, other: &Store, report: &mut Report) -> Result<(), Error> {
-    let (mut here, mut there) = (Pages::new(this, report.revisions.0), Pages::new(other, report.revisions.1));
-    let bar = progress_bar(0, "Comparing keys [{bar:30}] {human_pos} of {human_len}, {eta} left");
-    loop {
-        if here.keys.is_empty() || there.keys.is_empty() {
-            tokio::try_join!(here.fill(), there.fill()).map_err(with_advice)?;
-            bar.set_length(here.total.max(there.total).unwrap_or(0).unsigned_abs());
-            bar.set_position(report.keys);
-        }
-        let order = match (here.keys.front(), there.keys.front()) {
-            (None, None) => return Ok(()),
-            (Some(_), None) => Ordering::Less,
-            (None, Some(_)) => Ordering::Greater,
-            (Some(one), Some(other)) => one.key.cmp(&other.key),
-        };
-        let one = if order.is_le() { here.keys.pop_front() } else { None };
-        let other = if order.is_ge() { there.keys.pop_front() } else { None };
+    let (here, there) = (Pages::new(this, report.revisions.0), Pages::new(other, report.revisions.1));
+    let (mut pairs, [keys_here, keys_there]) = Pairs::open(here, there).await.map_err(with_advice)?;
+    let bar =
+        progress_bar(keys_here.max(keys_there), "Comparing keys [{bar:30}] {human_pos} of {human_len}, {eta} left");
+    while let Some((one, other)) = pairs.next().await.map_err(with_advice)? {
         report.keys += 1;
+        bar.inc(1);
         if let Some(difference) = compare::key(one.as_ref(), other.as_ref()) {
             report.add(difference);
         }
     }
+    Ok(())
 }
 
 fn with_advice(error: Error) -> Error {
