@@ -1,4 +1,4 @@
-//! One client cannot hurt the others: members and edges bound its memory, delay its requests, and keep serving.
+//! Isolation under overload: members and edges bound a client's memory, delay its requests, and serve other clients.
 
 use std::time::{Duration, Instant};
 
