@@ -29,6 +29,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("storage", &["base", "kernel", "mvcc", "durable", "fuzz"]),
     ("api", &[]),
     ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
+    ("archive", &["api", "fuzz"]),
     ("client", &["api"]),
     ("tls", &["base", "durable"]),
     ("member", &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "storage", "api", "tls", "fuzz"]),
@@ -58,7 +59,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("fake_server", &[]),
     // The command-line tools. They do not depend on `node` or `member`, so they compile in parallel with those.
     ("connect", &["base", "api", "tls", "fake_server"]),
-    ("ctl", &["base", "mvcc", "placement", "api", "client", "txn", "jobs", "connect"]),
+    ("ctl", &["base", "mvcc", "placement", "api", "archive", "client", "txn", "jobs", "connect"]),
     ("check_cluster", &["base", "mvcc", "api", "check", "connect"]),
     ("bench", &["base", "mvcc", "api", "tls", "connect", "fake_server"]),
     // The binary. It uses xtask only in tests.
@@ -85,6 +86,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "check_cluster",
             "mvcc",
             "jobs",
+            "archive",
             "fake_server",
             "xtask",
             "client",

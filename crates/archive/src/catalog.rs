@@ -1,0 +1,138 @@
+//! The names of the objects of an archive, and which of them a retention deletes.
+//!
+//! Invariant: only a name exactly as Sinew writes it belongs to the archive. Other objects are never read or deleted.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::error::Damage;
+use crate::segment::Mark;
+use crate::time;
+
+/// The name of a snapshot. Names sort in the order in which their snapshots were begun.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SnapshotName {
+    /// The last segment that was stored when the download began. The later ones have every change after the snapshot.
+    pub sequence: u64,
+    /// When the download ended, so the snapshot has nothing from after this time.
+    pub unix_ms: u64,
+    /// The revision of its contents.
+    pub revision: i64,
+}
+
+/// The objects of an archive.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Catalog {
+    /// The sequence numbers of the segments.
+    pub segments: BTreeSet<u64>,
+    /// The snapshots.
+    pub snapshots: BTreeSet<SnapshotName>,
+    /// The size of all of them.
+    pub bytes: u64,
+}
+
+impl SnapshotName {
+    /// Its time and revision.
+    #[must_use]
+    pub const fn mark(&self) -> Mark {
+        Mark { unix_ms: self.unix_ms, revision: self.revision }
+    }
+
+    /// Names it as the place of some damage.
+    #[must_use]
+    pub fn damage(&self, reason: &str) -> Damage {
+        Damage { sequence: self.sequence, object: self.to_string(), reason: reason.to_owned() }
+    }
+
+    fn parse(name: &str) -> Option<Self> {
+        let mut parts = name.strip_prefix("snapshots/")?.strip_suffix(".snap")?.split('-');
+        let (sequence, unix_ms) = (parts.next()?.parse().ok()?, time::parse(parts.next()?)?);
+        let parsed = Self { sequence, unix_ms, revision: parts.next()?.strip_prefix('r')?.parse().ok()? };
+        (parsed.to_string() == name && sequence < u64::MAX).then_some(parsed)
+    }
+}
+
+impl fmt::Display for SnapshotName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = time::format(self.unix_ms).replace(['-', ':'], "");
+        write!(out, "snapshots/{:012}-{time}-r{}.snap", self.sequence, self.revision)
+    }
+}
+
+impl Catalog {
+    /// Adds an object, if its name is one of the archive's.
+    pub(crate) fn add(&mut self, name: &str, bytes: u64) {
+        let sequence = name.strip_prefix("changes/").and_then(|number| number.parse().ok());
+        let is_own = match sequence.filter(|sequence| *sequence < u64::MAX && segment_name(*sequence) == name) {
+            Some(sequence) => self.segments.insert(sequence),
+            None => SnapshotName::parse(name).is_some_and(|snapshot| self.snapshots.insert(snapshot)),
+        };
+        self.bytes += if is_own { bytes } else { 0 };
+    }
+
+    /// The sequence number above all that any object names.
+    #[must_use]
+    pub fn next_sequence(&self) -> u64 {
+        self.segments.last().max(self.snapshots.last().map(|snapshot| &snapshot.sequence)).map_or(1, |last| last + 1)
+    }
+
+    /// The first segment that a restore can need.
+    #[must_use]
+    pub fn first_needed(&self) -> u64 {
+        self.snapshots.first().map_or(u64::MAX, |oldest| oldest.sequence + 1)
+    }
+
+    /// The snapshot from which every time since `unix_ms` can be restored, and the objects before it, if there are any.
+    /// Snapshots come first, so that an interrupted deletion leaves no snapshot without its segments.
+    #[must_use]
+    pub fn expired(&self, unix_ms: u64) -> Option<(SnapshotName, Vec<String>)> {
+        // A later snapshot with an earlier time is from a wrong clock, and must not cause any deletion.
+        let kept = *self.snapshots.iter().take_while(|snapshot| snapshot.unix_ms <= unix_ms).last()?;
+        let snapshots = self.snapshots.range(..kept).map(SnapshotName::to_string);
+        let names: Vec<_> = snapshots.chain(self.segments.range(..kept.sequence).copied().map(segment_name)).collect();
+        (!names.is_empty()).then_some((kept, names))
+    }
+}
+
+pub(crate) fn segment_name(sequence: u64) -> String {
+    format!("changes/{sequence:012}")
+}
+
+pub(crate) fn segment_damage(sequence: u64, reason: &str) -> Damage {
+    Damage { sequence, object: segment_name(sequence), reason: reason.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_exact_names_belong_to_the_archive() {
+        let mut catalog = Catalog::default();
+        for name in [
+            "changes/000000000007",
+            "snapshots/000000000007-19700101T000001.500Z-r42.snap",
+            "changes/7",
+            "changes/+00000000008",
+            "changes/000000000009.tmp",
+            "changes/18446744073709551615",
+            "other/changes/000000000001",
+            "snapshots/000000000007-19700101T000001Z-r42.snap",
+            "snapshots/000000000007-19700101T000001.500Z-r42-copy.snap",
+        ] {
+            catalog.add(name, 1);
+        }
+        let snapshots = [SnapshotName { sequence: 7, unix_ms: 1500, revision: 42 }].into();
+        assert_eq!(catalog, Catalog { segments: [7].into(), snapshots, bytes: 2 });
+    }
+
+    #[test]
+    fn a_retention_keeps_the_newest_snapshot_before_the_window_and_everything_after_it() {
+        let snapshot = |(sequence, unix_ms)| SnapshotName { sequence, unix_ms, revision: 1 };
+        let snapshots = [(1, 100), (3, 200), (5, 300), (6, 50)].map(snapshot);
+        let catalog = Catalog { segments: (1..=6).collect(), snapshots: snapshots.into(), bytes: 0 };
+        assert_eq!([99, 199].map(|cutoff| catalog.expired(cutoff)), [None, None]);
+        let names = vec![snapshots[0].to_string(), segment_name(1), segment_name(2)];
+        assert_eq!(catalog.expired(299), Some((snapshots[1], names)));
+    }
+}
