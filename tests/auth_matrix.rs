@@ -113,7 +113,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 38] = [
+const LAXER: [(&str, &str); 42] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -139,6 +139,10 @@ const LAXER: [(&str, &str); 38] = [
     ("sinew.v1.Limits/Set", "uuuuuu"),
     ("sinew.v1.Limits/Remove", "uuuuuu"),
     ("sinew.v1.Limits/List", "uuuuuu"),
+    ("sinew.v1.Replication/Status", "uuuuuu"),
+    ("sinew.v1.Replication/Report", "uuuuuu"),
+    ("sinew.v1.Replication/Forget", "uuuuuu"),
+    ("sinew.v1.Replication/Fence", "uuuuuu"),
     ("sinew.v1.Nodes/Advise", "uuuuuu"),
     ("sinew.v1.Nodes/Availability", "uuuuuu"),
     ("sinew.v1.Nodes/Configure", "uuuuuu"),
@@ -251,6 +255,10 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Limits/Set", sinew::SetLimitRequest::default(), ROOT),
         row("sinew.v1.Limits/Remove", sinew::RemoveLimitRequest::default(), ROOT),
         row("sinew.v1.Limits/List", sinew::ListLimitsRequest::default(), ROOT),
+        row("sinew.v1.Replication/Status", sinew::ReplicationStatusRequest {}, USER),
+        row("sinew.v1.Replication/Report", sinew::ReportProgressRequest::default(), ROOT),
+        row("sinew.v1.Replication/Forget", sinew::ForgetBackupRequest::default(), ROOT),
+        row("sinew.v1.Replication/Fence", sinew::FenceRequest::default(), ROOT),
         row("sinew.v1.Nodes/Advise", sinew::AdviseRequest {}, ROOT),
         row("sinew.v1.Nodes/Availability", sinew::AvailabilityRequest {}, USER),
         row("sinew.v1.Nodes/Configure", sinew::ConfigureNodesRequest::default(), ROOT),

@@ -10,7 +10,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Every proto file, relative to `proto/`.
-const PROTOS: [&str; 18] = [
+const PROTOS: [&str; 19] = [
     "authpb/auth.proto",
     "etcdserverpb/auth.proto",
     "etcdserverpb/cluster.proto",
@@ -27,6 +27,7 @@ const PROTOS: [&str; 18] = [
     "sinew/members.proto",
     "sinew/nodes.proto",
     "sinew/partitions.proto",
+    "sinew/replication.proto",
     "v3electionpb/election.proto",
     "v3lockpb/lock.proto",
 ];

@@ -83,6 +83,8 @@ error_codes! {
     RateLimited = "rate-limited",
     /// The write exceeds the quota of a prefix, which `sinew-limit` names.
     QuotaExceeded = "quota-exceeded",
+    /// The cluster is fenced for a switch to its standby, and accepts no writes.
+    Fenced = "fenced",
 }
 
 impl ErrorCode {

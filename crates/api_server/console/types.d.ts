@@ -109,6 +109,8 @@ interface Overview {
   term: number;
   revision: Revision;
   standby: boolean;
+  fenced: boolean;
+  copies: { archive: string | null; revision: Revision | null; lag_ms: number; lagging: boolean }[];
   findings: Finding[];
   managed: boolean;
   replication_factor: string;

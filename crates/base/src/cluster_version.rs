@@ -69,6 +69,8 @@ impl ClusterVersion {
     pub const SEALED_ENDS: Self = Self(4);
     /// Group 0 stores limits for clients, and members report the usage of quotas to its leader.
     pub const LIMITS: Self = Self(4);
+    /// Group 0 stores the progress of backups and of a standby, and the fence of a switch.
+    pub const REPLICATION: Self = Self(4);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(4);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

@@ -1,19 +1,21 @@
 //! Conversions between the wire types of the etcd API and those of the state machine and the watch hub.
 
-use api::authpb::permission::Type;
+mod users;
+
 use api::sinew::v1;
-use api::{authpb, etcdserverpb as pb, mvccpb};
+use api::{etcdserverpb as pb, mvccpb};
 use base::limits::{WATCHES_MAX, WATCHES_PER_STREAM_MAX};
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, DeleteResult, Event, EventKind, KeyValue,
-    Limit, LimitSubject, Op, OpOutcome, OpResult, Permission, Put, PutResult, RangeRequest, RangeResult, Reject,
-    Resource, SortOrder, SortTarget, Txn, TxnResult,
+    Limit, LimitSubject, Op, OpOutcome, OpResult, Put, PutResult, RangeRequest, RangeResult, Reject, Resource,
+    SortOrder, SortTarget, Txn, TxnResult,
 };
 use watch_hub::{Create, NO_WATCH, Refused, Response, ResponseKind};
 
 use crate::errors::{self, BadTxn, Error};
+pub use users::{granted_permission, import_users, permission};
 
 /// A transaction that nests deeper is rejected before further processing. prost itself stops at 100 levels of messages,
 /// and each transaction takes two.
@@ -289,17 +291,6 @@ pub fn event(event: Event) -> mvccpb::Event {
         EventKind::Delete => EventType::Delete,
     };
     mvccpb::Event { r#type: kind as i32, kv: Some(key_value(event.kv)), prev_kv: event.prev_kv.map(key_value) }
-}
-
-/// Converts a permission to its wire type.
-pub fn permission(permission: &Permission) -> authpb::Permission {
-    let kind = match (permission.read, permission.write) {
-        (true, true) => Type::Readwrite,
-        (false, true) => Type::Write,
-        (_, false) => Type::Read,
-    };
-    let Permission { key, range_end, .. } = permission.clone();
-    authpb::Permission { perm_type: kind as i32, key, range_end }
 }
 
 /// The `cancel_reason` of a watch that was not created.

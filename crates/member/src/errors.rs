@@ -28,13 +28,14 @@ const TIMED_OUT_LEADER: &str = "etcdserver: request timed out, possibly due to p
 const TIMED_OUT_CONNECTION: &str = "etcdserver: request timed out, possibly due to connection lost";
 
 /// The rejects that etcd does not have.
-const REJECT_CODES: [(Reject, ErrorCode); 12] = [
+const REJECT_CODES: [(Reject, ErrorCode); 13] = [
     (Reject::KeyTooLong, ErrorCode::KeyTooLong),
     (Reject::TooMuchToDelete, ErrorCode::DeleteTooLarge),
     (Reject::TooMuchToRead, ErrorCode::ReadTooLarge),
     (Reject::NotInFirstGroup, ErrorCode::WrongGroup),
     (Reject::Moved, ErrorCode::KeysMoved),
     (Reject::Importing, ErrorCode::Standby),
+    (Reject::Fenced, ErrorCode::Fenced),
     (Reject::NotImporting, ErrorCode::NotStandby),
     (Reject::ImportDiverged, ErrorCode::ImportDiverged),
     (Reject::ImportCursorMoved, ErrorCode::ImportCursorMoved),

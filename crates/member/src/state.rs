@@ -55,6 +55,8 @@ pub struct MemberState {
     pub certificates: Arc<Certificates>,
     /// The random ID of the data directory.
     pub incarnation: u64,
+    /// When this process started, in milliseconds since the Unix epoch.
+    pub started_unix_ms: u64,
     /// The member's startup progress.
     pub readiness: watch::Sender<Readiness>,
 }

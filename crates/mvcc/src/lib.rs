@@ -45,6 +45,7 @@ pub use metadata::lease::{Lease, LeaseChange, SealedCopies, attached, attached_l
 pub use metadata::limits::LimitSet;
 pub use metadata::member::members;
 pub use metadata::partition_rules::{AddedRule, AddedRules, RuleFate, meets as prefix_overlaps};
+pub use metadata::replication::Replication;
 pub use metadata::reserved_revisions::reserved_revisions;
 pub use metadata::split::without_split;
 pub use metadata::topology::topology;
@@ -56,7 +57,7 @@ pub use model::command::{
     SortTarget, Stamped, TopologyChange, Txn,
 };
 pub use model::command_codec::{
-    changes_users, is_bookkeeping, is_import, is_split, reserves, since, stamp, stamp_of, weigh,
+    changes_permissions, is_bookkeeping, is_import, is_split, reserves, since, stamp, stamp_of, weigh,
 };
 pub use model::import::{
     Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,
@@ -68,6 +69,7 @@ pub use model::outcome::{
     OutcomeResult, PutResult, RangeResult, TxnResult,
 };
 pub use model::reject::{Class, ReadError, Reject};
+pub use model::replication::{CopyProgress, ReplicationChange};
 pub use model::rule_step::RuleStep;
 pub use model::span::{Span, end_of_prefix};
 pub use model::split::{

@@ -259,7 +259,13 @@ impl Backup {
                 (origin, Box::new(Saved::new(cluster, partitions)?))
             }
         };
-        Ok(Self { rows: mvcc::with_origin(store, origin.encode()), origin })
+        Ok(Self::of_store(origin, store))
+    }
+
+    /// Saves the rows of a single store, which are already those of a snapshot.
+    #[must_use]
+    pub fn of_store(origin: Origin, store: Box<dyn View>) -> Self {
+        Self { rows: mvcc::with_origin(store, origin.encode()), origin }
     }
 }
 

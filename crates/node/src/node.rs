@@ -177,8 +177,8 @@ impl Node {
                     transactions.on_changed(now, oracle, group, &steps);
                 }
             }
-            Event::ReservationLoaded { group: GroupId::META, reserved, import_cursor, keys } => {
-                self.leases.set_paused(now, import_cursor.is_some());
+            Event::ReservationLoaded { group: GroupId::META, reserved, import_cursor, keys, is_fenced } => {
+                self.leases.set_paused(now, import_cursor.is_some(), is_fenced);
                 self.leases.set_sealed(keys == KeyStatus::Sealed);
                 if let Some(allocator) = &mut self.early_allocator {
                     allocator.loaded(reserved, import_cursor);

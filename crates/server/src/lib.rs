@@ -157,6 +157,7 @@ impl Server {
             readiness: watch::Sender::default(),
             certificates: Arc::clone(&certificates),
             incarnation: opened.data.identity().incarnation,
+            started_unix_ms: member::clock::unix_ms(),
         });
         if state.stores.routing.epoch() > 0 {
             state.locator.enable();

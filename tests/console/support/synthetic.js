@@ -39,6 +39,8 @@ export function largeOverview() {
     term: 7,
     revision: "9007199254740993",
     standby: false,
+    fenced: false,
+    copies: [],
     managed: true,
     replication_factor: "3",
     auto: null,

@@ -14,6 +14,7 @@ use api::sinew::v1::jobs_server::JobsServer;
 use api::sinew::v1::limits_server::LimitsServer;
 use api::sinew::v1::nodes_server::NodesServer;
 use api::sinew::v1::partitions_server::PartitionsServer;
+use api::sinew::v1::replication_server::ReplicationServer;
 use api::v3electionpb::election_server::ElectionServer;
 use api::v3lockpb::lock_server::LockServer;
 use base::limits;
@@ -44,7 +45,8 @@ use crate::client_port::{gzip, streaming, unary};
 use crate::console::Console;
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService,
-    LimitsService, LockService, MaintenanceService, NodesService, PartitionsService, WatchService, WatchStream,
+    LimitsService, LockService, MaintenanceService, NodesService, PartitionsService, ReplicationService, WatchService,
+    WatchStream,
 };
 use crate::http::{Endpoints, Health, HttpEndpoints as _};
 use crate::jobs::JobsService;
@@ -59,6 +61,7 @@ const AUTH: &str = "/etcdserverpb.Auth/";
 const IMPORT: &str = "/sinew.v1.Import/";
 const INSIGHT: &str = "/sinew.v1.Insight/";
 const LIMITS: &str = "/sinew.v1.Limits/";
+const REPLICATION: &str = "/sinew.v1.Replication/";
 const PARTITIONS: &str = "/sinew.v1.Partitions/";
 const NODES: &str = "/sinew.v1.Nodes/";
 const JOBS: &str = "/sinew.v1.Jobs/";
@@ -98,6 +101,7 @@ pub(crate) struct Services {
     import: ImportServer<ImportService>,
     insight: InsightServer<InsightService>,
     limits: LimitsServer<LimitsService>,
+    replication: ReplicationServer<ReplicationService>,
     partitions: PartitionsServer<PartitionsService>,
     nodes: NodesServer<NodesService>,
     jobs: JobsServer<JobsService>,
@@ -159,6 +163,7 @@ impl Services {
             import,
             insight,
             limits: LimitsServer::new(LimitsService::new(path)).accept_compressed(GZIP),
+            replication: ReplicationServer::new(ReplicationService::new(path)).accept_compressed(GZIP),
             partitions,
             nodes,
             jobs,
@@ -346,6 +351,8 @@ impl Services {
             self.insight.clone().call(request).await?
         } else if grpc && path.starts_with(LIMITS) {
             self.limits.clone().call(request).await?
+        } else if grpc && path.starts_with(REPLICATION) {
+            self.replication.clone().call(request).await?
         } else if grpc && path.starts_with(PARTITIONS) {
             self.partitions.clone().call(request).await?
         } else if grpc && path.starts_with(NODES) {

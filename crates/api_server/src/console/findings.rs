@@ -1,7 +1,7 @@
 //! What needs an operator's attention, as sentences. They reveal nothing that `sinew status` hides from a user.
 
 use api::sinew::v1::partition_placement::Health;
-use connect::assessment::{Assessment, LAG_ENTRIES_MAX, alarms, lost_partition_remedy};
+use connect::assessment::{Assessment, LAG_ENTRIES_MAX, alarms, fence_advice, lost_partition_remedy};
 use connect::server_error::ServerError;
 use serde::Serialize;
 
@@ -34,6 +34,7 @@ pub(super) fn list(survey: &Survey, assessment: &Assessment<'_>) -> Vec<Finding>
     if survey.is_standby {
         findings.add(Severity::Info, "This cluster is a standby, and refuses writes until `sinew migrate --finish`");
     }
+    findings.check_replication();
     findings.found.sort_by_key(|finding| finding.severity);
     findings.found
 }
@@ -88,6 +89,17 @@ impl Findings<'_> {
         if !names.is_empty() {
             let advice = "delete keys and compact history, or raise `--quota-backend-bytes`";
             self.add(Severity::Warning, &format!("The quota is nearly used up on {}; {advice}", abridge(&names)));
+        }
+    }
+
+    fn check_replication(&mut self) {
+        let status = &self.survey.replication;
+        for copy in status.backups.iter().chain(&status.standby).filter(|copy| !copy.problem.is_empty()) {
+            let (first, rest) = copy.problem.split_at(1);
+            self.add(Severity::Warning, &(first.to_uppercase() + rest));
+        }
+        if status.fenced_for != 0 {
+            self.add(Severity::Critical, &format!("This cluster is {}", fence_advice(status.fenced_for)));
         }
     }
 

@@ -40,6 +40,7 @@ pub(super) fn describe(survey: &Survey, is_root: bool) -> Value {
         "term": assessment.term(),
         "revision": assessment.revision().to_string(),
         "standby": survey.is_standby,
+        "fenced": assessment.is_fenced,
         "findings": findings::list(survey, assessment),
         "managed": settings.managed,
         "replication_factor": settings.replication_factor,
@@ -51,7 +52,17 @@ pub(super) fn describe(survey: &Survey, is_root: bool) -> Value {
     overview["nodes"] = placement.nodes.iter().map(|node| view.node(node)).collect();
     overview["partitions"] = placement.partitions.iter().map(|partition| view.partition(partition)).collect();
     overview["moves"] = placement.partitions.iter().flat_map(|partition| &partition.moves).map(replica_move).collect();
+    overview["copies"] = survey.replication.standby.iter().chain(&survey.replication.backups).map(copy).collect();
     overview
+}
+
+fn copy(copy: &pb::CopyProgress) -> Value {
+    json!({
+        "archive": Some(&copy.archive).filter(|archive| !archive.is_empty()),
+        "revision": (copy.revision > 0).then(|| copy.revision.to_string()),
+        "lag_ms": copy.lag_ms,
+        "lagging": !copy.problem.is_empty(),
+    })
 }
 
 /// A survey as one user sees it.

@@ -50,6 +50,7 @@ pub(super) struct Survey {
     pub(super) is_stale: bool,
     pub(super) read_failure: Option<String>,
     pub(super) is_standby: bool,
+    pub(super) replication: api::sinew::v1::ReplicationStatusResponse,
 }
 
 /// One member in a survey.
@@ -70,7 +71,12 @@ impl Survey {
             status: member.status.as_ref().ok(),
         });
         let read_failure = self.read_failure.as_deref();
-        Assessment { members: members.collect(), placement: Some(&self.placement), read_failure }
+        Assessment {
+            members: members.collect(),
+            placement: Some(&self.placement),
+            read_failure,
+            is_fenced: self.replication.fenced_for != 0,
+        }
     }
 
     pub(super) fn status(&self, id: u64) -> Option<&StatusResponse> {
@@ -168,6 +174,7 @@ impl Surveyor {
             read_failure: quorum.err().or_else(|| self.state.quota.is_corrupt().then(|| errors::corrupt().to_string())),
             placement,
             is_standby: self.state.stores.is_importing(),
+            replication: member::request::replication_status(&self.state).unwrap_or_default(),
         }
     }
 

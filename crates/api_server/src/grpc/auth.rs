@@ -12,7 +12,7 @@ use member::convert;
 use member::errors::Error;
 use member::request::{Authenticator, Authorizer, RequestPath};
 use member::state::MemberState;
-use mvcc::{AuthChange, Need, Permission, Reject, Secret};
+use mvcc::{AuthChange, Need, Reject, Secret};
 use tonic::{Request, Response, Status};
 
 type CallResult<M> = Result<Response<M>, Status>;
@@ -40,17 +40,6 @@ impl AuthService {
         let context = self.authorizer.context(&request);
         let revision = self.authenticator.change(&context, change(request.into_inner())).await?;
         Ok(self.state.header(revision))
-    }
-}
-
-/// Converts a permission from its wire type.
-pub(super) fn permission(wire: authpb::Permission) -> Permission {
-    let kind = wire.perm_type();
-    Permission {
-        read: matches!(kind, Type::Read | Type::Readwrite),
-        write: matches!(kind, Type::Write | Type::Readwrite),
-        key: wire.key,
-        range_end: wire.range_end,
     }
 }
 
@@ -192,7 +181,8 @@ impl pb::auth_server::Auth for AuthService {
         if Type::try_from(perm.perm_type).is_err() {
             return Err(Error::Rejected(Reject::InvalidAuthManagement).into());
         }
-        let revision = self.authenticator.change(&context, AuthChange::RoleGrant(name, permission(perm))).await?;
+        let revision =
+            self.authenticator.change(&context, AuthChange::RoleGrant(name, convert::granted_permission(perm))).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header: self.state.header(revision) }))
     }
 

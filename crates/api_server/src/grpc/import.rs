@@ -2,26 +2,20 @@
 //!
 //! Calls are authorized before they reach this service (`access::rules`), and steps again when they are applied.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::mvccpb;
 use api::mvccpb::event::EventType;
 use api::sinew::v1 as pb;
-use api::{authpb, mvccpb};
 use base::limits::{GRPC_OVERHEAD_BYTES, REQUEST_BYTES_MAX};
 use base::{LeaseId, Revision};
-use bytes::Bytes;
 use member::config::Config;
+use member::convert;
 use member::errors::Error;
 use member::request::{Authorizer, Importer, RequestPath};
 use member::state::MemberState;
-use mvcc::{
-    Import, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers, KeyValue, LeaseGrant,
-    Reject, Secret,
-};
+use mvcc::{Import, ImportChanges, ImportCursor, ImportEvent, ImportLeases, KeyValue, LeaseGrant, Reject};
 use tonic::{Request, Response, Status};
-
-use super::auth::permission;
 
 type StepResult = Result<Response<pb::ImportResponse>, Status>;
 
@@ -97,7 +91,7 @@ impl pb::import_server::Import for ImportService {
     }
 
     async fn users(&self, request: Request<pb::ImportUsersRequest>) -> StepResult {
-        self.execute(request, users).await
+        self.execute(request, |request| convert::import_users(request).map(Import::Users)).await
     }
 
     async fn finish(&self, request: Request<pb::ImportFinishRequest>) -> StepResult {
@@ -129,34 +123,6 @@ fn event(wire: mvccpb::Event) -> Result<ImportEvent, Error> {
     }
 }
 
-fn users(request: pb::ImportUsersRequest) -> Result<Import, Error> {
-    let user = |user: authpb::User| {
-        let has_password = !user.password.is_empty() && !user.options.is_some_and(|options| options.no_password);
-        let password = has_password.then_some(Secret(user.password));
-        (user.name, ImportUser { password, roles: user.roles.into_iter().collect() })
-    };
-    let role = |role: authpb::Role| (role.name, role.key_permission.into_iter().map(permission).collect());
-    Ok(Import::Users(ImportUsers {
-        is_enabled: request.auth_enabled,
-        revision: request.auth_revision,
-        users: by_name("user", request.users.into_iter().map(user))?,
-        roles: by_name("role", request.roles.into_iter().map(role))?,
-    }))
-}
-
-/// Collects users or roles, whose names must be distinct and in UTF-8.
-fn by_name<T>(kind: &str, named: impl Iterator<Item = (Bytes, T)>) -> Result<BTreeMap<String, T>, Error> {
-    let mut all = BTreeMap::new();
-    for (position, (name, value)) in (1..).zip(named) {
-        let invalid = |why| Error::invalid(format!("sinew: malformed import: the name of {kind} {position} {why}"));
-        let name = String::from_utf8(name.into()).map_err(|_| invalid("is not valid UTF-8"))?;
-        if all.insert(name, value).is_some() {
-            return Err(invalid("is repeated"));
-        }
-    }
-    Ok(all)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -182,15 +148,5 @@ mod tests {
         assert_eq!(end(5, 3, 5, &[6, 6]), Some((5, 5)));
         assert_eq!(end(5, 3, 6, &[6, 7]), Some((6, 1)));
         assert_eq!(end(5, u32::MAX, 5, &[6]), None);
-    }
-
-    #[test]
-    fn names_are_distinct_text() {
-        let check = |names: [&'static [u8]; 2]| {
-            by_name("user", names.into_iter().map(|name| (Bytes::from_static(name), ()))).map_err(|e| e.to_string())
-        };
-        assert_eq!(check([b"a", b"b"]).map(|all| all.len()), Ok(2));
-        assert!(check([b"a", b"a"]).is_err_and(|error| error.ends_with("user 2 is repeated")));
-        assert!(check([b"\xff", b"a"]).is_err_and(|error| error.ends_with("user 1 is not valid UTF-8")));
     }
 }

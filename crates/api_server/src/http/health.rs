@@ -127,6 +127,9 @@ impl Health {
                 "[+]reads only: this cluster is a standby, and refuses writes until its import is finished\n",
             );
         }
+        if !failed && checks == READYZ && self.state.access.state.is_fenced() {
+            lines.push_str("[+]reads only: this cluster is fenced for a switch, and refuses writes\n");
+        }
         match (failed, query.has("verbose")) {
             (true, _) => text(StatusCode::SERVICE_UNAVAILABLE, &lines),
             (false, true) => text(StatusCode::OK, &format!("{lines}ok\n")),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
 use member::metrics::Gauges;
-use member::request::{NodeClient, RequestPath};
+use member::request::{NodeClient, RequestPath, replication_status};
 use member::state::MemberState;
 
 use super::metrics_response;
@@ -55,6 +55,7 @@ impl Exporter {
             client_connections: self.state.clients.count(),
             queued_requests: self.state.clients.queued(),
             limits: self.state.limits.statuses(),
+            replication: replication_status(&self.state).unwrap_or_default(),
             members: self.state.member_list.members().iter().map(|member| member.id).collect(),
             alarms: self.state.quota.alarms(),
             certificates: self.state.certificates.kept(),

@@ -122,9 +122,11 @@ impl Client {
         self.backend.state.node_status.look(|status| status.leader)
     }
 
-    /// Whether the cluster is a standby, whose jobs still run on its source.
-    pub(super) fn is_standby(&self) -> bool {
-        self.backend.state.stores.is_importing()
+    /// Why the jobs of this cluster run on another one, if it is a standby or fenced.
+    pub(super) fn refusal(&self) -> Option<Reject> {
+        let state = &self.backend.state;
+        let fenced = state.access.state.is_fenced().then_some(Reject::Fenced);
+        fenced.or(state.stores.is_importing().then_some(Reject::Importing))
     }
 
     /// See [`Space::usage`].

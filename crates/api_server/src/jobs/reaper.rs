@@ -51,7 +51,7 @@ async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver
             () = tokio::time::sleep(INTERVAL) => {}
             _ = stop.changed() => return,
         }
-        if client.leader() != Some(client.member()) || client.is_standby() {
+        if client.leader() != Some(client.member()) || client.refusal().is_some() {
             definitions = Definitions::default();
             continue;
         }

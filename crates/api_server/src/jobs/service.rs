@@ -106,8 +106,8 @@ impl pb::jobs_server::Jobs for JobsService {
         }
         let jobs = hello::jobs(&client, &hello.job).await?;
         // After a linearizable read, so that this member knows of a finished import.
-        if client.is_standby() {
-            return Err(Error::from(mvcc::Reject::Importing).into());
+        if let Some(refusal) = client.refusal() {
+            return Err(Error::from(refusal).into());
         }
         let run_statuses = hello::run_statuses(&client, &jobs, &hello.held).await?;
         let pool = self.pool(&client, &jobs)?;

@@ -25,6 +25,8 @@ pub struct Assessment<'a> {
     pub placement: Option<&'a ListNodesResponse>,
     /// Why a linearizable read fails, if it does.
     pub read_failure: Option<&'a str>,
+    /// Whether the cluster is fenced for a switch.
+    pub is_fenced: bool,
 }
 
 /// What was observed of one member.
@@ -44,7 +46,7 @@ pub enum Availability<'a> {
     Available,
     /// All of them, but a voter has failed and the next failure is one too many.
     AtRisk,
-    /// All but writes that need space.
+    /// All but writes that need space; in a fenced cluster, all but writes.
     ReadOnly,
     /// All but those for the partitions that this report names.
     Leaderless(&'a str),
@@ -67,6 +69,14 @@ pub fn lost_partition_remedy(placement: &ListNodesResponse) -> &'static str {
         true => "start the missing nodes, or see `sinew partition recover`",
         false => "start the missing nodes; if they run, check the network and the peer certificates",
     }
+}
+
+/// What a fence for the cluster `standby` means, and what to do.
+pub fn fence_advice(standby: u64) -> String {
+    format!(
+        "fenced for a switch to cluster {standby:x}; if that has taken over, stop this one, because its reads are \
+         stale; otherwise repeat `sinew migrate --finish --fence-source`, or give up the switch with `sinew migrate --unfence-source`"
+    )
 }
 
 impl<'a> Assessment<'a> {
@@ -106,7 +116,7 @@ impl<'a> Assessment<'a> {
             partitions.is_empty()
                 || partitions.iter().any(|it| it.number == 0 || it.voters.contains(id) || it.learners.contains(id))
         };
-        self.alarms().iter().any(|alarm| matches!(alarm, Alarm::NoSpace(id) if holds_data(id)))
+        self.is_fenced || self.alarms().iter().any(|alarm| matches!(alarm, Alarm::NoSpace(id) if holds_data(id)))
     }
 
     /// The voters of group 0.

@@ -92,6 +92,10 @@ methods! {
     "/sinew.v1.Partitions/AddRule": v1::AddRuleRequest => v1::AddRuleResponse,
     "/sinew.v1.Partitions/Transactions": v1::ListTransactionsRequest => v1::ListTransactionsResponse,
     "/sinew.v1.Partitions/Resolve": v1::ResolveRequest => v1::ResolveResponse,
+    "/sinew.v1.Replication/Status": v1::ReplicationStatusRequest => v1::ReplicationStatusResponse,
+    "/sinew.v1.Replication/Report": v1::ReportProgressRequest => v1::ReportProgressResponse,
+    "/sinew.v1.Replication/Forget": v1::ForgetBackupRequest => v1::ForgetBackupResponse,
+    "/sinew.v1.Replication/Fence": v1::FenceRequest => v1::FenceResponse,
 }
 
 #[cfg(test)]

@@ -240,6 +240,12 @@ pub(crate) fn bytes(size: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
+/// Formats a lag: in tenths of a second below a minute, and in whole seconds above.
+pub(crate) fn lag(milliseconds: u64) -> String {
+    let unit = if milliseconds < 60_000 { 100 } else { 1000 };
+    duration(Duration::from_millis(milliseconds / unit * unit))
+}
+
 /// Formats a rate, with one decimal if it is small.
 pub(crate) fn rate(per_second: f64) -> String {
     if per_second < 9.95 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }

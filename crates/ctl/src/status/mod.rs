@@ -6,12 +6,16 @@
 //!
 //! Scripts match the labels and the lines of the report, in text and in JSON, so their wording must not change.
 
+mod copies;
+
 use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, StatusResponse};
 use api::sinew::v1::partition_placement::Health;
-use api::sinew::v1::{AdviseRequest, AdviseResponse, ImportStatusRequest, LimitStatus, ListLimitsRequest};
+use api::sinew::v1::{
+    AdviseRequest, AdviseResponse, ImportStatusRequest, LimitStatus, ListLimitsRequest, ReplicationStatusResponse,
+};
 use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
@@ -56,6 +60,8 @@ struct Report {
     /// Why and how to add partitions, if that would help.
     advice: Option<AdviseResponse>,
     limits: Vec<LimitStatus>,
+    /// The backups, the lag of a standby, and the fence.
+    replication: Result<ReplicationStatusResponse, String>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -114,13 +120,14 @@ impl Report {
                 Err(failure) => Err(failure.reason()),
             }
         };
-        let (statuses, read, placement, import_cursor, advice, limits) = tokio::join!(
+        let (statuses, read, placement, import_cursor, advice, limits, replication) = tokio::join!(
             statuses,
             read,
             Listing::fetch_availability(&client),
             import_cursor(&client),
             advice(&client),
-            limits(&client)
+            limits(&client),
+            copies::fetch(&client)
         );
         let placement = placement.map_err(Failure::reason);
         let cluster = known.header.map_or(0, |header| header.cluster_id);
@@ -130,7 +137,7 @@ impl Report {
             .zip(statuses)
             .map(|((member, url), status)| MemberStatus::verified(cluster, member, url, status))
             .collect();
-        Ok(Self { cluster, members, placement, import_cursor, advice, limits, read }.reconciled())
+        Ok(Self { cluster, members, placement, import_cursor, advice, limits, replication, read }.reconciled())
     }
 
     /// Corrects the view of a member that cannot connect to running nodes. Their partitions must not be recovered.
@@ -159,6 +166,7 @@ impl Report {
             members: members.collect(),
             placement: self.listing().map(|listing| &listing.response),
             read_failure: self.read.as_ref().err().map(String::as_str),
+            is_fenced: self.replication.as_ref().is_ok_and(|replication| replication.fenced_for != 0),
         }
     }
 
@@ -246,6 +254,11 @@ impl Report {
             alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
         }));
         lines.extend(self.limits.iter().filter(|it| !it.problem.is_empty()).map(|it| printable(&it.problem)));
+        match (&self.read, &self.replication) {
+            (_, Ok(replication)) => lines.extend(copies::problems(replication)),
+            (Ok(_), Err(reason)) => lines.push(format!("cannot determine the state of backups: {reason}")),
+            (Err(_), Err(_)) => {}
+        }
         lines
     }
 
@@ -258,6 +271,9 @@ impl Report {
                 format!("IN PARTS, {voters_up}; no majority in {lost} of {all} partitions")
             }
             Availability::Unavailable(reason) => format!("NO, {voters_up}; {reason}"),
+            Availability::ReadOnly if self.assessment().is_fenced => {
+                format!("FOR READS ONLY, {voters_up}; writes are refused, see below")
+            }
             Availability::ReadOnly => {
                 format!("FOR READS ONLY, {voters_up}; writes that need space are refused, see below")
             }
@@ -312,6 +328,9 @@ impl Report {
         };
         if !self.limits.is_empty() {
             lines("Limits", self.limits.iter().map(limit::summary).collect(), "");
+        }
+        for (title, copies) in self.replication.iter().flat_map(copies::sections) {
+            lines(title, copies, "");
         }
         lines("Moving", self.movements(), "nothing");
         lines("Trouble", self.problems(), "none");
@@ -406,6 +425,7 @@ impl Report {
         let members = list(self.members.iter().map(|entry| self.member_json(entry)));
         object.raw("members", Some(members.unwrap_or_else(|| "[]".to_owned())));
         object.raw("limits", (!self.limits.is_empty()).then(|| limit::to_json(&self.limits).to_string()));
+        self.replication.iter().for_each(|replication| copies::add_json(&mut object, replication));
         let mut text = object.finish();
         text.push('\n');
         text
@@ -497,6 +517,7 @@ mod tests {
             import_cursor: Ok(None),
             advice: None,
             limits: Vec::new(),
+            replication: Ok(ReplicationStatusResponse::default()),
             read,
         }
     }

@@ -74,6 +74,11 @@ const RULES: &[(&str, Rule)] = &[
     ("sinew.v1.Limits/Set", Rule::Root),
     ("sinew.v1.Limits/Remove", Rule::Root),
     ("sinew.v1.Limits/List", Rule::Root),
+    // `sinew status` shows it to every user, and so does `/metrics`.
+    ("sinew.v1.Replication/Status", Rule::User),
+    ("sinew.v1.Replication/Report", Rule::Root),
+    ("sinew.v1.Replication/Forget", Rule::Root),
+    ("sinew.v1.Replication/Fence", Rule::Root),
     ("sinew.v1.Partitions/AddRule", Rule::Root),
     // The responses reveal key counts, and other users' transactions.
     ("sinew.v1.Partitions/List", Rule::Root),

@@ -1,4 +1,4 @@
-//! Users and roles as this member has applied them, for all threads.
+//! Users, roles and the fence as this member has applied them, for all threads.
 //!
 //! Invariant: a change is published here before the engine shows it, and before anything that was written after it can
 //! be seen. So a reader that checks permissions, reads, and then finds [`AuthState::generation`] unchanged, has seen
@@ -16,14 +16,16 @@ use parking_lot::Mutex;
 pub struct AuthState {
     /// Kept outside the mutex, because every request reads it.
     is_enabled: AtomicBool,
+    is_fenced: AtomicBool,
     generation: AtomicU64,
     applied: AtomicU64,
     auth: Mutex<Arc<Auth>>,
 }
 
 impl AuthState {
-    /// Publishes the applied users and roles; returns whether they changed.
-    pub(crate) fn publish(&self, auth: &Arc<Auth>) -> bool {
+    /// Publishes the applied users and roles, and the fence; returns whether the former changed.
+    pub(crate) fn publish(&self, auth: &Arc<Auth>, is_fenced: bool) -> bool {
+        self.is_fenced.store(is_fenced, Ordering::SeqCst);
         let mut known = self.auth.lock();
         if Arc::ptr_eq(&known, auth) || *known == *auth {
             return false;
@@ -47,6 +49,11 @@ impl AuthState {
     /// Whether authentication is enabled.
     pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::SeqCst)
+    }
+
+    /// Whether the cluster is fenced for a switch.
+    pub fn is_fenced(&self) -> bool {
+        self.is_fenced.load(Ordering::SeqCst)
     }
 
     /// Increases with every change, including the enabling of authentication.

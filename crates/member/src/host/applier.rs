@@ -148,7 +148,7 @@ impl Applier {
         if group == GroupId::META {
             dependencies.limits.publish(machine.limits());
             dependencies.quota.alarmed(machine.alarms());
-            dependencies.auth.publish(machine.auth());
+            dependencies.auth.publish(machine.auth(), machine.is_fenced());
             dependencies.auth.reached(position_of(machine.mark())?);
             self.publish_import(&machine);
         }
@@ -272,7 +272,7 @@ impl Applier {
         let store = self.dependencies.stores.of(group)?;
         let machine = Machine::open(&*store)?;
         self.dependencies.limits.meters.forget(group);
-        self.publish_auth(group, machine.auth(), position_of(machine.mark())?);
+        self.publish_auth(group, machine.auth(), machine.is_fenced(), position_of(machine.mark())?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
         // Watches read the changes up to here from the history that came with the snapshot.
         self.dependencies.publisher.applied(group, Revision::default(), &machine, None);
@@ -346,7 +346,7 @@ impl Applier {
         let mut encoded = Vec::with_capacity(MARK_BYTES);
         kernel::wire::encode_mark(&mark, &mut encoded);
         let (before, version_before) = (machine.state().revision, machine.cluster_version());
-        let keys_before = KeyStatus::of(&machine.state());
+        let (keys_before, was_fenced) = (KeyStatus::of(&machine.state()), machine.is_fenced());
         let is_standby = group == GroupId::META && machine.import().is_some();
         let rules_before = Arc::clone(machine.rules());
         let mut apply = machine.begin(store.view())?;
@@ -378,7 +378,7 @@ impl Applier {
             info!(level = %version, "the cluster version was raised: all members support it");
         }
         // Publish the auth state before any write made under it becomes visible.
-        self.publish_auth(group, apply.auth(), index);
+        self.publish_auth(group, apply.auth(), apply.is_fenced(), index);
         if !Arc::ptr_eq(&rules_before, apply.rules()) {
             self.publish_rules(group, &rules_before, apply.rules())?;
         }
@@ -400,6 +400,11 @@ impl Applier {
         let keys = KeyStatus::of(&machine.state());
         if keys != keys_before {
             self.publish_key_status(group, keys);
+        }
+        match (was_fenced, machine.is_fenced()) {
+            (false, true) => info!("the cluster is fenced for a switch: writes are refused"),
+            (true, false) => info!("the fence is lifted: writes are accepted"),
+            (false, false) | (true, true) => {}
         }
         if is_standby {
             self.publish_import(machine);
@@ -429,7 +434,8 @@ impl Applier {
         }
         let changed = (!leases.is_empty()).then_some(Event::LeasesChanged { group, changes: leases });
         let stepped = (!steps.is_empty()).then_some(Event::TransactionsChanged { group, steps });
-        let is_reloaded = is_standby || group == GroupId::META && keys != keys_before;
+        let is_reloaded =
+            is_standby || group == GroupId::META && (keys, machine.is_fenced()) != (keys_before, was_fenced);
         let reloaded = is_reloaded.then(|| Event::reservation_of(group, &*store.view())).transpose()?;
         let changed = followed.into_iter().chain(changed).chain(stepped).chain(reloaded);
         let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
@@ -475,11 +481,11 @@ impl Applier {
 
     /// Publishes users and roles. Watches that have lost their permission are cancelled before they receive later
     /// changes.
-    fn publish_auth(&self, group: GroupId, auth: &Arc<Auth>, index: Index) {
+    fn publish_auth(&self, group: GroupId, auth: &Arc<Auth>, is_fenced: bool, index: Index) {
         if group != GroupId::META {
             return;
         }
-        if self.dependencies.auth.publish(auth) {
+        if self.dependencies.auth.publish(auth, is_fenced) {
             self.dependencies.publisher.wake_all();
         }
         self.dependencies.auth.reached(index);

@@ -41,7 +41,7 @@ impl Kind {
 }
 
 /// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 81] = [
+const METHODS: [(&str, &str, Kind); 85] = [
     ("etcdserverpb.KV", "Range", Kind::Unary),
     ("etcdserverpb.KV", "Put", Kind::Unary),
     ("etcdserverpb.KV", "Txn", Kind::Unary),
@@ -100,6 +100,10 @@ const METHODS: [(&str, &str, Kind); 81] = [
     ("sinew.v1.Limits", "Set", Kind::Unary),
     ("sinew.v1.Limits", "Remove", Kind::Unary),
     ("sinew.v1.Limits", "List", Kind::Unary),
+    ("sinew.v1.Replication", "Status", Kind::Unary),
+    ("sinew.v1.Replication", "Report", Kind::Unary),
+    ("sinew.v1.Replication", "Forget", Kind::Unary),
+    ("sinew.v1.Replication", "Fence", Kind::Unary),
     ("sinew.v1.Partitions", "List", Kind::Unary),
     ("sinew.v1.Partitions", "Locate", Kind::Unary),
     ("sinew.v1.Partitions", "AddRule", Kind::Unary),

@@ -10,6 +10,7 @@ pub(crate) mod peers;
 pub(crate) mod process;
 pub(crate) mod refusals;
 mod remote_calls;
+mod replication;
 pub mod samples;
 mod snapshots;
 mod topology;
@@ -175,6 +176,8 @@ pub struct Gauges {
     pub client_connections: usize,
     pub queued_requests: u64,
     pub limits: Vec<api::sinew::v1::LimitStatus>,
+    /// The backups, the lag of a standby, and the fence.
+    pub replication: api::sinew::v1::ReplicationStatusResponse,
     pub members: Vec<NodeId>,
     pub alarms: Vec<Alarm>,
     /// Certificates, and what they are used for.
@@ -291,6 +294,7 @@ impl Metrics {
         counter(o, "sinew_slow_requests_total", "Requests over the slow-request threshold.", &self.slow_calls);
         gauge(o, "sinew_requests_queued", "Requests that wait for their turn or a rate limit.", gauges.queued_requests);
         limits::render(o, &gauges.limits);
+        replication::render(o, &gauges.replication);
         self.refusals.write(o);
         self.disks.write(o);
         write_alarms(o, &gauges.members, &gauges.alarms);

@@ -30,9 +30,11 @@ pub(crate) enum Reason {
     Standby,
     /// The write exceeds a rate limit, or the quota of a prefix.
     Limit,
+    /// The cluster is fenced for a switch.
+    Fenced,
 }
 
-const REASONS: [(Reason, &str); 10] = [
+const REASONS: [(Reason, &str); 11] = [
     (Reason::Corrupt, "corrupt"),
     (Reason::NoSpace, "no_space"),
     (Reason::TooLarge, "too_large"),
@@ -43,6 +45,7 @@ const REASONS: [(Reason, &str); 10] = [
     (Reason::MemberMissing, "member_missing"),
     (Reason::Standby, "standby"),
     (Reason::Limit, "limit"),
+    (Reason::Fenced, "fenced"),
 ];
 
 impl From<Reject> for Reason {
@@ -51,6 +54,8 @@ impl From<Reject> for Reason {
             Self::NoSpace
         } else if reject == Reject::Importing {
             Self::Standby
+        } else if reject == Reject::Fenced {
+            Self::Fenced
         } else {
             Self::Invalid
         }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api::sinew::v1::{Limit, LimitBound, LimitStatus};
+use api::sinew::v1::{CopyProgress, Limit, LimitBound, LimitStatus};
 use base::NodeId;
 use tls::{CertificateInfo, LoadedCertificate};
 
@@ -20,6 +20,8 @@ pub struct MetricSamples {
     pub tls: String,
     /// A member with a limit for clients.
     pub limited: String,
+    /// A member of a standby that has a backup.
+    pub replicated: String,
     /// A member with several partitions.
     pub partitioned: String,
     /// A member of a managed cluster.
@@ -42,6 +44,9 @@ impl MetricSamples {
         let limit = Limit { bounds: vec![LimitBound::default()], ..Limit::default() };
         gauges.limits = vec![LimitStatus { limit: Some(limit), ..LimitStatus::default() }];
         let limited = metrics.render(&gauges);
+        gauges.replication.backups = vec![CopyProgress::default()];
+        gauges.replication.standby = Some(CopyProgress::default());
+        let replicated = metrics.render(&gauges);
         gauges.partitions = Some((2, 0));
         gauges.transactions = Some(node::TxnCounts::default());
         let partitioned = metrics.render(&gauges);
@@ -57,7 +62,15 @@ impl MetricSamples {
             client_connections: 0,
             copy: Some(CopyGauges { state: Some(mvcc::State::FRESH), ..CopyGauges::default() }),
         };
-        Self { member, tls, limited, partitioned, managed: metrics.render(&gauges), edge: edge.render(&metrics) }
+        Self {
+            member,
+            tls,
+            limited,
+            replicated,
+            partitioned,
+            managed: metrics.render(&gauges),
+            edge: edge.render(&metrics),
+        }
     }
 }
 

@@ -69,6 +69,9 @@ impl Leases {
 
     /// Renews a lease at the leader; `None` if there is no such lease.
     pub async fn renew(&self, context: &Context, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+        if self.state.access.state.is_fenced() {
+            return Err(Reject::Fenced.into());
+        }
         // A renewal keeps the lease's keys alive, so it counts as a write to them.
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Write, id)]).await?;
         let times = self.node.lease_times(id, LeaseRequestKind::KeepAlive).await?;

@@ -55,6 +55,7 @@ mod partitioned;
 mod quota_check;
 mod read;
 mod read_limits;
+mod replication;
 mod split;
 mod throttle;
 mod topology;
@@ -87,6 +88,7 @@ pub use other_member::{CLOCK, OtherMember, Peers};
 pub use partitioned::Partitioned;
 pub use read::{Cursor, Reader, TxnRead, read_whole_txn};
 pub use read_limits::{BlockingReads, ReadPermits, ResponsePermit};
+pub use replication::{ReplicationEditor, replication_status};
 pub use topology::{Proposal, REPORT, Reports, TopologyEditor, fetch_report, own_report};
 pub(crate) use views::Views;
 pub use write::Writer;
@@ -164,6 +166,7 @@ pub struct RequestPath {
     pub enrolment: Arc<Enrolment>,
     pub topology_editor: Arc<TopologyEditor>,
     pub limit_editor: Arc<LimitEditor>,
+    pub replication_editor: Arc<ReplicationEditor>,
     pub acks: Arc<Acks>,
     pub peers: Arc<Peers>,
     pub inspector: Arc<Inspector>,
@@ -252,6 +255,11 @@ impl RequestPath {
                 node: node.clone(),
                 writer: writer.clone(),
                 peers: peers.clone(),
+            }),
+            replication_editor: Arc::new(ReplicationEditor {
+                state: state(),
+                writer: writer.clone(),
+                blocking: blocking(),
             }),
             importer: Arc::new(Importer { state: state(), node: node.clone(), writer: writer.clone() }),
             authenticator: Arc::new(Authenticator {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use base::ClusterVersion;
-use mvcc::{Command, Identity, Lease, LeaseInstance, LeaseStep, Right};
+use mvcc::{Command, Identity, Lease, LeaseInstance, LeaseStep, Reject, Right};
 use node::procedure::may_access_all_keys;
 use node::revision_oracle::Authorization;
 use node::routing::Layout;
@@ -55,6 +55,10 @@ impl WriteAuthorizer {
     ) -> Result<Authorized, Error> {
         let state = &self.state.access.state;
         let at = state.applied();
+        // A fence above that index outdates the authorization, and is then found here.
+        if state.is_fenced() && command.is_refused_by_fence() {
+            return Err(self.state.metrics.refusals.rejected(Reject::Fenced));
+        }
         let names_user = is_retry && self.state.member_list.cluster_version() >= ClusterVersion::UNRELATED_AUTH_CHANGES;
         let auth_before = names_user.then(|| state.get().1);
         let (identity, replacement) = match context.sender {

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod member;
 pub mod partition_rules;
 pub mod quota_reserve;
+pub mod replication;
 pub(crate) mod reserved_revisions;
 pub mod split;
 pub(crate) mod topology;

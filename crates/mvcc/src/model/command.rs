@@ -11,6 +11,7 @@ use crate::model::auth::{AuthChange, ByUser, Need};
 use crate::model::import::Import;
 use crate::model::limit::LimitChange;
 use crate::model::member::MemberRecord;
+use crate::model::replication::ReplicationChange;
 use crate::model::rule_step::RuleStep;
 use crate::model::split::SplitStep;
 
@@ -50,6 +51,8 @@ pub enum Command {
     Topology(Box<TopologyChange>),
     /// Sets or removes a limit for clients.
     Limit(Box<LimitChange>),
+    /// Records the progress of a backup or a standby, or sets the fence.
+    Replication(Box<ReplicationChange>),
     /// Changes users or roles, or enables or disables authentication.
     Auth(AuthChange),
     /// Runs a command on behalf of a user, if the user has permission.
@@ -77,6 +80,7 @@ macro_rules! cluster_setting {
             | $crate::Command::ReserveRevisions(_)
             | $crate::Command::Topology(_)
             | $crate::Command::Limit(_)
+            | $crate::Command::Replication(_)
     };
 }
 
@@ -289,6 +293,7 @@ impl Command {
             Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
             Self::Topology(_) => ClusterVersion::TOPOLOGY,
             Self::Limit(_) => ClusterVersion::LIMITS,
+            Self::Replication(_) => ClusterVersion::REPLICATION,
             Self::Import(_) => ClusterVersion::IMPORT,
             Self::Split(step) if matches!(**step, SplitStep::Replace { .. } | SplitStep::Merge(..)) => {
                 ClusterVersion::KEY_RANGES
@@ -348,6 +353,7 @@ impl Command {
             | Self::ReserveRevisions(_)
             | Self::Topology(_)
             | Self::Limit(_)
+            | Self::Replication(_)
             | Self::LeaseGrant(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
@@ -387,6 +393,16 @@ impl Command {
             Self::Auth(change) => !matches!(change, AuthChange::Secret(_)),
             Self::Compact(_) | Self::Import(_) | Self::Split(_) | cluster_setting!() => false,
             Self::ByUser(request) => request.command.is_refused_by_standby(),
+        }
+    }
+
+    /// Whether a fenced cluster rejects it with [`Reject::Fenced`](crate::Reject::Fenced): the writes of clients, and
+    /// expiries. The steps that complete an earlier write continue.
+    #[must_use]
+    pub fn is_refused_by_fence(&self) -> bool {
+        match self {
+            Self::ByUser(request) => request.command.is_refused_by_fence(),
+            _ => matches!(self, Self::LeaseExpire(_)) || self.is_of_clients(),
         }
     }
 }

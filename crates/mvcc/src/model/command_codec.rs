@@ -15,8 +15,8 @@ use crate::model::command::{
     LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemberChange, MemberStep, Op, Put, RangeRequest, SortOrder,
     SortTarget, Stamped, TopologyChange, Txn,
 };
-use crate::model::import;
 use crate::model::validate::TXN_OPS_TOTAL_MAX;
+use crate::model::{import, replication};
 
 const VERSION: u8 = 1;
 
@@ -36,6 +36,7 @@ const ROUTED: u8 = 19;
 const RESERVE_REVISIONS: u8 = 20;
 const IMPORT: u8 = 22;
 const SPLIT: u8 = 23;
+const REPLICATION: u8 = 25;
 
 codec!(enum Command {
     PUT => Put(put),
@@ -59,6 +60,7 @@ codec!(enum Command {
     IMPORT => Import(step),
     SPLIT => Split(step),
     24 => Limit(change),
+    REPLICATION => Replication(change),
 } put(out) {
     Self::Transaction(entry) => {
         out.push(TRANSACTION);
@@ -94,10 +96,10 @@ pub fn since(entry: &Bytes) -> ClusterVersion {
     }
 }
 
-/// Whether a log entry may change users or roles. The command is not decoded.
+/// Whether a log entry may change users, roles or the fence. The command is not decoded.
 #[must_use]
-pub fn changes_users(entry: &Bytes) -> bool {
-    matches!(unwrapped(entry), [AUTH, ..] | [IMPORT, import::codec::USERS, ..])
+pub fn changes_permissions(entry: &Bytes) -> bool {
+    matches!(unwrapped(entry), [AUTH, ..] | [IMPORT, import::codec::USERS, ..] | [REPLICATION, replication::FENCE, ..])
 }
 
 /// Whether an entry of group 0 changes nothing that a learner shows to clients: the decision of a batch, or a
@@ -209,7 +211,7 @@ impl Command {
             Self::Put(put) => put.key.len() + put.value.len() + 24,
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
-            Self::Import(_) | Self::Split(_) | Self::Limit(_) => 64,
+            Self::Import(_) | Self::Split(_) | Self::Limit(_) | Self::Replication(_) => 64,
             Self::Topology(change) => change.topology.len() + 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),

@@ -13,6 +13,7 @@ mod nospace_admission;
 pub mod outcome;
 mod outcome_codec;
 pub mod reject;
+pub mod replication;
 pub(crate) mod response_budget;
 pub mod rule_step;
 pub mod span;

@@ -99,6 +99,8 @@ pub enum OutcomeResult {
     Topology(bool),
     /// Whether the limits have changed. If not, there are too many, or none has the name to remove.
     Limit(bool),
+    /// A report of progress or a change of the fence: whether it was accepted.
+    Replication(bool),
     /// A change to users or roles.
     Auth,
     /// A step of a partition rule. The rule's status is in the store.

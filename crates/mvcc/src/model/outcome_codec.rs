@@ -61,6 +61,7 @@ codec!(enum OutcomeResult {
     21 => Split(state),
     22 => Merge(own, other),
     23 => Limit(is_changed),
+    24 => Replication(is_accepted),
 });
 codec!(struct KeyValue { key, create_revision, mod_revision, version, lease, value });
 codec!(struct PutResult { prev_kv });

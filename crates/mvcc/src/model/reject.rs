@@ -155,6 +155,9 @@ pub enum Reject {
     #[error("sinew: a revision of the source changes more than {} MiB: compact the source past it, and restore a new \
         snapshot", base::limits::IMPORT_REVISION_BYTES_MAX >> 20)]
     ImportRevisionTooLarge,
+    /// The cluster is fenced for a switch to its standby.
+    #[error("sinew: this cluster is fenced and accepts no writes: write to the cluster that has taken over")]
+    Fenced,
 }
 
 /// Why a request failed.
@@ -187,7 +190,7 @@ pub enum Class {
 
 impl Reject {
     /// Every reject, in the order of the codes they are encoded with.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::EmptyKey,
         Self::KeyNotFound,
         Self::ValueProvided,
@@ -229,6 +232,7 @@ impl Reject {
         Self::ImportFrozen,
         Self::ImportMalformed,
         Self::ImportRevisionTooLarge,
+        Self::Fenced,
     ];
 
     /// The status it is sent as.
@@ -270,6 +274,7 @@ impl Reject {
             | Self::ImportDiverged
             | Self::ImportCursorMoved
             | Self::ImportFrozen
+            | Self::Fenced
             | Self::Moved => Class::FailedPrecondition,
             Self::PermissionDenied => Class::PermissionDenied,
             Self::NoSpace => Class::ResourceExhausted,
@@ -320,6 +325,7 @@ impl Reject {
             Self::ImportFrozen => 39,
             Self::ImportMalformed => 40,
             Self::ImportRevisionTooLarge => 41,
+            Self::Fenced => 42,
         }
     }
 }

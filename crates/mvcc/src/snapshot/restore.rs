@@ -21,8 +21,8 @@ use crate::store::state::State;
 pub const BUMP_REVISION: i64 = 1_000_000_000;
 
 /// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
-/// alarms, partition rules, reserved revisions, topology, origin, import, splits and token secret. `bump` is added to
-/// the revision.
+/// alarms, partition rules, reserved revisions, topology, origin, import, splits, fence and token secret. `bump` is
+/// added to the revision.
 pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>, Fault> {
     if is_dropped_on_restore(row_key) {
         return Ok(None);
@@ -41,7 +41,10 @@ pub fn restored(row_key: &Bytes, row: Bytes, bump: i64) -> Result<Option<Bytes>,
 pub fn is_dropped_on_restore(row_key: &[u8]) -> bool {
     let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::RESERVED_REVISIONS, keys::TOPOLOGY, keys::ORIGIN]
         .contains(&row_key);
-    is_left || row_key == keys::RETIRED || keys::belongs_to_members(row_key) || keys::is_import(row_key)
+    is_left
+        || [keys::RETIRED, keys::REPLICATION].contains(&row_key)
+        || keys::belongs_to_members(row_key)
+        || keys::is_import(row_key)
 }
 
 /// The state among a snapshot's rows, if this row is it.
@@ -97,6 +100,7 @@ mod tests {
             is_dropped_on_restore(b"mclock")
                 && is_dropped_on_restore(b"mtopology")
                 && is_dropped_on_restore(b"morigin")
+                && is_dropped_on_restore(b"mcopies")
         );
         for kept in [&b"ckey"[..], b"l\0\0\0\0\0\0\0\x01", b"mlease", b"mauth", b"uroot"] {
             assert_eq!(restored(&Bytes::copy_from_slice(kept), row.clone(), 1), Ok(Some(row.clone())), "{kept:?}");

@@ -9,7 +9,7 @@
 //! n | member                           a member (see `metadata::member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
 //!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin,
-//!                                      import (see `metadata::import`), retired groups, limits
+//!                                      import (see `metadata::import`), retired groups, limits, copies
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -79,6 +79,8 @@ pub(crate) const TOPOLOGY: &[u8] = b"mtopology";
 pub(crate) const RETIRED: &[u8] = b"mretired";
 /// The limits for clients (see `metadata::limits`).
 pub(crate) const LIMITS: &[u8] = b"mlimits";
+/// The progress of backups and of a standby, and the fence (see `metadata::replication`).
+pub(crate) const REPLICATION: &[u8] = b"mcopies";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.

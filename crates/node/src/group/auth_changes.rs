@@ -75,7 +75,7 @@ impl Subject {
         if is_command && mvcc::is_import(&entry.payload) {
             return Self::Everybody;
         }
-        if !is_command || !mvcc::changes_users(&entry.payload) {
+        if !is_command || !mvcc::changes_permissions(&entry.payload) {
             return Self::Nobody;
         }
         let command = match Command::decode(entry.payload.clone()) {

@@ -59,6 +59,8 @@ pub(crate) struct Leases {
     retry_at: Instant,
     /// Group 0 rejects expiries until a split has moved its keys, or is aborted. The timers keep running.
     is_sealed: bool,
+    /// Another cluster takes over the leases. It starts their TTLs once, so a renewal here would promise too much.
+    is_fenced: bool,
 }
 
 /// Pause before a refused proposal is tried again.
@@ -79,9 +81,10 @@ impl Leases {
         self.timers.check();
     }
 
-    /// Pauses the timers during an import, or resumes them with full TTLs.
-    pub(crate) fn set_paused(&mut self, is_paused: bool, now: Instant) {
-        self.timers.set_paused(is_paused, now);
+    /// Pauses the timers during an import or a fence, or resumes them with full TTLs.
+    pub(crate) fn set_paused(&mut self, now: Instant, is_importing: bool, is_fenced: bool) {
+        self.is_fenced = is_fenced;
+        self.timers.set_paused(is_importing || is_fenced, now);
     }
 
     pub(crate) const fn set_sealed(&mut self, is_sealed: bool) {
@@ -90,7 +93,7 @@ impl Leases {
 
     /// Whether leases have expired, and can be ended.
     fn has_due(&self) -> bool {
-        self.timers.has_due() && !self.is_sealed
+        self.timers.has_due() && !self.is_sealed && !self.is_fenced
     }
 
     /// The state machine moved on.
@@ -213,6 +216,7 @@ impl Leases {
         for request in round.requests {
             match request.kind {
                 LeaseRequestKind::TimeToLive => finished.replies.push((request, self.time_to_live(now, request.lease))),
+                LeaseRequestKind::KeepAlive if self.is_fenced => self.held.push(request),
                 LeaseRequestKind::KeepAlive => match self.timers.renew(now, request.lease) {
                     Renewal::Renewed(times) => finished.replies.push((request, LeaseReply::Times(times))),
                     Renewal::NotFound => finished.replies.push((request, LeaseReply::NotFound)),
@@ -226,7 +230,7 @@ impl Leases {
         let until = if planted(Defect::OldConfirmation) { now } else { round.started };
         // After the renewals: what they saved is not due any more.
         let leases_max = Threshold::LeasesPerExpiry.get();
-        let batches_max = if self.is_sealed { 0 } else { LEASE_BATCHES_MAX };
+        let batches_max = if self.has_due() { LEASE_BATCHES_MAX } else { 0 };
         finished.expired = (self.ending.len()..batches_max)
             .map(|_| self.timers.take_due(until, leases_max))
             .take_while(|batch| !batch.is_empty())

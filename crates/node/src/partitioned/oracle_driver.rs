@@ -219,7 +219,7 @@ impl OracleDriver {
 
     /// This node is about to propose a client's command in group 0.
     pub(crate) fn on_proposing(&mut self, payload: &Bytes) {
-        if mvcc::changes_users(payload) || self.oracle.is_standby() {
+        if mvcc::changes_permissions(payload) || self.oracle.is_standby() {
             self.auth.changing();
         }
     }

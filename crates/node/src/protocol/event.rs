@@ -248,8 +248,8 @@ pub enum Event {
     },
     /// What the oracle and the lease timers need from the group's state machine; see [`Event::reservation_of`]. The
     /// host sends this after each [`Event::LeasesLoaded`]. If group 0 was importing before an
-    /// [`crate::Effect::Apply`], or that has changed its [`KeyStatus`], the host also sends this between that one's
-    /// [`Event::LeasesChanged`] and [`Event::Applied`].
+    /// [`crate::Effect::Apply`], or that has changed its [`KeyStatus`] or the fence, the host also sends this between
+    /// that one's [`Event::LeasesChanged`] and [`Event::Applied`].
     ReservationLoaded {
         /// The group.
         group: GroupId,
@@ -259,6 +259,8 @@ pub enum Event {
         import_cursor: Option<Revision>,
         /// Whether a split is taking the group's keys, or has taken them.
         keys: KeyStatus,
+        /// Whether the cluster is fenced for a switch.
+        is_fenced: bool,
     },
     /// The cluster version that the group's state machine has reached. The host sends this at start, after the
     /// installation of a snapshot, and when an [`crate::Effect::Apply`] has raised it.
@@ -347,6 +349,7 @@ impl Event {
             reserved: mvcc::reserved_revisions(view)?,
             import_cursor,
             keys: KeyStatus::of(&mvcc::state(view)?),
+            is_fenced: mvcc::Replication::load(view)?.fenced_for.is_some(),
         })
     }
 }

@@ -62,9 +62,9 @@ impl LeaseRequests {
         }
     }
 
-    /// No lease expires while the cluster is a standby.
-    pub(crate) fn set_paused(&mut self, now: Instant, is_importing: bool) {
-        self.leases.set_paused(is_importing, now);
+    /// No lease expires while the cluster is a standby or fenced.
+    pub(crate) fn set_paused(&mut self, now: Instant, is_importing: bool, is_fenced: bool) {
+        self.leases.set_paused(now, is_importing, is_fenced);
     }
 
     /// No expiry is proposed while group 0 is sealed for a split, because it would be rejected.

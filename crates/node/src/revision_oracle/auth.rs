@@ -8,6 +8,8 @@
 //! names its user and that user's roles, and the log of group 0 shows that none of them has changed in between. A read
 //! is served only once group 0 is applied here up to that index.
 //!
+//! The fence of a switch counts as a change of every user, so no client's write gets a revision after it.
+//!
 //! On a standby, every command in group 0 counts as a change of users. So a read also waits until this node has applied
 //! the import cursor that the oracle reported, below which nothing is held back from watches.
 

@@ -3,7 +3,7 @@
 use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use kernel::Role;
 use mvcc::cross_partition::{Evaluation, choose_branches, split};
-use mvcc::{AuthChange, Command, Reject, TxnRecords};
+use mvcc::{AuthChange, Command, Reject, ReplicationChange, TxnRecords};
 use node::revision_oracle::{Authorization, authorized_at};
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
@@ -26,12 +26,22 @@ pub(crate) fn both(key: &str, authorized: Index) -> Request {
 
 #[test]
 fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
+    check_outdates_writes(&Command::Auth(AuthChange::Disable), granted);
+}
+
+#[test]
+fn no_partition_takes_a_write_that_was_authorized_before_the_fence() {
+    // Group 0 itself is not involved: a member that has applied the fence authorizes no write.
+    check_outdates_writes(&Command::Replication(Box::new(ReplicationChange::Fence(None))), granted_at_latest_version);
+}
+
+fn check_outdates_writes(change: &Command, start: fn(u64) -> Cluster) {
     let write =
         |at| Request::Propose { group: partition(1), payload: authorized_at(at, &put("k", LeaseId(0)).encode()) };
     for clock_moves_to in [NodeId(1), NodeId(3)] {
-        let mut cluster = granted(2);
+        let mut cluster = start(2);
         let before = cluster.home_applied(NodeId(1));
-        let changed = cluster.propose(NodeId(2), GroupId::META, &Command::Auth(AuthChange::Disable));
+        let changed = cluster.propose(NodeId(2), GroupId::META, change);
         cluster.wait_for(changed);
         cluster.leads_at(GroupId::META, clock_moves_to);
         for on in cluster.ids() {

@@ -7,7 +7,7 @@ import { availability, badge, growthTitle, lag, memberBadge, ROLES } from "../..
 import { table } from "../../components/table.js";
 import { cluster, memberName } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
-import { bytes, capitalized, counted, number, UNKNOWN } from "../../core/format.js";
+import { bytes, capitalized, counted, duration, number, UNKNOWN } from "../../core/format.js";
 import { load } from "../../core/resource.js";
 import { href } from "../../core/route.js";
 import { loadCharts } from "./load.js";
@@ -33,6 +33,7 @@ export function overviewPage({ session, signal }) {
           charts.map((chart) => chart(cluster.samples)),
         ),
         members(overview),
+        overview.copies.length > 0 && copies(overview),
       ];
     });
 }
@@ -55,9 +56,10 @@ function verdict(title, tone, answer, detail) {
 }
 
 /** @param {Overview} overview */
-function status({ reason, standby }) {
+function status({ reason, standby, fenced }) {
   const { tone, label, detail } = availability();
   if (reason) return verdict("Status", tone, label, `${capitalized(reason)}.`);
+  if (fenced) return verdict("Status", tone, label, "The cluster is fenced, and refuses all writes.");
   return verdict("Status", tone, label, standby ? "The cluster is the standby of a migration." : detail);
 }
 
@@ -114,6 +116,20 @@ function members({ nodes, partitions, revision, term }) {
       ["Space", space, "wide"],
     ]),
     isLarge && h("footer", {}, h("a", { href: href("map") }, `See all ${nodes.length} members on the map`)),
+  );
+}
+
+/** @param {Overview} overview */
+function copies(overview) {
+  return card(
+    "Backups and standby",
+    null,
+    table(overview.copies, (copy) => copy.archive ?? "", [
+      ["Copy", (copy) => h("strong", {}, copy.archive ?? "This cluster, as a standby")],
+      ["State", (copy) => (copy.lagging ? badge("warning", "Behind") : badge("good", "Current"))],
+      ["Revision", (copy) => copy.revision ?? UNKNOWN, "number"],
+      ["Lag", (copy) => (copy.revision ? duration(copy.lag_ms) : UNKNOWN), "number"],
+    ]),
   );
 }
 

@@ -1,5 +1,5 @@
-//! The settings of the cluster: alarms, the cluster version, partition rules, users and roles, which decide which
-//! commands are admitted; and the limits for clients.
+//! The settings of the cluster: alarms, the cluster version, partition rules, users and roles and the fence, which
+//! decide which commands are admitted; and the limits for clients.
 //!
 //! Invariant: the settings are a function of their rows, and no change of them advances the revision.
 
@@ -14,12 +14,14 @@ use crate::metadata::auth::Auth;
 use crate::metadata::limits::LimitSet;
 use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::quota_reserve::Reserve;
+use crate::metadata::replication::Replication;
 use crate::model::alarm::Alarm;
 use crate::model::auth::{AuthChange, Identity, Need};
 use crate::model::command::{AlarmChange, Command};
 use crate::model::import::ImportUsers;
 use crate::model::limit::LimitChange;
 use crate::model::reject::{ReadError, Reject};
+use crate::model::replication::ReplicationChange;
 use crate::model::rule_step::RuleStep;
 use crate::store::cluster_version::VersionHistory;
 use crate::store::engine::View;
@@ -36,6 +38,7 @@ pub(super) struct Settings {
     auth: Arc<Auth>,
     rules: Arc<AddedRules>,
     limits: Arc<LimitSet>,
+    is_fenced: bool,
 }
 
 impl Settings {
@@ -47,6 +50,7 @@ impl Settings {
             auth: Arc::new(Auth::load(view)?),
             rules: Arc::new(AddedRules::load(view)?),
             limits: Arc::new(LimitSet::load(view)?),
+            is_fenced: Replication::load(view)?.fenced_for.is_some(),
         })
     }
 
@@ -68,6 +72,10 @@ impl Settings {
 
     pub(super) const fn limits(&self) -> &Arc<LimitSet> {
         &self.limits
+    }
+
+    pub(super) const fn is_fenced(&self) -> bool {
+        self.is_fenced
     }
 
     /// Whether a sender that knew only `known` rules may have routed these keys to the wrong partition.
@@ -100,8 +108,11 @@ impl Settings {
         is_complete.then(|| self.auth.at_current_revision(who.clone()))
     }
 
-    /// Checks the command against the active alarms, and returns how many bytes of the quota reserve it uses.
+    /// Checks the command against the fence and the alarms, and returns how many bytes of the quota reserve it uses.
     pub(super) fn admit(&self, command: &Command) -> Result<u64, Reject> {
+        if self.is_fenced && command.is_refused_by_fence() {
+            return Err(Reject::Fenced);
+        }
         if !alarm::is_out_of_space(&self.alarms) {
             return Ok(0);
         }
@@ -174,6 +185,11 @@ impl Settings {
     /// Returns whether the limits have changed.
     pub(super) fn change_limits(&mut self, rows: &mut Staged, change: &LimitChange) -> bool {
         self.limits.changed(rows, change).map(|limits| self.limits = Arc::new(limits)).is_some()
+    }
+
+    /// Returns whether the change was accepted.
+    pub(super) fn change_replication(&mut self, rows: &mut Staged, change: &ReplicationChange) -> Result<bool, Fault> {
+        Ok(Replication::change(rows, change)?.map(|after| self.is_fenced = after.fenced_for.is_some()).is_some())
     }
 
     pub(super) fn change_auth(&mut self, rows: &mut Staged, change: &AuthChange) -> Result<(), Reject> {

@@ -12,7 +12,7 @@
 //! | part | state |
 //! |---|---|
 //! | `staged_store` | the rows, the revision, the compaction floor, the split state, and the changes for watches |
-//! | `cluster` | alarms, the cluster version, partition rules, users and roles, limits |
+//! | `cluster` | alarms, the cluster version, partition rules, users and roles, limits, the fence |
 //! | `leases` | the lease changes to report |
 //! | `members` | whether the members or the topology have changed |
 //! | `import` | the progress of an import |
@@ -158,6 +158,12 @@ impl Machine {
         self.settings.limits()
     }
 
+    /// Whether the fence is set after the last finished batch.
+    #[must_use]
+    pub const fn is_fenced(&self) -> bool {
+        self.settings.is_fenced()
+    }
+
     /// The progress of the import after the last finished batch, if the store imports.
     #[must_use]
     pub fn import(&self) -> Option<ImportState> {
@@ -279,6 +285,12 @@ impl Apply<'_> {
     #[must_use]
     pub fn auth(&self) -> &Arc<Auth> {
         self.settings.auth()
+    }
+
+    /// Whether the fence is set after the commands so far.
+    #[must_use]
+    pub const fn is_fenced(&self) -> bool {
+        self.settings.is_fenced()
     }
 
     /// The partition rules after the commands so far.
@@ -465,6 +477,9 @@ impl Apply<'_> {
             }
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut store.rows, *until)?,
             Command::Limit(change) => OutcomeResult::Limit(settings.change_limits(&mut store.rows, change)),
+            Command::Replication(change) => {
+                OutcomeResult::Replication(settings.change_replication(&mut store.rows, change)?)
+            }
             Command::Auth(change) => {
                 settings.change_auth(&mut store.rows, change)?;
                 OutcomeResult::Auth

@@ -215,7 +215,8 @@ fn users_are_replaced_and_only_root_may_import() {
     check(&mut store, users(7, &[("root", user("x", "r"))]), Err(Reject::RootRoleMissing));
     let first = users(7, &[root.clone(), ("a", user("y", "r")), ("b", user("z", "r"))]);
     assert!(
-        mvcc::changes_users(&by("root", first.clone()).encode()) && mvcc::is_import(&import(first.clone()).encode())
+        mvcc::changes_permissions(&by("root", first.clone()).encode())
+            && mvcc::is_import(&import(first.clone()).encode())
     );
     check(&mut store, first.clone(), Ok(at(1, 0)));
     store.apply(&Command::Auth(AuthChange::Secret(Secret(bytes("s")))));
