@@ -9,6 +9,10 @@
 //! seed for random timing.
 
 mod admin;
+mod archive_damage;
+mod archive_faults;
+mod archive_restore;
+mod archive_support;
 mod auth;
 mod auth_credentials;
 mod auth_leases;
@@ -108,6 +112,7 @@ mod slow_commit;
 mod snapshot;
 mod snapshot_counts;
 mod spread_leaders;
+mod standby;
 mod stored_clusters;
 mod stored_data;
 mod support_window;

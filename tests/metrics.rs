@@ -65,6 +65,8 @@ fn read_by_ours() -> Vec<&'static str> {
     let words = OURS.iter().flat_map(|text| text.split(move |character| !is_of_a_name(character)));
     let of_members = ["etcd_", "sinew_", "grpc_server_", "process_"];
     let mut names: Vec<_> = words.filter(|word| of_members.iter().any(|prefix| word.starts_with(prefix))).collect();
+    // Only a standby has this one, and `tests/standby.rs` reads it.
+    names.retain(|name| *name != "sinew_standby_lag_seconds");
     names.sort_unstable();
     names.dedup();
     names
@@ -112,8 +114,9 @@ fn everything_that_dashboards_and_alert_rules_read_is_there_and_measured() {
         let cluster = Cluster::start_with(3, flags).await;
         let leader = cluster.leader().await;
         if !is_reference() {
-            // Its metrics exist only while there is a limit.
+            // These metrics exist only while there is a backup, and a limit.
             wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            cluster.client(leader).report_progress("/archive", 0).await;
             cluster.succeeds(leader, &["limit", "set", "all", "--prefix=metrics/", "--bytes=1GB"]).await;
             for at in 0..3 {
                 eventually("the limit applies", || async {

@@ -47,7 +47,7 @@ pub(crate) async fn standby_of(source: &Cluster, size: usize, flags: &[&str]) ->
     target
 }
 
-fn migrate(source: &Cluster, target: &Cluster) -> String {
+pub(crate) fn migrate(source: &Cluster, target: &Cluster) -> String {
     between("migrate --from", source, target)
 }
 
@@ -61,14 +61,14 @@ fn between(command: &str, source: &Cluster, target: &Cluster) -> String {
     format!("{command} {source} --endpoints {target} --dial-timeout 30s --command-timeout 30s")
 }
 
-/// A running `sinew migrate`, with its own temporary directory.
-struct Follower {
+/// A running `sinew migrate` or `sinew backup run`, with its own temporary directory.
+pub(crate) struct Follower {
     process: Child,
     folder: TempDir,
 }
 
 impl Follower {
-    fn start(line: &str, variables: &[(&str, &str)]) -> Self {
+    pub(crate) fn start(line: &str, variables: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let log = File::create(folder.path().join("log")).expect("a log file");
         let mut command = Command::new(binary());
@@ -77,16 +77,20 @@ impl Follower {
         Self { process: process.expect("the program starts"), folder }
     }
 
-    fn output(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         fs::read_to_string(self.folder.path().join("log")).expect("a log file")
     }
 
-    async fn prints(&self, expected: &str) {
+    pub(crate) async fn prints(&self, expected: &str) {
         eventually(expected, || async { Some(()).filter(|()| self.output().contains(expected)).ok_or(self.output()) })
             .await;
     }
 
-    async fn succeeds(mut self, expected: &str) {
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).expect("a signal");
+    }
+
+    pub(crate) async fn succeeds(mut self, expected: &str) {
         self.prints(expected).await;
         assert!(self.process.wait().expect("a child process").success(), "{}", self.output());
         assert_eq!(fs::read_dir(self.folder.path()).expect("a directory").count(), 1, "a snapshot was left behind");
@@ -102,7 +106,7 @@ impl Drop for Follower {
 }
 
 /// Writes a key, also during an election, and waits until the target has it.
-async fn write_and_await(source: &Client, target: &Client, key: &str) {
+pub(crate) async fn write_and_await(source: &Client, target: &Client, key: &str) {
     eventually("a write", || async { source.put(key, "v").await.map_err(|status| status.to_string()) }).await;
     eventually(key, || async {
         let found = target.get(key).await.map_err(|status| status.to_string())?;
@@ -134,7 +138,7 @@ fn a_standby_follows_through_failures_and_continues_the_revisions() {
         put(&writer, "a/largest", vec![7; 1_572_000]).await;
         let follower = Follower::start(&migrate(&source, &target), &[]);
         follower.prints("Caught up at revision").await;
-        kill_process(Pid::from_child(&follower.process), Signal::INT).expect("a signal");
+        follower.signal(Signal::INT);
         follower.succeeds("Interrupted").await;
 
         let lease = writer.grant(600).await.expect("a lease");

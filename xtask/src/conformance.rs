@@ -15,6 +15,7 @@ mod helm;
 mod jobs;
 mod limits;
 mod lint;
+mod s3;
 mod scenarios;
 mod security;
 
@@ -62,6 +63,7 @@ const CHECKS: &[(&str, Check)] = &[
     (jobs::NAME, jobs::run),
     (faults::NAME, faults::run),
     (limits::NAME, limits::run),
+    (s3::NAME, s3::run),
     (scenarios::PATRONI, scenarios::patroni),
     (scenarios::HAPROXY, scenarios::haproxy),
     (scenarios::ROUND_TRIP, scenarios::round_trip),
@@ -160,6 +162,15 @@ fn install(name: &str, work: &Path, put: impl Fn(&Path) -> Result<(), String>) -
     fs::create_dir_all(&folder).map_err(|cause| format!("creating {}: {cause}", folder.display()))?;
     put(&folder).map_err(|cause| format!("{name} cannot be installed: {cause}"))?;
     fs::write(&ready, "").map_err(|cause| format!("writing {}: {cause}", ready.display()))
+}
+
+/// Installs a package of conda-forge below `work`, once, and returns the directory of its programs.
+fn install_conda(name: &str, work: &Path, package: &str) -> Result<PathBuf, String> {
+    install(name, work, |folder| {
+        let flags = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
+        run_command(Command::new("micromamba").args(flags).arg(folder.join("prefix")).arg(package))
+    })?;
+    Ok(work.join(name).join("prefix/bin"))
 }
 
 /// Starts Sinew with the consensus protocol `protocol` and further `flags`, or etcd if there is no protocol. With

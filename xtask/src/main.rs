@@ -12,7 +12,7 @@ const USAGE: &str = "usage: cargo xtask TASK
   conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|curl|etcd3gw]
                       run third-party clients against three real nodes, and compare the responses with
                       etcd's (installs the clients and etcd in target/)
-  conformance --only lint|guide|jobs|faults|limits|patroni|haproxy|round-trip|switch|helm|console
+  conformance --only lint|guide|jobs|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|console
                       run one of its other checks
   release [NUMBER]    build the binary of the previous release, of another such as 0.2, or of a commit
   upgrade [--all]     test the upgrade from the previous release, or from all releases

@@ -78,7 +78,7 @@ pub enum Command {
 pub(crate) async fn run(
     command: Command,
     mut settings: Settings,
-    snapshots: &dyn SnapshotFiles,
+    snapshots: &'static dyn SnapshotFiles,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     // Checked before the request, so that a write is not applied and then reported as an error. Add every new

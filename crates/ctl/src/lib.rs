@@ -6,6 +6,7 @@
 //! The entry points block, so that the futures are compiled here and not in the binary.
 
 mod admin;
+mod backup;
 mod command;
 mod endpoint;
 mod explain;
@@ -24,6 +25,7 @@ mod print;
 mod quote;
 mod revert;
 mod role;
+mod scratch;
 mod session;
 mod snapshot;
 mod status;
@@ -39,12 +41,13 @@ use std::io;
 
 use connect::{Failure, Globals};
 
+pub use backup::BackupArgs;
 pub use command::Command;
 pub use migrate::MigrateArgs;
 pub use nodes::Listing;
 pub use partition_flags::PartitionFlags;
 pub use print::SnapshotSummary;
-pub use snapshot::{InputArgs, Operation, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
+pub use snapshot::{InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
 pub use streams::Streams;
 pub use top::TopArgs;
 pub use verify::VerifyArgs;
@@ -53,7 +56,7 @@ pub use verify::VerifyArgs;
 ///
 /// # Errors
 /// The flags are invalid, or the subcommand failed.
-pub fn run(command: Command, globals: Globals, snapshots: &dyn SnapshotFiles) -> Result<(), Failure> {
+pub fn run(command: Command, globals: Globals, snapshots: &'static dyn SnapshotFiles) -> Result<(), Failure> {
     if matches!(&command, Command::Job(job) if job.needs_init()) {
         return runtime()?.block_on(job::run_as_init());
     }
@@ -80,6 +83,15 @@ pub fn top(arguments: &TopArgs, globals: Globals) -> Result<(), Failure> {
     runtime()?.block_on(top::run(arguments, &settings, &mut io::stdout().lock()))
 }
 
+/// Runs `sinew backup`.
+///
+/// # Errors
+/// The flags are invalid, or the archive or the cluster cannot be used.
+pub fn backup(arguments: &BackupArgs, globals: Globals, snapshots: &'static dyn SnapshotFiles) -> Result<(), Failure> {
+    let settings = globals.settings()?;
+    runtime()?.block_on(backup::run(arguments, settings, snapshots, &mut io::stdout().lock(), &mut io::stderr()))
+}
+
 /// Runs `sinew migrate`.
 ///
 /// # Errors
@@ -87,7 +99,7 @@ pub fn top(arguments: &TopArgs, globals: Globals) -> Result<(), Failure> {
 pub fn migrate(
     arguments: &MigrateArgs,
     globals: Globals,
-    snapshots: &'static (dyn SnapshotFiles + Sync),
+    snapshots: &'static dyn SnapshotFiles,
 ) -> Result<(), Failure> {
     let settings = globals.settings()?;
     runtime()?.block_on(migrate::run(arguments, settings, snapshots, &mut io::stdout().lock(), &mut io::stderr()))

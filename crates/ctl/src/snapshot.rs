@@ -12,6 +12,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use connect::flags::go_duration;
 use connect::{Failure, Settings};
 use placement::Factor;
+use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::partition_flags::PartitionFlags;
@@ -25,6 +26,7 @@ used only if it is the only endpoint.
 With --every, the command runs until SIGTERM or SIGINT and continues after failures. Its exit
 code is 1 if the last attempt failed. Files are named by time and revision. Snapshots that are
 already in the directory count towards --keep. Other files are never removed.
+`sinew backup run` also saves the changes between snapshots, and is the recommended way.
 
 Examples:
   sinew snapshot save backup.snap --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
@@ -187,7 +189,7 @@ struct PeriodicArgs {
 pub type Operation<'a, T = ()> = Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
 
 /// Operations on snapshot files. The binary implements them, because they need the crate `offline`.
-pub trait SnapshotFiles {
+pub trait SnapshotFiles: Sync {
     /// Downloads a snapshot to the file `path` and verifies it; with a schedule, repeatedly into the directory `path`.
     fn save<'a>(
         &self,
@@ -196,6 +198,15 @@ pub trait SnapshotFiles {
         settings: &'a Settings,
         streams: &'a mut Streams<'_>,
     ) -> Operation<'a>;
+
+    /// Downloads a snapshot to the new file `path` and verifies it. Returns the ID of its cluster, and its revision.
+    fn download<'a>(&self, path: &'a Path, settings: &'a Settings) -> Operation<'a, (u64, i64)>;
+
+    /// Verifies a file and returns its revision. Unlike [`Self::summary`], it blocks and handles no signals.
+    fn revision(&self, file: &Path) -> Result<i64, Failure>;
+
+    /// Applies changes to a snapshot, and writes another. Returns the number of its keys.
+    fn replay(&self, replay: Replay) -> Operation<'static, u64>;
 
     /// Verifies a file and describes its contents.
     fn summary(&self, input: InputArgs) -> Operation<'static, SnapshotSummary>;
@@ -223,6 +234,32 @@ pub trait SnapshotKeys {
 
     /// The events from revision `from` on, in order.
     fn events(&self, from: i64) -> Result<Vec<Event>, Status>;
+}
+
+/// The parameters of [`SnapshotFiles::replay`].
+#[derive(Debug)]
+pub struct Replay {
+    /// The snapshot to begin from.
+    pub base: PathBuf,
+    /// The changes after it. If they end without [`mvcc::Import::Finish`], nothing is written.
+    pub steps: mpsc::Receiver<ReplayStep>,
+    /// The revision at which they end.
+    pub revision: i64,
+    /// A restore of the new file begins above this revision.
+    pub horizon: i64,
+    /// An existing directory for temporary files, on the file system of `output`.
+    pub scratch: PathBuf,
+    /// The file to create.
+    pub output: PathBuf,
+}
+
+/// A change that a [`Replay`] applies.
+#[derive(Debug)]
+pub enum ReplayStep {
+    /// A step of an import.
+    Import(mvcc::Import),
+    /// All users and roles.
+    Users(ImportUsersRequest),
 }
 
 /// The schedule of `snapshot save --every --keep`.

@@ -15,6 +15,7 @@ use storage::disk::publish;
 
 use crate::input::{etcd_kind, io, read, unusable};
 use crate::offline_engine::OfflineEngine;
+use crate::output::refuse_existing;
 use crate::progress::Progress;
 use crate::restore::{refuse_input_in, remove};
 use crate::saved_users;
@@ -39,7 +40,7 @@ pub struct Exported {
 /// [`Fault::Refused`] if `output` exists or `file` is not one of Sinew's snapshots; [`Fault::Corrupt`]; [`Fault::Io`].
 /// Nothing is left behind in these cases.
 pub fn export_to_etcd(file: &Path, output: &Path, progress: &dyn Progress) -> Result<Exported, Fault> {
-    refuse_existing(output)?;
+    refuse_existing(output, "an export")?;
     if etcd_kind(file)?.is_some() {
         return Err(Fault::Refused(format!(
             "{} is already in etcd's format: specify a snapshot that was saved from Sinew",
@@ -59,22 +60,12 @@ pub fn export_to_etcd(file: &Path, output: &Path, progress: &dyn Progress) -> Re
     let exported = DataDir::lock(&staging).and_then(|_lock| {
         let part = staging.join("part");
         let exported = convert(file, &staging.join("engine"), &part, progress)?;
-        refuse_existing(output)?;
+        refuse_existing(output, "an export")?;
         publish(&part, output)?;
         Ok(exported)
     });
     let removed = remove(&staging);
     exported.and_then(|exported| removed.map(|()| exported))
-}
-
-fn refuse_existing(output: &Path) -> Result<(), Fault> {
-    if output.symlink_metadata().is_err() {
-        return Ok(());
-    }
-    Err(Fault::Refused(format!(
-        "{} already exists: specify a new file; an export never overwrites one",
-        output.display()
-    )))
 }
 
 /// A snapshot is sorted by key and etcd's database by revision, so the rows pass through an engine in `scratch`.

@@ -1,15 +1,18 @@
 //! The tools that work on files while no member runs: they restore, inspect and export snapshots, and recover clusters.
 //!
 //! `input` opens a snapshot of Sinew or etcd, and `saved_keys` and `saved_users` read it. `restore` and `recover` write
-//! a new data directory through `seed_data`, and `export` writes a snapshot for etcd.
+//! a new data directory through `seed_data`, `export` writes a snapshot for etcd, and `replay` one with the changes of
+//! an archive.
 
 mod bounds;
 mod export;
 mod from_etcd;
 mod input;
 mod offline_engine;
+mod output;
 mod progress;
 mod recover;
+mod replay;
 mod restore;
 mod saved_keys;
 mod saved_users;
@@ -19,6 +22,7 @@ pub use export::{Exported, export_to_etcd};
 pub use input::{Input, InputOptions, Summary, summary};
 pub use progress::Progress;
 pub use recover::{RecoverOptions, Recovered, RecoverySource, before_start, recover};
+pub use replay::Replay;
 pub use restore::{RestoreOptions, Restored, restore};
 pub use saved_keys::SavedKeys;
 pub use saved_users::saved_users;

@@ -8,8 +8,6 @@
 mod selection;
 mod survivors;
 
-use std::fs::File;
-use std::io::Write as _;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
@@ -21,13 +19,13 @@ use member::startup::StartError;
 use mvcc::MemberRecord;
 use node::backup::{BUMP_REVISION, Backup};
 use placement::PartitionCount;
-use storage::disk::{SyncMode, publish};
-use storage::{DataDir, FirstMembers, Identity, OsDisk, SnapshotFrames, SnapshotReader, recovery_swap};
+use storage::disk::SyncMode;
+use storage::{DataDir, FirstMembers, Identity, OsDisk, recovery_swap};
 use tracing::warn;
 
 use self::survivors::{Replayed, Survivor, describe, identity};
-use crate::input::{io, summary};
-use crate::restore::remove;
+use crate::output::write_snapshot;
+use crate::progress::Unobserved;
 use crate::seed_data::{Continuation, InitialMember};
 
 /// What to recover, and how.
@@ -247,7 +245,7 @@ fn write(options: &RecoverOptions<'_>, survivors: &[Survivor], new_dir: &Path) -
     };
     match options.snapshot {
         _ if options.dry_run => {}
-        Some(file) => write_snapshot(file, backup)?,
+        Some(file) => write_snapshot(file, backup, &Unobserved).map(drop)?,
         None => write_data_dir(new_dir, &survivors[0], &replayed.members()?, &backup, options.bump)?,
     }
     Ok(recovered)
@@ -268,25 +266,6 @@ fn incomplete(survivors: &[Survivor], replayed: &Replayed<'_>) -> Fault {
         replayed.count(),
         missing.join(", ")
     ))
-}
-
-/// Writes a snapshot file, which gets its name once it is durable and verified.
-fn write_snapshot(file: &Path, backup: Backup) -> Result<(), Fault> {
-    let mut part = file.to_owned().into_os_string();
-    part.push(".part");
-    let part = PathBuf::from(part);
-    let mut output = File::create(&part).map_err(|error| io("create", &part, &error))?;
-    let (mut reader, mut frames) =
-        (SnapshotReader::new(backup.rows).filter_map(mvcc::saved_value), SnapshotFrames::default());
-    let mut complete = || {
-        while let Some(chunk) = reader.next_chunk()? {
-            output.write_all(&frames.frame(&chunk)).map_err(|error| io("write", &part, &error))?;
-        }
-        output.sync_all().map_err(|error| io("sync", &part, &error))?;
-        summary(&part)?;
-        publish(&part, file)
-    };
-    complete().or_else(|fault| remove(&part).and(Err(fault)))
 }
 
 /// Creates the data directory of the new cluster. The cluster gets a new ID, so that returning members of the old

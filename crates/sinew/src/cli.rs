@@ -14,7 +14,7 @@ use connect::Globals;
 use connect::flags::{go_style, with_environment};
 use connect::identity::IdentityArgs;
 use connect::security::TlsArgs;
-use ctl::{MigrateArgs, TopArgs, VerifyArgs};
+use ctl::{BackupArgs, MigrateArgs, TopArgs, VerifyArgs};
 
 use crate::cert::CertArgs;
 use crate::demo::DemoArgs;
@@ -48,7 +48,7 @@ Exit codes:
   130  Terminated by a second interrupt";
 
 /// The subcommands that take the client flags but are not etcdctl's, and so not subcommands of `ctl`.
-const NON_ETCDCTL_SUBCOMMANDS: [&str; 4] = ["status", "top", "migrate", "verify"];
+const NON_ETCDCTL_SUBCOMMANDS: [&str; 5] = ["status", "top", "backup", "migrate", "verify"];
 
 #[derive(Debug, Parser)]
 #[command(
@@ -83,6 +83,8 @@ Examples:
     Status,
     /// Show a live view of hot spots, data sizes and connected clients
     Top(TopArgs),
+    /// Back up every change continuously, and extract the state of any moment
+    Backup(Box<BackupArgs>),
     /// Copy the changes of a running etcd or Sinew into a standby cluster
     Migrate(Box<MigrateArgs>),
     /// Compare the keys, leases, users and roles of two stores
@@ -134,6 +136,8 @@ pub(crate) enum Invocation {
     Status(Box<Globals>),
     /// Show what the cluster is busy with.
     Top(TopArgs, Box<Globals>),
+    /// Write or read an archive.
+    Backup(Box<BackupArgs>, Box<Globals>),
     /// Follow another store, or finish the import.
     Migrate(Box<MigrateArgs>, Box<Globals>),
     /// Compare two stores.
@@ -176,6 +180,7 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
         Action::Cert(arguments) => Invocation::Cert(arguments),
         Action::Status => Invocation::Status(globals()?),
         Action::Top(arguments) => Invocation::Top(arguments, globals()?),
+        Action::Backup(arguments) => Invocation::Backup(arguments, globals()?),
         Action::Migrate(arguments) => Invocation::Migrate(arguments, globals()?),
         Action::Verify(arguments) => Invocation::Verify(arguments, globals()?),
         Action::Recover(arguments) => Invocation::Recover(arguments),
@@ -308,8 +313,10 @@ fn take_non_etcdctl_subcommand(args: &mut Vec<OsString>) -> Option<String> {
 fn complete_subcommand(prefix: &str) -> Option<String> {
     let command = Cli::command();
     let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
-    // `ver` means `version`, as in etcdctl.
-    let is_candidate = |name: &str| name.starts_with(prefix) && (name != "verify" || !"version".starts_with(prefix));
+    // A newer subcommand leaves an abbreviation to the one that had it: `ver` means `version`, as in etcdctl.
+    let newer = [("verify", "version"), ("backup", "bench"), ("revert", "recover")];
+    let yields = |name: &str| newer.iter().any(|(newer, older)| *newer == name && older.starts_with(prefix));
+    let is_candidate = |name: &str| name.starts_with(prefix) && !yields(name);
     let mut candidates = names.iter().filter(|name| is_candidate(name));
     match (candidates.next(), candidates.next()) {
         (Some(subcommand), None) if !prefix.is_empty() => Some((*subcommand).to_owned()),

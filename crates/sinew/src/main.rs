@@ -51,6 +51,10 @@ fn main() -> ExitCode {
         Ok(Invocation::Status(globals)) => exit(ctl::status(*globals)),
         Ok(Invocation::Top(arguments, globals)) => exit(ctl::top(&arguments, *globals)),
         Ok(Invocation::Migrate(arguments, globals)) => exit(ctl::migrate(&arguments, *globals, &LocalSnapshots)),
+        Ok(Invocation::Backup(arguments, globals)) => exit(
+            logging::install("info", "console", "stderr", None)
+                .and_then(|_| ctl::backup(&arguments, *globals, &LocalSnapshots)),
+        ),
         Ok(Invocation::Verify(arguments, globals)) => exit(ctl::verify(&arguments, *globals)),
         Ok(Invocation::Client(command, globals)) => exit(ctl::run(*command, *globals, &LocalSnapshots)),
         Err(error) => {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{PYTHON, drive_python, install, install_requirements, run_command};
+use super::{PYTHON, drive_python, install, install_conda, install_requirements, run_command};
 use crate::cluster::{clear, free_ports, joined};
 use crate::say;
 
@@ -28,16 +28,8 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
 }
 
 fn find_helm(work: &Path) -> Result<PathBuf, String> {
-    let exists = |program: &str| Command::new(program).arg("--help").output().is_ok();
-    if exists(NAME) {
+    if Command::new(NAME).arg("--help").output().is_ok() {
         return Ok(NAME.into());
     }
-    install(NAME, work, |folder| {
-        if !exists("micromamba") {
-            return Err("neither helm nor micromamba is in PATH; install one of them".to_owned());
-        }
-        let flags = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
-        run_command(Command::new("micromamba").args(flags).arg(folder.join("prefix")).arg(PACKAGE))
-    })?;
-    Ok(work.join(NAME).join("prefix/bin/helm"))
+    Ok(install_conda(NAME, work, PACKAGE)?.join(NAME))
 }

@@ -6,21 +6,18 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use api::mvccpb::event::EventType;
-use api::mvccpb::{Event, KeyValue};
 use api::sinew::v1::{ImportChangesRequest, ImportStatusResponse};
-use base::{LeaseId, Revision};
+use base::Revision;
 use connect::Failure;
 use connect::follow::{Update, revision_of};
 use futures_util::FutureExt as _;
-use mvcc::{ImportBatcher, ImportChanges, ImportCursor, ImportEvent};
+use mvcc::{ImportBatcher, ImportChanges, ImportCursor};
 use tokio::time::timeout;
 use tonic::Code;
 
 use super::context::Context;
-use super::feed::Feed;
 use super::origin;
-use crate::store::Error;
+use crate::store::{Error, Feed, Store, from_wire, to_wire};
 
 /// How long to wait for the events at the cursor if no others are due. etcd reads history every 100 ms, and sends
 /// nothing if the cursor's events are compacted.
@@ -33,8 +30,6 @@ pub(super) struct Copier<'a, 'b> {
     /// The first update, which was read for the check of the source.
     first: Option<Update>,
     batcher: ImportBatcher,
-    /// The last complete revision of the target, as far as it is known.
-    cursor: i64,
 }
 
 impl<'a, 'b> Copier<'a, 'b> {
@@ -52,7 +47,8 @@ impl<'a, 'b> Copier<'a, 'b> {
         let events = first.as_ref().map_or(&[][..], |update| &update.events);
         origin::check(&context.source, &context.target, cursor, events).await?;
         let batcher = ImportBatcher::new(ImportCursor { revision: Revision(cursor), events: status.offset });
-        Ok(Self { context, feed, first, batcher, cursor })
+        context.cursor.set(cursor);
+        Ok(Self { context, feed, first, batcher })
     }
 
     /// Copies changes as they happen.
@@ -65,10 +61,10 @@ impl<'a, 'b> Copier<'a, 'b> {
     /// Copies at least the changes up to `revision`, and returns the cursor.
     pub(super) async fn catch_up(&mut self, revision: i64) -> Result<i64, Error> {
         self.feed.request_progress();
-        while self.cursor < revision {
+        while self.context.cursor.get() < revision {
             self.step().await?;
         }
-        Ok(self.cursor)
+        Ok(self.context.cursor.get())
     }
 
     async fn step(&mut self) -> Result<(), Error> {
@@ -76,7 +72,8 @@ impl<'a, 'b> Copier<'a, 'b> {
             let (context, status) = (self.context, self.context.status().await?);
             let cursor = ImportCursor { revision: Revision(status.cursor), events: status.offset };
             let feed = Feed::open(&context.source, status.cursor, false).await?;
-            *self = Self { context, feed, first: None, batcher: ImportBatcher::new(cursor), cursor: status.cursor };
+            context.cursor.set(status.cursor);
+            *self = Self { context, feed, first: None, batcher: ImportBatcher::new(cursor) };
         }
         Ok(())
     }
@@ -88,7 +85,7 @@ impl<'a, 'b> Copier<'a, 'b> {
             None => Some(self.feed.next().await?),
         };
         while let Some(update) = next {
-            let before = self.cursor;
+            let before = self.context.cursor.get();
             for event in update.events.into_iter().filter(|event| revision_of(event) > before) {
                 if let Some(batch) = self.batcher.push(from_wire(event))
                     && !self.send(batch).await?
@@ -97,7 +94,8 @@ impl<'a, 'b> Copier<'a, 'b> {
                 }
             }
             self.batcher.complete(Revision(update.complete));
-            next = if self.cursor == before { self.feed.next().now_or_never().transpose()? } else { None };
+            next =
+                if self.context.cursor.get() == before { self.feed.next().now_or_never().transpose()? } else { None };
         }
         match self.batcher.take() {
             Some(batch) => self.send(batch).await,
@@ -106,46 +104,27 @@ impl<'a, 'b> Copier<'a, 'b> {
     }
 
     /// Returns whether the cursor is at the end of the batch afterwards.
-    async fn send(&mut self, batch: ImportChanges) -> Result<bool, Error> {
-        let request = ImportChangesRequest {
-            after: batch.from.revision.0,
-            offset: batch.from.events,
-            through: batch.to.revision.0,
-            events: batch.events.into_iter().map(to_wire).collect(),
-        };
-        let response = self.context.target.call(request).await.map_err(|error| match error.code() {
-            Some(Code::OutOfRange) => Error::fatal(format!(
-                "{}; restart the members of the target with the source's --max-request-bytes, and repeat the command",
-                Failure::from(error).reason()
-            )),
-            _ => error,
-        })?;
-        self.cursor = response.cursor;
-        Ok(ImportCursor { revision: Revision(response.cursor), events: response.offset } == batch.to)
+    async fn send(&self, batch: ImportChanges) -> Result<bool, Error> {
+        let (end, cursor) = (batch.to, send(&self.context.target, batch).await?);
+        self.context.cursor.set(cursor.revision.0);
+        Ok(cursor == end)
     }
 }
 
-fn from_wire(event: Event) -> ImportEvent {
-    let kind = event.r#type();
-    let KeyValue { key, create_revision, mod_revision, version, value, lease } = event.kv.unwrap_or_default();
-    let (create_revision, mod_revision, lease) = (Revision(create_revision), Revision(mod_revision), LeaseId(lease));
-    match kind {
-        EventType::Put => {
-            ImportEvent::Put(mvcc::KeyValue { key, create_revision, mod_revision, version, lease, value })
-        }
-        EventType::Delete => ImportEvent::Delete(key, mod_revision),
-    }
-}
-
-fn to_wire(event: ImportEvent) -> Event {
-    let (kind, pair) = match event {
-        ImportEvent::Put(mvcc::KeyValue { key, create_revision, mod_revision, version, lease, value }) => {
-            let (create_revision, mod_revision, lease) = (create_revision.0, mod_revision.0, lease.0);
-            (EventType::Put, KeyValue { key, create_revision, mod_revision, version, value, lease })
-        }
-        ImportEvent::Delete(key, revision) => {
-            (EventType::Delete, KeyValue { key, mod_revision: revision.0, ..KeyValue::default() })
-        }
+/// Imports a batch, and returns the cursor of the target afterwards.
+pub(super) async fn send(target: &Store, batch: ImportChanges) -> Result<ImportCursor, Error> {
+    let request = ImportChangesRequest {
+        after: batch.from.revision.0,
+        offset: batch.from.events,
+        through: batch.to.revision.0,
+        events: batch.events.into_iter().map(to_wire).collect(),
     };
-    Event { r#type: kind.into(), kv: Some(pair), prev_kv: None }
+    let response = target.call(request).await.map_err(|error| match error.code() {
+        Some(Code::OutOfRange) => Error::fatal(format!(
+            "{}; restart the members of the target with the source's --max-request-bytes, and repeat the command",
+            Failure::from(error).reason()
+        )),
+        _ => error,
+    })?;
+    Ok(ImportCursor { revision: Revision(response.cursor), events: response.offset })
 }

@@ -1,9 +1,10 @@
 //! What all steps of a migration use.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::Write;
 
-use api::sinew::v1::ImportStatusResponse;
+use api::sinew::v1::{ImportStatusResponse, ReplicationStatusRequest, ReplicationStatusResponse};
+use tonic::Code;
 
 use crate::snapshot::SnapshotFiles;
 use crate::store::{Error, Store};
@@ -12,7 +13,9 @@ use crate::store::{Error, Store};
 pub(super) struct Context<'a> {
     pub(super) source: Store,
     pub(super) target: Store,
-    pub(super) snapshots: &'static (dyn SnapshotFiles + Sync),
+    pub(super) snapshots: &'static dyn SnapshotFiles,
+    /// The last complete revision of the target, as far as this process knows.
+    pub(super) cursor: Cell<i64>,
     /// Standard error, which concurrent steps share.
     pub(super) err: RefCell<&'a mut dyn Write>,
 }
@@ -26,6 +29,14 @@ impl Context<'_> {
     /// Prints a line of progress.
     pub(super) fn report(&self, line: &str) -> Result<(), Error> {
         Ok(writeln!(self.err.borrow_mut(), "{line}")?)
+    }
+}
+
+/// The lag and the fence of a cluster. etcd and earlier releases have neither.
+pub(super) async fn replication_status(store: &Store) -> Result<ReplicationStatusResponse, Error> {
+    match store.call(ReplicationStatusRequest {}).await {
+        Err(error) if error.code() == Some(Code::Unimplemented) => Ok(ReplicationStatusResponse::default()),
+        response => response,
     }
 }
 

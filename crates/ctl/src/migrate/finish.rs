@@ -18,16 +18,15 @@ use tonic::Code;
 
 use super::changes::Copier;
 use super::context::{self, Context};
-use super::feed::Feed;
 use super::leases;
 use super::users::{self, UsersState};
 use crate::quote::quoted;
-use crate::store::{Error, Store};
+use crate::store::{Error, Feed, Store};
 
 /// How long the source is observed. Copying happens meanwhile.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 /// The most leases whose TTLs are copied again. That takes a fraction of the quiet time.
-const LEASES_REFRESHED_MAX: usize = 1_000;
+pub(super) const LEASES_REFRESHED_MAX: usize = 1_000;
 /// Attempts to finish at the target's cursor, which a following `migrate` moves when leases expire at the source.
 pub(super) const ATTEMPTS_MAX: usize = 20;
 
@@ -132,7 +131,11 @@ pub(super) async fn finish_at(target: &Store, cursor: i64) -> Result<Option<i64>
     Ok((!status.importing).then_some(status.cursor))
 }
 
-async fn copy_users(context: &Context<'_>, state: &UsersState, assumes_same_passwords: bool) -> Result<(), Error> {
+pub(super) async fn copy_users(
+    context: &Context<'_>,
+    state: &UsersState,
+    assumes_same_passwords: bool,
+) -> Result<(), Error> {
     let mut is_copied = state.is_copied(context).await?;
     if is_copied && state.may_hide_changes() {
         is_copied = assumes_same_passwords

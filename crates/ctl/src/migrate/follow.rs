@@ -7,14 +7,15 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use api::ErrorCode;
+use api::sinew::v1::CopyProgress;
 use connect::server_error::ServerError;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::changes::Copier;
-use super::context::Context;
+use super::context::{self, Context};
 use super::leases;
 use super::users::{self, UsersState};
-use crate::store::Error;
+use crate::store::{Error, Store};
 
 /// The shortest interval between two polls of the leases, the users or the lag.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,27 +23,40 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_PAUSE_FACTOR: u32 = 4;
 /// The shortest interval between two lines about the lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the cursor is compared with the revision whose lag is being measured.
+const CURSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A standby with a greater lag needs attention.
+const LAG_MS_MAX: u64 = 60_000;
 /// The delay before starting over after a cluster was unavailable.
 const RESTART_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Returns the last imported revision when another process has finished the import.
 pub(super) async fn run(context: &Context<'_>) -> Result<i64, Error> {
+    until_finished(&context.target, &|line| context.report(line), async || follow(context).await).await
+}
+
+/// Repeats `attempt` after failures, until it returns the last imported revision or the import is finished.
+pub(super) async fn until_finished(
+    target: &Store,
+    report: &dyn Fn(&str) -> Result<(), Error>,
+    attempt: impl AsyncFn() -> Result<i64, Error>,
+) -> Result<i64, Error> {
     loop {
-        let error = match follow(context).await {
+        let error = match attempt().await {
             Ok(cursor) => return Ok(cursor),
             Err(error) => error,
         };
         // After the finish the target rejects every step, and the source may be gone.
-        if let Ok(status) = context.status().await
+        if let Ok(status) = context::status(target).await
             && !status.importing
         {
             return Ok(status.cursor);
         }
         match error {
-            Error::Unavailable(reason) => context.report(&format!("Warning: {reason}; retrying"))?,
+            Error::Unavailable(reason) => report(&format!("Warning: {reason}; retrying"))?,
             // With several partitions the finish has several steps, and leases keep expiring at the source.
             error if error.is(ServerError::Own(ErrorCode::ImportFrozen)) => {
-                context.report("Waiting for the finish to complete; if it was interrupted, repeat it")?;
+                report("Waiting for the finish to complete; if it was interrupted, repeat it")?;
             }
             error => return Err(error),
         }
@@ -58,8 +72,14 @@ async fn follow(context: &Context<'_>) -> Result<i64, Error> {
     let mut copier = Copier::open(context, &status).await?;
     context.report(&format!("Following the source from revision {}", status.cursor))?;
     let (has_leases, has_users) = (Cell::new(false), Cell::new(false));
-    let copy =
-        async { tokio::try_join!(copier.run(), poll_leases(context, &has_leases), poll_users(context, &has_users)) };
+    let copy = async {
+        tokio::try_join!(
+            copier.run(),
+            poll_leases(context, &has_leases),
+            poll_users(context, &has_users),
+            report_lag(context)
+        )
+    };
     tokio::select! {
         copied = copy => match copied? {},
         cursor = report_until_finished(context, || has_leases.get() && has_users.get()) => cursor,
@@ -86,6 +106,20 @@ async fn poll_users(context: &Context<'_>, is_copied: &Cell<bool>) -> Result<Inf
         copied = Some(state);
         is_copied.set(true);
         pause(started).await;
+    }
+}
+
+/// Reports how long ago the source had a revision, as soon as the target has it too.
+async fn report_lag(context: &Context<'_>) -> Result<Infallible, Error> {
+    loop {
+        let started = Instant::now();
+        let revision = context.source.revision().await?;
+        while context.cursor.get() < revision {
+            sleep(CURSOR_POLL_INTERVAL).await;
+        }
+        let lag_ms = started.elapsed().as_millis() as u64;
+        context.target.report(CopyProgress { revision, lag_ms, lag_ms_max: LAG_MS_MAX, ..Default::default() }).await?;
+        sleep_until(started + POLL_INTERVAL).await;
     }
 }
 

@@ -7,7 +7,7 @@ use api::sinew::v1::{ImportLeasesRequest, ImportedLease};
 use base::limits::IMPORT_LEASES_MAX;
 
 use super::context::Context;
-use crate::store::Error;
+use crate::store::{Error, Store};
 
 /// Adds and removes leases until the target has those of the source.
 ///
@@ -19,12 +19,16 @@ pub(super) async fn copy(context: &Context<'_>, refresh_max: usize) -> Result<()
     let wanted = current.iter().copied().filter(|id| copied.len() <= refresh_max || !copied.contains(id));
     let ttls = context.source.granted_ttls(wanted).await?;
     let leases: Vec<_> = ttls.into_iter().map(|(id, ttl)| ImportedLease { id, ttl }).collect();
+    import(&context.target, &leases, &Vec::from_iter(copied.difference(&current).copied())).await
+}
+
+/// Adds or updates `leases` in the target, and then removes others.
+pub(super) async fn import(target: &Store, leases: &[ImportedLease], removed: &[i64]) -> Result<(), Error> {
     for leases in leases.chunks(IMPORT_LEASES_MAX) {
-        context.target.call(ImportLeasesRequest { leases: leases.to_vec(), removed: Vec::new() }).await?;
+        target.call(ImportLeasesRequest { leases: leases.to_vec(), removed: Vec::new() }).await?;
     }
-    let removed: Vec<i64> = copied.difference(&current).copied().collect();
     for removed in removed.chunks(IMPORT_LEASES_MAX) {
-        context.target.call(ImportLeasesRequest { leases: Vec::new(), removed: removed.to_vec() }).await?;
+        target.call(ImportLeasesRequest { leases: Vec::new(), removed: removed.to_vec() }).await?;
     }
     Ok(())
 }

@@ -1,35 +1,41 @@
 //! `sinew migrate`: copies the changes of a running etcd or Sinew into a standby, with their original revisions.
 //!
-//! Invariants: the source is only read, and the target stores all progress, so every step can be interrupted, repeated,
-//! or run by two processes at once. `follow` and `finish` direct the steps `origin`, `changes`, `leases` and `users`.
-//! `promote` finishes without the source.
+//! Invariants: only `fence` writes to the source, and the target stores all progress, so every step can be interrupted,
+//! repeated, or run by two processes at once. `follow`, `finish` and `fence` direct the steps `origin`, `changes`,
+//! `leases` and `users`. `promote` finishes without the source, and `from_archive` follows its backup.
 
 mod changes;
 mod context;
-mod feed;
+mod fence;
 mod finish;
 mod follow;
+mod from_archive;
 mod leases;
 mod origin;
 mod promote;
 mod users;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::Write;
 
+use archive::Location;
 use clap::Args;
 use connect::{Failure, Format, Settings, signals};
 
 use self::context::Context;
+use crate::backup::open_archive;
 use crate::snapshot::SnapshotFiles;
 use crate::store::{FromFlags, Store};
+
+const INTERRUPTED: &str = "Interrupted. Repeat the command to resume";
 
 /// Arguments of `migrate`.
 #[derive(Debug, Args)]
 #[command(
     after_help = "The cluster at --endpoints is the target. It must have been restored from a snapshot of the source
-with `sinew snapshot restore --standby`. The source may be etcd 3.4 or later, or Sinew, and is only
-read. If authentication is enabled, both clusters need a user with the root role.
+with `sinew snapshot restore --standby`. The source may be etcd 3.4 or later, Sinew, or an archive of
+`sinew backup run`. Except with --fence-source and --unfence-source, it is only read. If authentication
+is enabled, both clusters need a user with the root role.
 
 Without --finish, the command copies changes until it is interrupted or the import is finished. It
 reconnects after failures, and resumes where the target stands.
@@ -42,13 +48,20 @@ Example:
   # Start the clients with the endpoints of the target."
 )]
 pub struct MigrateArgs {
-    /// Endpoints of the cluster to copy from
+    /// Endpoints of the cluster to copy from, or an archive: s3://BUCKET/PREFIX, /DIRECTORY or ./DIRECTORY
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
     from: Vec<String>,
     /// Copy the last changes and open the target for writes. Fails while clients write to the source
     #[arg(long)]
     finish: bool,
-    /// With --finish and without --from: open the target as it is, because the source is lost
+    /// With --finish: first make the source refuse all writes, so that its clients need not be stopped
+    #[arg(long, requires = "finish", conflicts_with = "force")]
+    fence_source: bool,
+    /// Give up a switch, and let the source accept writes again. Fails if the target has taken over
+    #[arg(long, conflicts_with_all = ["finish", "bump_revision"])]
+    unfence_source: bool,
+    /// With --finish: open the target without the source's last changes, because that is lost. With
+    /// --unfence-source: do not contact the target
     #[arg(long)]
     force: bool,
     /// With --force: increase the revision by this amount, and compact the history. Choose a value greater than the
@@ -66,18 +79,25 @@ impl MigrateArgs {
     fn validate(&self, settings: &Settings) -> Result<(), Failure> {
         let problem = if settings.style.format != Format::Simple {
             "migrate supports only -w simple; `sinew status -w json` reports the state of a standby"
-        } else if (self.force || self.assume_same_passwords) && !self.finish {
+        } else if (self.force && !self.unfence_source || self.assume_same_passwords) && !self.finish {
             "--force and --assume-same-passwords need --finish"
         } else if self.bump_revision.is_some() && !self.force {
             "--bump-revision needs --finish --force; an orderly finish keeps the revisions"
-        } else if self.force && !self.from.is_empty() {
-            "--force finishes without the source and cannot be combined with --from"
-        } else if !self.force && self.from.is_empty() {
+        } else if self.is_from_archive() && (self.unfence_source || self.finish && !self.force) {
+            "an archive may lack the last changes of its cluster: specify that with --from, or, if it is lost, use \
+             --finish --force"
+        } else if self.finish && self.force && !self.from.is_empty() && !self.is_from_archive() {
+            "--force finishes without the source and cannot be combined with --from, except with an archive"
+        } else if !(self.finish && self.force) && self.from.is_empty() {
             "specify the source with --from; if it is lost, --finish --force opens the target as it is"
         } else {
             return Ok(());
         };
         Err(Failure::Usage(problem.to_owned()))
+    }
+
+    fn is_from_archive(&self) -> bool {
+        self.from.first().is_some_and(|from| Location::is_meant(from))
     }
 }
 
@@ -85,26 +105,40 @@ impl MigrateArgs {
 pub(crate) async fn run(
     arguments: &MigrateArgs,
     settings: Settings,
-    snapshots: &'static (dyn SnapshotFiles + Sync),
+    snapshots: &'static dyn SnapshotFiles,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> Result<(), Failure> {
     arguments.validate(&settings)?;
     let target = Store::new("the target", "--user", settings.clone());
-    if arguments.force {
+    if arguments.is_from_archive() {
+        // The parser has split the name at its commas.
+        let archive = open_archive(&arguments.from.join(","))?;
+        match from_archive::run(&archive, &target, arguments.finish, err).await? {
+            Some(cursor) if !arguments.finish => return print_finished(cursor, out),
+            Some(_) => {}
+            None => return Ok(writeln!(err, "{INTERRUPTED}")?),
+        }
+    }
+    if arguments.finish && arguments.force {
         let bump = arguments.bump_revision.unwrap_or(mvcc::BUMP_REVISION);
         return print_finished(promote::run(&target, bump, err).await?, out);
     }
     let source = Store::new("the source", "--from-user", arguments.flags.settings(&arguments.from, &settings)?);
-    let context = Context { source, target, snapshots, err: RefCell::new(err) };
+    let context = Context { source, target, snapshots, cursor: Cell::new(0), err: RefCell::new(err) };
+    if arguments.unfence_source {
+        fence::lift(&context, arguments.force).await?;
+        return Ok(writeln!(out, "The source is not fenced, and accepts writes")?);
+    }
     // Returning, unlike the default action of a signal, removes the temporary snapshot.
     tokio::select! {
         result = migrate(arguments, &context, out) => result,
         () = signals::stop() => match arguments.finish {
+            true if arguments.fence_source => Err(Failure::Request(format!("interrupted; {}", fence::ADVICE))),
             true => Err(Failure::Request(
                 "interrupted; the import may or may not be finished: repeat the command".to_owned(),
             )),
-            false => Ok(context.report("Interrupted. Repeat the command to resume")?),
+            false => Ok(context.report(INTERRUPTED)?),
         },
     }
 }
@@ -116,6 +150,7 @@ async fn migrate(arguments: &MigrateArgs, context: &Context<'_>, out: &mut dyn W
         return print_finished(follow::run(context).await?, out);
     }
     let cursor = match status.importing {
+        true if arguments.fence_source => fence::finish(context).await?,
         true => finish::run(context, arguments.assume_same_passwords).await?,
         false => status.cursor,
     };

@@ -9,9 +9,8 @@ use api::mvccpb::event::EventType;
 use connect::follow::revision_of;
 use connect::server_error::ServerError;
 
-use super::feed::compacted;
 use crate::quote::quoted;
-use crate::store::{Error, Pages, Store};
+use crate::store::{Error, Pages, Store, compacted};
 
 /// The number of events at the cursor that are compared.
 const EVENTS_MAX: usize = 8;

@@ -12,8 +12,9 @@ use api::etcdserverpb::CompactionRequest;
 use api::sinew::v1::ImportChangesRequest;
 use connect::server_error::ServerError;
 
-use super::context;
+use super::context::{self, replication_status};
 use super::finish::{ATTEMPTS_MAX, finish_at, finish_at_cursor, still_importing};
+use crate::print::lag;
 use crate::store::{Error, Store};
 
 /// The largest `--bump-revision`. An import accepts revisions up to twice as much.
@@ -26,6 +27,9 @@ pub(super) async fn run(target: &Store, bump: i64, err: &mut dyn Write) -> Resul
         return Ok(status.cursor);
     }
     writeln!(err, "Warning: any changes of the source after revision {} are not in the target", status.cursor)?;
+    if let Some(standby) = replication_status(target).await?.standby.filter(|standby| standby.revision > 0) {
+        writeln!(err, "The target was last known to have all of them {} ago", lag(standby.lag_ms))?;
+    }
     if bump > 0 {
         match finish_above(target, bump).await {
             // That finish has copied everything from a source without writers, and has fixed the last revision.

@@ -3,15 +3,8 @@
 //! A snapshot is as large as the database, so one is downloaded only if something has changed. Since etcd 3.5 the auth
 //! revision shows every change. On 3.4 all changes are visible except that of a password.
 
-use std::io::Write as _;
-
-use api::etcdserverpb::SnapshotRequest;
-use api::etcdserverpb::maintenance_client::MaintenanceClient;
-use tempfile::NamedTempFile;
-use tokio::task::spawn_blocking;
-
 use super::context::Context;
-use crate::store::{AuthVersion, Error, Link, Users};
+use crate::store::{AuthVersion, Error, Users};
 
 /// What the API of the source reveals about the state of its users and roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,36 +52,8 @@ async fn has_same_roles_and_no_users(context: &Context<'_>) -> Result<bool, Erro
 /// Replaces the users and roles of the target by those in a new snapshot of the source.
 pub(super) async fn copy(context: &Context<'_>) -> Result<(), Error> {
     context.report("Downloading a snapshot of the source, for its users and roles")?;
-    let download = context.source.with_link(async |link| {
-        // A member's snapshot has only what that member has applied.
-        context.source.revision_at(link).await?;
-        download(link).await
-    });
-    let (file, snapshots) = (download.await?, context.snapshots);
-    // Verifying a large file on this thread would make the concurrent requests time out.
-    let users = spawn_blocking(move || snapshots.users(file.path())).await;
-    let users = users.expect("reading a snapshot does not panic").map_err(Error::Fatal)?;
+    let users = context.source.saved_users(context.snapshots).await?;
     let counts = format!("users: {}, roles: {}", users.users.len(), users.roles.len());
     context.target.call(users).await?;
     context.report(&format!("Copied the users and roles ({counts})"))
-}
-
-/// The file is readable only by its owner, and is removed when it is dropped.
-async fn download(link: &Link) -> Result<NamedTempFile, Error> {
-    let unwritable = |error| {
-        let directory = std::env::temp_dir();
-        Error::fatal(format!(
-            "cannot save a snapshot of the source in {}: {error}; set TMPDIR to a directory with enough disk space",
-            directory.display()
-        ))
-    };
-    let mut file = NamedTempFile::with_prefix("sinew-migrate-").map_err(unwritable)?;
-    let (channel, request) = link.session.prepare(SnapshotRequest {});
-    // Preparing a snapshot may take longer than the command timeout. Pings detect a member that has failed.
-    let response = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX).snapshot(request).await;
-    let mut chunks = response.map_err(|status| link.error(status))?.into_inner();
-    while let Some(chunk) = chunks.message().await.map_err(|status| link.error(status))? {
-        file.write_all(&chunk.blob).map_err(unwritable)?;
-    }
-    Ok(file)
 }

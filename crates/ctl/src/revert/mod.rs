@@ -10,17 +10,20 @@ use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Write};
 use std::path::PathBuf;
 
+use archive::Target;
 use bytes::Bytes;
 use clap::Args;
 use connect::server_error::ServerError;
-use connect::{Failure, Format, Settings, grouped};
+use connect::{Failure, Format, Settings, grouped, signals};
 use serde_json::json;
 
 use self::apply::Applied;
 use self::plan::{KEYS_SHOWN, Plan};
+use crate::backup::{Extraction, open_archive, parse_time};
 use crate::kv::span;
 use crate::quote::{counted, quoted};
-use crate::snapshot::SnapshotFiles;
+use crate::scratch::Scratch;
+use crate::snapshot::{SnapshotFiles, SnapshotKeys};
 use crate::store::{ALL_KEYS, Error, PageSource, Pages, Store};
 use crate::streams::Streams;
 
@@ -39,6 +42,12 @@ pub struct RevertArgs {
     /// Return to the state at this revision; `sinew get --history` helps to find it
     #[arg(long, value_name = "REV", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
+    /// With --archive: return to the state at this time, in RFC 3339 with an offset, or this long ago, such as 10m
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "to_revision")]
+    to_time: Option<u64>,
+    /// Read the earlier state from this archive of `sinew backup run` instead of the cluster's history
+    #[arg(long, value_name = "ARCHIVE", conflicts_with = "snapshot")]
+    archive: Option<String>,
     /// Read the earlier state from this snapshot file instead of the cluster's history
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
@@ -57,8 +66,11 @@ impl RevertArgs {
     /// The key and the range end.
     fn range(&self) -> Result<(Bytes, Bytes), Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
-        if self.to_revision.is_none() && self.snapshot.is_none() {
-            return usage("specify the earlier state with --to-revision, --snapshot or both");
+        if self.to_time.is_some() && self.archive.is_none() {
+            return usage("--to-time needs --archive, because only `sinew backup run` records the times of revisions");
+        }
+        if self.to_revision.is_none() && self.to_time.is_none() && self.snapshot.is_none() {
+            return usage("specify the earlier state with --to-revision, --snapshot, or --archive and --to-time");
         }
         match &self.operands[..] {
             _ if self.all => Ok((ALL_KEYS, ALL_KEYS)),
@@ -72,7 +84,7 @@ impl RevertArgs {
 pub(crate) async fn run(
     arguments: &RevertArgs,
     settings: &Settings,
-    snapshots: &dyn SnapshotFiles,
+    snapshots: &'static dyn SnapshotFiles,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
     let is_json = match settings.style.format {
@@ -81,8 +93,16 @@ pub(crate) async fn run(
         _ => return Err(Failure::Usage("revert supports only the output formats simple and json".to_owned())),
     };
     let range = arguments.range()?;
-    let file = arguments.snapshot.as_ref().map(|file| snapshots.keys(file, &range.0, &range.1)).transpose()?;
     let store = Store::new("the cluster", "--user", settings.clone()).with_probe_of(range.0.clone());
+    let file = match (&arguments.archive, &arguments.snapshot) {
+        (Some(archive), _) => {
+            let target = arguments.to_time.map(Target::Time).or(arguments.to_revision.map(Target::Revision));
+            let target = target.expect("the arguments are checked");
+            Some(archived_keys(archive, target, &range, &store, snapshots, streams.err).await?)
+        }
+        (None, Some(file)) => Some(snapshots.keys(file, &range.0, &range.1)?),
+        (None, None) => None,
+    };
     let began = store.revision().await?;
     let source = file.as_deref().map_or(PageSource::Store(&store), PageSource::File);
     let mut earlier = Pages::of_range(source, arguments.to_revision.unwrap_or(0), range.clone());
@@ -125,10 +145,34 @@ pub(crate) async fn run(
     }
 }
 
+async fn archived_keys(
+    archive: &str,
+    target: Target,
+    (key, range_end): &(Bytes, Bytes),
+    store: &Store,
+    snapshots: &'static dyn SnapshotFiles,
+    err: &mut dyn Write,
+) -> Result<Box<dyn SnapshotKeys>, Failure> {
+    let archive = open_archive(archive)?;
+    // An unreachable cluster is reported before the long step.
+    store.revision().await?;
+    let scratch = Scratch::temporary()?;
+    let output = scratch.path().join("earlier.snap");
+    let extracted = Extraction { archive: &archive, target, snapshots, scratch: &scratch }.write(&output, err).await?;
+    signals::exit_on_stop()?;
+    writeln!(err, "The earlier state is {}.", extracted.describe())?;
+    if let Some(other) = extracted.plan.cluster_id.filter(|id| *id != store.id()) {
+        writeln!(err, "Warning: that state is of cluster {other:x}, and this is cluster {:x}", store.id())?;
+    }
+    snapshots.keys(&output, key, range_end)
+}
+
 fn with_advice(error: Error, arguments: &RevertArgs) -> Failure {
     let Some(revision) = arguments.to_revision else { return error.into() };
     Failure::Request(match (error.is(ServerError::Compacted), &arguments.snapshot) {
-        (true, None) => format!("revision {revision} is compacted; use --snapshot with a snapshot of that time"),
+        (true, None) => {
+            format!("revision {revision} is compacted; use --archive, or --snapshot with a snapshot of that time")
+        }
         (true, Some(_)) => format!("the snapshot does not have revision {revision}; omit --to-revision for its latest"),
         (false, _) => format!("cannot read revision {revision}: {}", Failure::from(error).reason()),
     })

@@ -1,9 +1,10 @@
-//! A cluster that `migrate`, `verify` and `revert` work with for a long time: Sinew, or etcd 3.4 or later.
+//! A cluster that `backup`, `migrate`, `verify` and `revert` work with for a long time: Sinew, or etcd 3.4 or later.
 //!
 //! Unlike [`Client`], which connects for each request, a [`Store`] keeps one [`Session`] and replaces it when it fails.
 //! Invariants: it repeats only requests that are safe to repeat, and every member that it uses belongs to the cluster
 //! that it reached first.
 
+mod feed;
 mod flags;
 mod keys;
 mod leases;
@@ -14,7 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use api::etcdserverpb::{RangeRequest, StatusRequest};
-use api::sinew::v1::{ImportStatusRequest, ImportStatusResponse};
+use api::sinew::v1::{CopyProgress, ImportStatusRequest, ImportStatusResponse, ReportProgressRequest};
 use bytes::Bytes;
 use connect::client::UnaryRequest;
 use connect::identity::Identity;
@@ -24,6 +25,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
+pub(crate) use feed::{Feed, compacted, from_wire, to_wire};
 pub(crate) use flags::{AgainstFlags, FromFlags};
 pub(crate) use keys::{ALL_KEYS, PageSource, Pages, Pairs};
 pub(crate) use users::{AuthVersion, Users};
@@ -45,6 +47,8 @@ pub(crate) enum Error {
         /// The text for the user.
         message: String,
     },
+    /// The changes that are to be copied next are compacted. The text is for a user of `migrate`.
+    Compacted(String),
     /// The command cannot continue.
     Fatal(Failure),
 }
@@ -68,7 +72,7 @@ impl Error {
     fn status(&self) -> Option<&Status> {
         match self {
             Self::Rejected { status, .. } => Some(status),
-            Self::Unavailable(_) | Self::Fatal(_) => None,
+            Self::Unavailable(_) | Self::Compacted(_) | Self::Fatal(_) => None,
         }
     }
 }
@@ -76,9 +80,26 @@ impl Error {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
-            Error::Unavailable(message) | Error::Rejected { message, .. } => Self::Request(message),
+            Error::Unavailable(message) | Error::Compacted(message) | Error::Rejected { message, .. } => {
+                Self::Request(message)
+            }
             Error::Fatal(failure) => failure,
         }
+    }
+}
+
+impl From<archive::Error> for Error {
+    fn from(error: archive::Error) -> Self {
+        match error {
+            archive::Error::Unavailable(reason) => Self::Unavailable(reason),
+            archive::Error::Damaged(_) | archive::Error::Refused(_) => Self::fatal(error.to_string()),
+        }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        Self::Fatal(failure)
     }
 }
 
@@ -140,6 +161,11 @@ impl Store {
         self.name
     }
 
+    /// The ID of the cluster; 0 until a request has succeeded.
+    pub(crate) fn id(&self) -> u64 {
+        self.cluster.get().unwrap_or(0)
+    }
+
     /// Connects to both clusters, and fails if they are the same one.
     pub(crate) async fn connect_with(&self, other: &Self) -> Result<(), Error> {
         tokio::try_join!(self.revision(), other.revision())?;
@@ -165,6 +191,14 @@ impl Store {
         match self.call(ImportStatusRequest::default()).await {
             Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
             response => response.map(Some),
+        }
+    }
+
+    /// Records the progress of a copy. Returns false if the cluster is not fully upgraded to a release that stores it.
+    pub(crate) async fn report(&self, progress: CopyProgress) -> Result<bool, Error> {
+        match self.call(ReportProgressRequest { progress: Some(progress) }).await {
+            Err(error) if matches!(error.code(), Some(Code::Unimplemented | Code::FailedPrecondition)) => Ok(false),
+            response => response.map(|_| true),
         }
     }
 

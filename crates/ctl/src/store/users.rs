@@ -1,17 +1,23 @@
-//! Reads what the API reveals of the users and roles of a [`Store`], which is everything except passwords.
+//! Reads the users and roles of a [`Store`]. The API reveals everything except passwords, which a snapshot has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 
+use api::etcdserverpb::maintenance_client::MaintenanceClient;
 use api::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest, AuthUserListRequest,
-    AuthenticateRequest,
+    AuthenticateRequest, SnapshotRequest,
 };
+use api::sinew::v1::ImportUsersRequest;
 use bytes::Bytes;
 use connect::server_error::ServerError;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use tokio::task::spawn_blocking;
 use tonic::Code;
 
-use super::{Error, Store};
+use super::{Error, Link, Store};
+use crate::scratch::Scratch;
+use crate::snapshot::SnapshotFiles;
 
 /// Requests for users or roles in flight.
 const REQUESTS_MAX: usize = 32;
@@ -76,6 +82,40 @@ impl Store {
         let (users, roles) = tokio::try_join!(users, roles)?;
         Ok(Users { users, roles })
     }
+
+    /// Downloads a snapshot, which is as large as the database, and reads its users with their password hashes.
+    pub(crate) async fn saved_users(&self, snapshots: &'static dyn SnapshotFiles) -> Result<ImportUsersRequest, Error> {
+        let scratch = Scratch::temporary()?;
+        let file = scratch.path().join("users.snap");
+        self.with_link(async |link| {
+            // A member's snapshot has only what that member has applied.
+            self.revision_at(link).await?;
+            download(link, &file).await
+        })
+        .await?;
+        // Verifying a large file on this thread would make the concurrent requests time out.
+        let users = spawn_blocking(move || snapshots.users(&file)).await;
+        Ok(users.expect("reading a snapshot does not panic")?)
+    }
+}
+
+async fn download(link: &Link, path: &std::path::Path) -> Result<(), Error> {
+    let unwritable = |error| {
+        Error::fatal(format!(
+            "cannot save a snapshot of {} in {}: {error}; set TMPDIR to a directory with enough disk space",
+            link.name,
+            std::env::temp_dir().display()
+        ))
+    };
+    let mut file = connect::private_files::create(path).map_err(unwritable)?;
+    let (channel, request) = link.session.prepare(SnapshotRequest {});
+    // Preparing a snapshot may take longer than the command timeout. Pings detect a member that has failed.
+    let response = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX).snapshot(request).await;
+    let mut chunks = response.map_err(|status| link.error(status))?.into_inner();
+    while let Some(chunk) = chunks.message().await.map_err(|status| link.error(status))? {
+        file.write_all(&chunk.blob).map_err(unwritable)?;
+    }
+    Ok(())
 }
 
 /// Reads a user or role for each name, and omits those that were deleted meanwhile.

@@ -1,4 +1,4 @@
-//! Logging through `tracing`, for `serve`, `demo` and periodic snapshots.
+//! Logging through `tracing`, for `serve`, `demo` and backups.
 
 mod audit;
 mod file;

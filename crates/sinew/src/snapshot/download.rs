@@ -251,9 +251,14 @@ async fn receive(client: &Client, part: &Path) -> Result<Summary, DownloadError>
     while let Some(piece) = pieces.message().await.map_err(refused)? {
         output.write_all(&piece.blob).map_err(DownloadError::Local)?;
     }
-    output.sync_all().map_err(DownloadError::Local)?;
-    // Verify the file on disk, because that is what will be restored.
-    offline::summary(part).map_err(|fault| DownloadError::Remote(fault.to_string()))
+    let part = part.to_owned();
+    // Not on this thread, where `backup run` copies changes meanwhile.
+    let verified = tokio::task::spawn_blocking(move || {
+        output.sync_all().map_err(DownloadError::Local)?;
+        // Verify the file on disk, because that is what will be restored.
+        offline::summary(&part).map_err(|fault| DownloadError::Remote(fault.to_string()))
+    });
+    verified.await.expect("reading a snapshot does not panic")
 }
 
 #[cfg(test)]

@@ -12,9 +12,13 @@ use std::path::Path;
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::mvccpb::Event;
 use api::sinew::v1::ImportUsersRequest;
+use base::{Fault, Revision};
 use bytes::Bytes;
 use connect::{Failure, Settings, private_files};
-use ctl::{InputArgs, Operation, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary, Streams};
+use ctl::{
+    InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary,
+    Streams,
+};
 use node::backup::Layout;
 use offline::Progress;
 use offline::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
@@ -47,6 +51,33 @@ impl SnapshotFiles for LocalSnapshots {
             Some(SaveSchedule { every, keep }) => Box::pin(periodic::run(path, every, keep, settings)),
             None => Box::pin(save(settings, path, streams)),
         }
+    }
+
+    fn download<'a>(&self, path: &'a Path, settings: &'a Settings) -> Operation<'a, (u64, i64)> {
+        Box::pin(async move {
+            let (part, plan) = (Part::new(path.with_extension("part"))?, download::plan(settings).await?);
+            let (cluster, taken) = (plan.cluster, download::take(settings, plan, &part).await?);
+            part.complete(path).map(|()| (cluster, taken.summary.revision))
+        })
+    }
+
+    fn revision(&self, file: &Path) -> Result<i64, Failure> {
+        offline::summary(file).map(|summary| summary.revision).map_err(failure)
+    }
+
+    fn replay(&self, replay: Replay) -> Operation<'static, u64> {
+        let Replay { base, mut steps, revision, horizon, scratch, output } = replay;
+        Box::pin(task::run(Leaves::Files, move |progress| {
+            let mut steps = std::iter::from_fn(|| steps.blocking_recv()).map(|step| match step {
+                ReplayStep::Import(step) => Ok(step),
+                ReplayStep::Users(users) => member::convert::import_users(users)
+                    .map(mvcc::Import::Users)
+                    .map_err(|error| Fault::Refused(error.to_string())),
+            });
+            let (revision, horizon) = (Revision(revision), Revision(horizon));
+            let replay = offline::Replay { base: &base, revision, horizon, scratch: &scratch, progress };
+            replay.write(&mut steps, &output).map_err(failure)
+        }))
     }
 
     fn summary(&self, input: InputArgs) -> Operation<'static, SnapshotSummary> {
@@ -108,7 +139,7 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
     let config = serve::config_of(&arguments.serve_flags)?;
     let rules = arguments.partitions.rules().map_err(Failure::Usage)?;
     let data_dir = config.data_dir.clone();
-    let copy = task::until_signal(copy_of_pipe(&arguments.input.file, &data_dir)).await?;
+    let copy = connect::signals::interruptible(copy_of_pipe(&arguments.input.file, &data_dir)).await?;
     let file = copy.as_ref().map_or(&*arguments.input.file, Part::path).to_owned();
     let options = input_options(arguments.input);
     let input = task::run(Leaves::Nothing, move |progress| Input::open(&file, &options, progress).map_err(failure));

@@ -15,9 +15,6 @@ use tokio::sync::oneshot;
 
 /// The length of the progress bar.
 const BAR_STEPS: u64 = 100;
-/// The exit code after a signal, as shells report an interrupted program.
-const EXIT_INTERRUPTED: u8 = 130;
-
 /// What an operation leaves behind if the process exits during it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leaves {
@@ -56,17 +53,7 @@ pub(super) async fn run<T: Send + 'static>(
         };
     }
     bar.finish_and_clear();
-    outcome.unwrap_or(Err(Failure::Exit(EXIT_INTERRUPTED)))
-}
-
-/// Runs `work` until a signal arrives. The handlers are installed first, so it may create files that it removes when it
-/// is dropped.
-pub(super) async fn until_signal<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    tokio::select! {
-        biased;
-        () = signals::stop() => Err(Failure::Exit(EXIT_INTERRUPTED)),
-        result = work => result,
-    }
+    outcome.unwrap_or(Err(Failure::Exit(signals::EXIT_INTERRUPTED)))
 }
 
 struct Observer {

@@ -8,12 +8,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use api::etcdserverpb::WatchCreateRequest;
+use api::mvccpb::event::EventType;
+use api::mvccpb::{Event, KeyValue};
+use base::{LeaseId, Revision};
 use connect::follow::{Ended, Follow, Position, Update};
 use futures_util::FutureExt as _;
+use mvcc::ImportEvent;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::store::{ALL_KEYS, Error, Link, Store};
+use super::{ALL_KEYS, Error, Link, Store};
 
 /// The first version whose progress notifications are reliable in every release. Sinew reports a later one.
 const RELIABLE_PROGRESS_VERSION: (u32, u32) = (3, 6);
@@ -21,7 +25,7 @@ const RELIABLE_PROGRESS_VERSION: (u32, u32) = (3, 6);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An open watch at one member.
-pub(super) struct Feed<'a> {
+pub(crate) struct Feed<'a> {
     store: &'a Store,
     link: Rc<Link>,
     follow: Follow,
@@ -30,7 +34,7 @@ pub(super) struct Feed<'a> {
 impl<'a> Feed<'a> {
     /// Watches from the revision `after` on, inclusive. A compaction at exactly the first revision of a watch makes
     /// etcd omit that revision's deletes, so the events of `after` may be incomplete, but later ones are not.
-    pub(super) async fn open(store: &'a Store, after: i64, prev_kv: bool) -> Result<Self, Error> {
+    pub(crate) async fn open(store: &'a Store, after: i64, prev_kv: bool) -> Result<Self, Error> {
         let create = WatchCreateRequest {
             key: ALL_KEYS,
             range_end: ALL_KEYS,
@@ -52,7 +56,7 @@ impl<'a> Feed<'a> {
     }
 
     /// Waits for the next response. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Result<Update, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Update, Error> {
         loop {
             match timeout(PROGRESS_INTERVAL, self.follow.next()).await {
                 Ok(update) => {
@@ -64,7 +68,7 @@ impl<'a> Feed<'a> {
     }
 
     /// Requests a progress notification, if the server's are reliable.
-    pub(super) fn request_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         self.follow.request_progress();
     }
 
@@ -79,11 +83,39 @@ impl<'a> Feed<'a> {
 }
 
 /// The error if `store` no longer has the changes after `revision`.
-pub(super) fn compacted(store: &Store, revision: i64) -> Error {
-    Error::fatal(format!(
+pub(crate) fn compacted(store: &Store, revision: i64) -> Error {
+    Error::Compacted(format!(
         "{} has compacted its history beyond revision {revision}, so the changes since then cannot be read. Restore \
-         the target from a newer snapshot, and make the source retain its history until `sinew migrate` has caught up \
-         (--auto-compaction-retention; in Kubernetes, the API server's --etcd-compaction-interval)",
+         the target from a newer snapshot, or catch up with --from ARCHIVE. Make the source retain its history until \
+         `sinew migrate` has caught up (--auto-compaction-retention; in Kubernetes, the API server's \
+         --etcd-compaction-interval)",
         store.name()
     ))
+}
+
+/// An event of a watch as one of an import.
+pub(crate) fn from_wire(event: Event) -> ImportEvent {
+    let kind = event.r#type();
+    let KeyValue { key, create_revision, mod_revision, version, value, lease } = event.kv.unwrap_or_default();
+    let (create_revision, mod_revision, lease) = (Revision(create_revision), Revision(mod_revision), LeaseId(lease));
+    match kind {
+        EventType::Put => {
+            ImportEvent::Put(mvcc::KeyValue { key, create_revision, mod_revision, version, lease, value })
+        }
+        EventType::Delete => ImportEvent::Delete(key, mod_revision),
+    }
+}
+
+/// The reverse of [`from_wire`].
+pub(crate) fn to_wire(event: ImportEvent) -> Event {
+    let (kind, pair) = match event {
+        ImportEvent::Put(mvcc::KeyValue { key, create_revision, mod_revision, version, lease, value }) => {
+            let (create_revision, mod_revision, lease) = (create_revision.0, mod_revision.0, lease.0);
+            (EventType::Put, KeyValue { key, create_revision, mod_revision, version, value, lease })
+        }
+        ImportEvent::Delete(key, revision) => {
+            (EventType::Delete, KeyValue { key, mod_revision: revision.0, ..KeyValue::default() })
+        }
+    };
+    Event { r#type: kind.into(), kv: Some(pair), prev_kv: None }
 }

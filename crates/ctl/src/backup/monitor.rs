@@ -1,0 +1,169 @@
+//! Shows the progress of `backup run`: to the cluster, for `sinew status`, and at `/metrics` and `/readyz`.
+//!
+//! Invariant: only a state that can be restored counts as progress, so segments without a snapshot do not.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::sinew::v1::CopyProgress;
+use archive::{Mark, time};
+use bytes::Bytes;
+use connect::Failure;
+use http_body_util::Full;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Response, StatusCode, Uri, header};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use super::LAG_MS_MAX;
+use super::process::{Backoff, Process};
+use crate::store::Error;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The bounds of the HTTP server. Each connection serves one request.
+const CONNECTIONS_MAX: usize = 32;
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Default, Clone, Copy)]
+struct Values {
+    restorable: Mark,
+    failures: u64,
+    gaps: u64,
+}
+
+/// The metrics of the process.
+#[derive(Default, Clone)]
+pub(super) struct Metrics(Arc<Mutex<Values>>);
+
+impl Metrics {
+    /// Starts serving them at these URLs.
+    pub(super) async fn listen(urls: &[String]) -> Result<Self, Failure> {
+        let metrics = Self::default();
+        for url in urls {
+            let parsed = url.parse::<Uri>().ok().filter(|url| url.scheme_str() == Some("http") && url.port().is_some());
+            let invalid =
+                || Failure::Usage(format!("--listen-metrics-urls: {url:?} is not like http://127.0.0.1:2382"));
+            let address = parsed.and_then(|url| url.into_parts().authority).ok_or_else(invalid)?;
+            let listener = TcpListener::bind(address.as_str()).await;
+            let listener = listener.map_err(|error| Failure::Request(format!("cannot listen at {url}: {error}")))?;
+            tokio::spawn(metrics.clone().serve(listener));
+        }
+        Ok(metrics)
+    }
+
+    pub(super) fn count_failure(&self) {
+        self.0.lock().failures += 1;
+    }
+
+    pub(super) fn count_gap(&self) {
+        self.0.lock().gaps += 1;
+    }
+
+    async fn serve(self, listener: TcpListener) {
+        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        while let Ok(permit) = Arc::clone(&connections).acquire_owned().await {
+            let Ok((stream, _)) = listener.accept().await else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            let metrics = self.clone();
+            let service = service_fn(move |request| std::future::ready(metrics.respond(request.uri().path())));
+            let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+            // A connection that fails concerns only its client.
+            tokio::spawn(async move { drop((timeout(CONNECTION_TIMEOUT, connection).await, permit)) });
+        }
+    }
+
+    fn respond(&self, path: &str) -> hyper::http::Result<Response<Full<Bytes>>> {
+        let values = *self.0.lock();
+        let (status, text) = match path {
+            "/metrics" => (StatusCode::OK, render(values)),
+            "/readyz" if lag_ms(values.restorable) <= LAG_MS_MAX => (StatusCode::OK, "ok\n".to_owned()),
+            "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, "no recent state is restorable\n".to_owned()),
+            _ => (StatusCode::NOT_FOUND, "not found\n".to_owned()),
+        };
+        Response::builder().status(status).header(header::CONTENT_TYPE, "text/plain; version=0.0.4").body(text.into())
+    }
+}
+
+fn render(Values { restorable, failures, gaps }: Values) -> String {
+    [
+        (
+            "restorable_timestamp_seconds",
+            "gauge",
+            "The time of the newest restorable state.",
+            restorable.unix_ms / 1000,
+        ),
+        ("restorable_revision", "gauge", "The newest restorable revision.", restorable.revision.unsigned_abs()),
+        ("failures_total", "counter", "Steps that failed and were retried.", failures),
+        ("gaps_total", "counter", "Gaps that this process has recorded.", gaps),
+    ]
+    .map(|(name, kind, help, value)| {
+        let name = format!("sinew_backup_{name}");
+        format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+    })
+    .concat()
+}
+
+fn lag_ms(mark: Mark) -> u64 {
+    time::now_ms().saturating_sub(mark.unix_ms)
+}
+
+pub(super) async fn run(process: &Process<'_>) -> Infallible {
+    // The metrics must not wait for a cluster that does not respond.
+    tokio::select! {
+        never = update_metrics(process) => never,
+        never = report_changes(process) => never,
+    }
+}
+
+async fn update_metrics(process: &Process<'_>) -> Infallible {
+    loop {
+        if let Some(restorable) = restorable(process)
+            && std::mem::replace(&mut process.metrics.0.lock().restorable, restorable).revision == 0
+        {
+            info!(revision = restorable.revision, "the archive is restorable, and changes are being stored");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn report_changes(process: &Process<'_>) -> Infallible {
+    let (mut reported, mut was_accepted, mut backoff) = (None, true, Backoff::new());
+    loop {
+        let current = Some(restorable(process));
+        if process.tail.get().is_some() && current != reported {
+            match report(process).await {
+                Ok(is_accepted) => {
+                    if std::mem::replace(&mut was_accepted, is_accepted) && !is_accepted {
+                        warn!("`sinew status` cannot show this backup: the cluster has an older member, or 16 others");
+                    }
+                    (reported, backoff) = (current, Backoff::new());
+                }
+                Err(error) => {
+                    process.failed("report the progress to the cluster", error);
+                    backoff.wait().await;
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn restorable(process: &Process<'_>) -> Option<Mark> {
+    process.tail.get().filter(|tail| process.restorable_chain.get() == Some(tail.chain)).map(|tail| tail.reached)
+}
+
+/// Sends the progress to the cluster, and returns whether that has stored it.
+pub(super) async fn report(process: &Process<'_>) -> Result<bool, Error> {
+    let (revision, lag_ms) = restorable(process).map_or((0, 0), |mark| (mark.revision, lag_ms(mark)));
+    let archive = process.archive.location().to_string();
+    let progress = CopyProgress { archive, revision, lag_ms, lag_ms_max: LAG_MS_MAX, problem: String::new() };
+    process.cluster.report(progress).await
+}

@@ -1,0 +1,83 @@
+//! Polls what a watch does not carry: the time of revisions, leases, and users.
+//!
+//! Invariant: a poll counts only while the cluster is known to continue the archive, and a failed one delays no other.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use archive::{Mark, time};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use super::process::Process;
+use crate::store::Error;
+
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
+/// While the archive is unavailable, times are kept for about a day.
+const MARKS_MAX: usize = 100_000;
+/// A slow poll is followed by a pause that is this many times as long, which bounds the load on the cluster.
+const PAUSE_FACTOR: u32 = 4;
+
+pub(super) async fn run(process: &Process<'_>) -> Infallible {
+    let interval = process.arguments.flush_every;
+    tokio::select! {
+        never = repeat(process, "read the revision", interval.min(MARK_INTERVAL), async || mark(process).await.map(drop)) => never,
+        never = repeat(process, "read the leases", interval, async || leases(process).await) => never,
+        never = repeat(process, "read the users", interval, async || users(process).await) => never,
+    }
+}
+
+async fn repeat(
+    process: &Process<'_>,
+    action: &str,
+    interval: Duration,
+    poll: impl AsyncFn() -> Result<(), Error>,
+) -> Infallible {
+    loop {
+        let (started, mut pause) = (Instant::now(), interval);
+        if process.tail.get().is_some() {
+            match poll().await {
+                Ok(()) if interval > MARK_INTERVAL => pause = pause.max(started.elapsed() * PAUSE_FACTOR),
+                Ok(()) => {}
+                Err(error) => process.failed(action, error),
+            }
+        }
+        sleep(pause).await;
+    }
+}
+
+/// Records the current revision with the time, and returns it.
+pub(super) async fn mark(process: &Process<'_>) -> Result<i64, Error> {
+    let revision = process.cluster.revision().await?;
+    let marks = &mut process.polled.borrow_mut().marks;
+    if marks.len() < MARKS_MAX {
+        // The clock is read afterwards, so the revision has no write from after this time.
+        marks.push_back(Mark { unix_ms: time::now_ms(), revision });
+    }
+    Ok(revision)
+}
+
+/// Updates the list of leases.
+pub(super) async fn leases(process: &Process<'_>) -> Result<(), Error> {
+    // A lease that the recorder adds meanwhile may be newer than the list.
+    let known: BTreeSet<i64> = process.polled.borrow().leases.keys().copied().collect();
+    let current = process.cluster.lease_ids().await?;
+    let ttls = process.cluster.granted_ttls(current.difference(&known).copied()).await?;
+    let leases = &mut process.polled.borrow_mut().leases;
+    leases.retain(|id, _| current.contains(id) || !known.contains(id));
+    leases.extend(ttls);
+    Ok(())
+}
+
+async fn users(process: &Process<'_>) -> Result<(), Error> {
+    let current = process.cluster.auth_version().await?.map(|version| (version.revision, version.is_enabled));
+    let recorded = process.tail.get().map(|tail| (tail.auth_revision, tail.auth_enabled));
+    let polled = process.polled.borrow().users.as_ref().map(|users| (users.auth_revision, users.auth_enabled));
+    if recorded.is_some() && current != recorded && current != polled {
+        info!("users or roles have changed: downloading a snapshot for their password hashes");
+        let users = process.cluster.saved_users(process.files).await?;
+        process.polled.borrow_mut().users = Some(users);
+    }
+    Ok(())
+}

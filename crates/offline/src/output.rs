@@ -1,0 +1,45 @@
+//! Creates output files.
+//!
+//! Invariant: a file gets its name only when it is complete, durable and verified.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use base::Fault;
+use node::backup::Backup;
+use storage::disk::publish;
+use storage::{SnapshotFrames, SnapshotReader};
+
+use crate::input::{Summary, io, read};
+use crate::progress::Progress;
+use crate::restore::remove;
+
+/// Writes a snapshot file.
+pub(crate) fn write_snapshot(file: &Path, backup: Backup, progress: &dyn Progress) -> Result<Summary, Fault> {
+    let mut part = file.to_owned().into_os_string();
+    part.push(".part");
+    let part = PathBuf::from(part);
+    let mut output = File::create(&part).map_err(|error| io("create", &part, &error))?;
+    let (mut reader, mut frames) =
+        (SnapshotReader::new(backup.rows).filter_map(mvcc::saved_value), SnapshotFrames::default());
+    let mut complete = || {
+        while let Some(chunk) = reader.next_chunk()? {
+            output.write_all(&frames.frame(&chunk)).map_err(|error| io("write", &part, &error))?;
+            progress.report("Writing", 0, 0)?;
+        }
+        output.sync_all().map_err(|error| io("sync", &part, &error))?;
+        let summary = read(&part, ("Verifying", progress), |_, _| Ok(()))?;
+        publish(&part, file).map(|()| summary)
+    };
+    complete().or_else(|fault| remove(&part).and(Err(fault)))
+}
+
+/// Fails if `output` exists. `operation` is the subject of the message.
+pub(crate) fn refuse_existing(output: &Path, operation: &str) -> Result<(), Fault> {
+    if output.symlink_metadata().is_err() {
+        return Ok(());
+    }
+    let output = output.display();
+    Err(Fault::Refused(format!("{output} already exists: specify a new file; {operation} never overwrites one")))
+}
