@@ -18,7 +18,10 @@ fn an_upgrade_restarts_only_a_member_that_runs() {
     command.args(["-c", &format!("{mocks}\n{script}"), "postinst", "configure", "0.1.0"]);
     let ended = run_to_end(command);
     assert!(ended.status.success(), "{}", ended.output);
-    assert_eq!(ended.output, "deb-systemd-invoke try-restart sinew.service\n");
+    assert_eq!(
+        ended.output,
+        "deb-systemd-invoke try-restart sinew.service sinew-backup.service sinew-migrate.service\n"
+    );
 }
 
 #[test]

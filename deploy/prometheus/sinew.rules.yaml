@@ -175,3 +175,25 @@ groups:
           description: >-
             `sinew limit list` shows the limit, and `sinew top` the clients. Fix the client, or raise or remove the
             limit.
+
+      - alert: SinewBackupBehind
+        expr: min by (job, archive) (sinew_backup_lag_seconds) > 180
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the backup to {{ $labels.archive }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            A disaster would lose the changes since then, and a compaction would leave a gap. Check `sinew backup run`
+            and its log. If the backup is retired, run `sinew backup forget`.
+
+      - alert: SinewStandbyBehind
+        expr: min by (job) (sinew_standby_lag_seconds) > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind its source"
+          description: >-
+            A promotion would lose the changes since then. Check `sinew migrate` and its log. If the source has
+            compacted those changes, catch up from its archive.

@@ -154,6 +154,22 @@ def back_up(release: Release) -> bytes:
     return pod.run("cat", f"/backups/{new}")
 
 
+def back_up_continuously(release: Release) -> None:
+    """Runs the pods of `backup.url` and `standby.from`. The release is no standby, which `migrate` must find out."""
+    store("secrets/variables", {"SINEW_USER": f"root:{ROOT_PASSWORD}", "SINEW_COMMAND_TIMEOUT": f"{TIMEOUT_SECONDS}s"})
+    release.render("backup.enabled=true,backup.url=s3://bucket/a,backup.envSecret=variables")
+    same("a claim for a backup to a bucket", False, "PersistentVolumeClaim" in release.objects)
+    release.render("backup.url=/backups,backup.extraArgs={--flush-every=1s}")
+    backup = Pod("backup", release.objects["Deployment"]["spec"]["template"], ADDRESSES[-1], release.hosts, "")
+    wait_for("the readiness of the backup pod", lambda: backup.probe("readiness"))
+    backup.run("sinew", "backup", "verify", "/backups")
+    same("its exit code", 0, backup.stop())
+    release.render(f"backup.enabled=false,standby.from={DATA / 'secrets'},standby.envSecret=variables")
+    migrate = Pod("migrate", release.objects["Deployment"]["spec"]["template"], ADDRESSES[-1], release.hosts, "")
+    wait_for("migrate to reach the release", lambda: "the target is not a standby" in migrate.log())
+    migrate.kill()
+
+
 def refuse_removals(release: Release) -> None:
     def remove(*arguments: str) -> tuple[int, list[bytes]]:
         result = release.pods[0].execute("sinew", "node", "remove", *arguments, *release.flags)
@@ -242,6 +258,7 @@ def main() -> None:
     with machine():
         release = restore(snapshot)
         lose_volume(release)
+        back_up_continuously(release)
         detect_planted_loss(release)
     compose()
     image()

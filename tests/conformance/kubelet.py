@@ -176,6 +176,8 @@ class Pod(Container):
         def expand(text: str) -> str:
             return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
 
+        for source in self._spec.get("envFrom", []):
+            variables |= {key.name: key.read_text() for key in (DATA / "secrets" / source["secretRef"]["name"]).iterdir()}
         for variable in self._spec["env"]:
             match variable.get("valueFrom"):
                 case {"fieldRef": {"fieldPath": field}}:

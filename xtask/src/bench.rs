@@ -4,6 +4,7 @@
 //! run at the same time and take the load alternately, so that a change in the machine's speed affects both.
 //! `scenario` has the benchmarks with a method of their own.
 
+mod backup;
 mod cases;
 mod edge;
 mod elastic;

@@ -54,6 +54,11 @@ impl Process {
         let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
         child.map(Self).map_err(|cause| format!("starting {}: {cause}", command.get_program().display()))
     }
+
+    /// Its process id.
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
 }
 
 impl Drop for Process {
@@ -74,12 +79,34 @@ impl Cluster {
         arguments: &[impl AsRef<OsStr>],
         has_tls: bool,
     ) -> Result<Self, String> {
+        Self::start_from(None, binary, folder, size, arguments, has_tls)
+    }
+
+    /// Starts a standby of Sinew from a snapshot.
+    pub fn start_standby(snapshot: &Path, binary: &Path, folder: &Path, size: usize) -> Result<Self, String> {
+        Self::start_from(Some(snapshot), binary, folder, size, &["serve"], false)
+    }
+
+    fn start_from(
+        snapshot: Option<&Path>,
+        binary: &Path,
+        folder: &Path,
+        size: usize,
+        arguments: &[impl AsRef<OsStr>],
+        has_tls: bool,
+    ) -> Result<Self, String> {
         clear(folder)?;
         let mut cluster = Self { nodes: Vec::new(), unused: free_ports(2)?, folder: folder.to_owned(), has_tls };
         let peers = free_ports(size)?;
         let members: Vec<String> =
             peers.iter().enumerate().map(|(at, port)| format!("node{at}={}", cluster.url(*port))).collect();
-        for port in peers {
+        for (at, port) in peers.into_iter().enumerate() {
+            if let Some(snapshot) = snapshot {
+                let (mut restore, name) = (Command::new(binary), format!("node{at}"));
+                restore.args(["snapshot", "restore", "--standby", "--name", &name]).arg(snapshot);
+                restore.args(["--initial-cluster", &members.join(","), "--initial-advertise-peer-urls"]);
+                crate::output_of(restore.arg(cluster.url(port)).arg("--data-dir").arg(folder.join(name)))?;
+            }
             cluster
                 .spawn(Command::new(binary).args(arguments).args(["--initial-cluster", &members.join(",")]), port)?;
         }
@@ -118,7 +145,7 @@ impl Cluster {
 
     /// The process id of each node.
     pub fn pids(&self) -> impl Iterator<Item = u32> {
-        self.nodes.iter().map(|node| node.process.0.id())
+        self.nodes.iter().map(|node| node.process.id())
     }
 
     /// The process id of each node, comma separated.

@@ -23,6 +23,9 @@ use documentation::Documentation;
 use elf::Architecture;
 use optimized::Pgo;
 
+/// The systemd units in `packaging`.
+const UNITS: [&str; 3] = ["sinew.service", "sinew-backup.service", "sinew-migrate.service"];
+
 /// What is packed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Program {
@@ -142,7 +145,7 @@ fn tarball_items(
     licences: Vec<u8>,
 ) -> Result<Vec<Item>, String> {
     let mut items = vec![Item::program(format!("{stem}/sinew"), program)];
-    for name in ["sinew.service", "sinew.default"] {
+    for name in UNITS.into_iter().chain(["sinew.default"]) {
         items.push(Item::file(format!("{stem}/{name}"), read(&root.join("packaging").join(name))?));
     }
     for (path, bytes) in &pages.documentation {

@@ -70,16 +70,37 @@ podSecurityContext:
 
 backup:
   enabled: false
+  # The archive of `sinew backup run`: s3://BUCKET/PREFIX, or /backups for the volume below. If it is empty, the pod
+  # saves only snapshots to the volume.
+  url: ""
+  # A Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and so on.
+  envSecret: ""
+  # Further flags of `sinew backup run`, such as --retention=720h.
+  extraArgs: []
+  # Without a URL: the interval between snapshots, and how many are kept.
   intervalMinutes: 60
   keep: 24
   # With authentication: a Secret with the `username` and `password` of a user with the role root.
   credentialsSecret: ""
   # Use this PersistentVolumeClaim instead of creating one.
   existingClaim: ""
-  # Space for keep + 1 snapshots.
+  # Space for the archive, or for keep + 1 snapshots.
   storage:
     size: 64Gi
     className: ""
+  resources:
+    requests:
+      cpu: 100m
+      memory: 256Mi
+
+# Runs `sinew migrate` in a release that was restored with --standby. Remove it after the switch.
+standby:
+  # The endpoints of the source, separated by commas, or s3://BUCKET/PREFIX.
+  from: ""
+  # A Secret whose keys become variables: SINEW_USER and SINEW_FROM_USER, or those of the bucket.
+  envSecret: ""
+  # If the source uses TLS: a Secret with its ca.crt, and the tls.crt and tls.key of a client.
+  tlsSecret: ""
   resources:
     requests:
       cpu: 100m

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::options::Options;
-use super::{edge, elastic, failover, floods, kubernetes, leases, limits, ranges, scale_out};
+use super::{backup, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, scale_out};
 use crate::cluster::{clear, get};
 use crate::conformance::{console, run_command};
 use crate::deployment::{Deployment, Setup};
@@ -39,6 +39,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "many-nodes", about: "messages and flushes of up to 30 nodes", measure: scale_out::many_nodes },
     Scenario { name: "floods", about: "a small client's latency beside a greedy one", measure: floods::latencies },
     Scenario { name: "limits", about: "the cost and the accuracy of rates and quotas", measure: limits::measure },
+    Scenario { name: "backup", about: "the lag and the cost of a backup and a standby", measure: backup::measure },
     Scenario { name: "moves", about: "latency while a node joins", measure: elastic::moves },
     Scenario { name: "large-store", about: "more data than any node holds", measure: elastic::large_store },
     Scenario { name: "growth", about: "the pauses of writers while partitions split", measure: elastic::growth },

@@ -47,7 +47,6 @@ fn files(root: &Path, release: &Release, program: &[u8], pages: &Pages, licences
     let documents = Path::new("usr/share/doc/sinew");
     let mut items = vec![
         Item::program("usr/bin/sinew", program.to_vec()),
-        Item::file("usr/lib/systemd/system/sinew.service", read(&packaging.join("sinew.service"))?),
         Item::file("etc/default/sinew", read(&packaging.join("sinew.default"))?),
         Item::file("usr/share/bash-completion/completions/sinew", pages.bash.clone()),
         Item::file("usr/share/zsh/vendor-completions/_sinew", pages.zsh.clone()),
@@ -57,6 +56,9 @@ fn files(root: &Path, release: &Release, program: &[u8], pages: &Pages, licences
         Item::file(documents.join("changelog.gz"), gzip(&read(&root.join("CHANGELOG.md"))?)?),
         Item::file(documents.join("changelog.Debian.gz"), gzip(changelog(release).as_bytes())?),
     ];
+    for unit in super::UNITS {
+        items.push(Item::file(Path::new("usr/lib/systemd/system").join(unit), read(&packaging.join(unit))?));
+    }
     for (path, bytes) in &pages.documentation {
         items.push(Item::file(documents.join(path), bytes.clone()));
     }

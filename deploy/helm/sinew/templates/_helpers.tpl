@@ -61,6 +61,16 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
+{{/* The endpoints for the client commands of other pods. These three pods exist at every size. */}}
+{{- define "sinew.endpoints" -}}
+{{- $endpoints := list }}
+{{- range until 3 }}
+  {{- $pod := printf "%s-%d" (include "sinew.name" $) . }}
+  {{- $endpoints = append $endpoints (printf "%s:2379" (include "sinew.url" (list $ $pod))) }}
+{{- end }}
+{{- join "," $endpoints }}
+{{- end }}
+
 {{/* The variables of client commands. Takes the root context and the endpoints. */}}
 {{- define "sinew.clientEnv" -}}
 - name: SINEW_ENDPOINTS

@@ -1,11 +1,7 @@
 {{- if .Values.backup.enabled }}
 {{- $name := include "sinew.name" . }}
 {{- $backup := .Values.backup }}
-{{- /* These three pods exist at every size. */}}
-{{- $endpoints := list }}
-{{- range until 3 }}
-  {{- $endpoints = append $endpoints (printf "%s:2379" (include "sinew.url" (list $ (printf "%s-%d" $name .)))) }}
-{{- end -}}
+{{- $hasVolume := not (hasPrefix "s3://" ($backup.url | default "")) -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -13,7 +9,7 @@ metadata:
   {{- include "sinew.metadata" . | nindent 2 }}
 spec:
   replicas: 1
-  # Only one process may write to the directory.
+  # Only one pod can mount the volume.
   strategy: {type: Recreate}
   selector:
     matchLabels:
@@ -29,6 +25,16 @@ spec:
       containers:
         - name: backup
           {{- include "sinew.container" . | nindent 10 }}
+          {{- if $backup.url }}
+          args:
+            {{- $args := list "backup" "run" $backup.url (printf "--listen-metrics-urls=http://%s:2381" .Values.listenAddress) }}
+            {{- toYaml (concat $args ($backup.extraArgs | default list)) | nindent 12 }}
+          ports:
+            - {name: metrics, containerPort: 2381}
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            timeoutSeconds: 5
+          {{- else }}
           args: [snapshot, save, /backups, --every={{ $backup.intervalMinutes }}m, --keep={{ $backup.keep }}]
           # The command continues after a failure, so this is what makes one visible.
           readinessProbe:
@@ -38,8 +44,13 @@ spec:
                 - -c
                 - find /backups -maxdepth 1 -name 'sinew-*.snap' -mmin -{{ mul 2 $backup.intervalMinutes }} | grep -q .
             timeoutSeconds: 5
+          {{- end }}
+          {{- with $backup.envSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           env:
-            {{- include "sinew.clientEnv" (list . (join "," $endpoints)) | nindent 12 }}
+            {{- include "sinew.clientEnv" (list . (include "sinew.endpoints" .)) | nindent 12 }}
             {{- with $backup.credentialsSecret }}
             - name: SINEW_USER
               valueFrom:
@@ -50,14 +61,18 @@ spec:
             {{- end }}
           resources: {{- toYaml $backup.resources | nindent 12 }}
           volumeMounts:
+            {{- if $hasVolume }}
             - {name: backups, mountPath: /backups}
+            {{- end }}
             {{- include "sinew.volumeMounts" . | nindent 12 }}
       volumes:
+        {{- if $hasVolume }}
         - name: backups
           persistentVolumeClaim:
             claimName: {{ $backup.existingClaim | default (printf "%s-backup" $name) | quote }}
+        {{- end }}
         {{- include "sinew.volumes" . | nindent 8 }}
-{{- if not $backup.existingClaim }}
+{{- if and $hasVolume (not $backup.existingClaim) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
