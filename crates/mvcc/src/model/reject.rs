@@ -352,6 +352,6 @@ mod tests {
             assert_eq!(Reject::read(&mut Reader::new(vec![reject.code()].into()), "code"), Ok(reject));
         }
         assert!(Reject::read(&mut Reader::new(vec![0].into()), "code").is_err());
-        assert!(Reject::read(&mut Reader::new(vec![42].into()), "code").is_err());
+        assert!(Reject::read(&mut Reader::new(vec![43].into()), "code").is_err());
     }
 }
