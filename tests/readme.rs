@@ -35,7 +35,7 @@ fn the_commands_of_the_first_pages_work_in_order() {
     lines.drain(..=install);
     assert!(!lines.is_empty(), "nothing is done with the demonstration");
     lines.extend(typed("docs/first-steps.md"));
-    lines.extend(typed("docs/operating.md"));
+    lines.extend(typed("docs/troubleshooting.md"));
     lines.extend(typed("docs/backup.md"));
 
     let folder = tempfile::tempdir().expect("a temporary folder");

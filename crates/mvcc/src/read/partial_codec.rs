@@ -1,7 +1,7 @@
 //! The encoding of a [`Query`] and its result, which are part of the read calls between members.
 //!
 //! Invariant: reading never panics, and accepts no more pairs or compares than a valid message can have. The layout is
-//! in `docs/formats/remote-reads.md`.
+//! in `docs/formats/remote-calls.md`.
 
 use base::codec::{list_up_to, put_bytes};
 use base::{Code, DecodeError, Reader, codec, put};

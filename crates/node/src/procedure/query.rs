@@ -1,5 +1,5 @@
 //! The repeatable steps that a procedure requests from the holders of partitions, their results, and the encoding of
-//! both (docs/formats/remote-procedures.md).
+//! both (docs/formats/remote-calls.md).
 //!
 //! Invariant: decoding never panics, and allocates in proportion to its input.
 

@@ -1,4 +1,4 @@
-//! The bodies of feed calls and of their replies. The layout is in `docs/formats/feed.md`.
+//! The bodies of feed calls and of their replies. The layout is in `docs/formats/remote-calls.md`.
 //!
 //! Invariant: decoding never panics. The changes of a decoded response are in ascending order within their interval,
 //! and no revision is so large that arithmetic on it could overflow.

@@ -1,7 +1,7 @@
 //! The bodies of inspection calls and of their replies.
 //!
 //! Invariant: decoding never panics, and allocates in proportion to its input. The layout is in
-//! `docs/formats/inspection.md`.
+//! `docs/formats/remote-calls.md`.
 
 use base::codec::put_slice;
 use base::{DecodeError, Reader, Revision, codec};

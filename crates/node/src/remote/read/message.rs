@@ -1,7 +1,7 @@
 //! The bodies of read calls and of their replies.
 //!
 //! Invariant: `decode(encode(m)) == m`; any other input gives an error or another message, never a panic. The layout is
-//! in `docs/formats/remote-reads.md`.
+//! in `docs/formats/remote-calls.md`.
 
 use base::codec::list_up_to;
 use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};

@@ -1,4 +1,4 @@
-//! The request for a page of a snapshot, the page, and their encoding (docs/formats/remote-snapshots.md).
+//! The request for a page of a snapshot, the page, and their encoding (docs/formats/remote-calls.md).
 //!
 //! Invariant: decoding never panics, and allocates in proportion to its input.
 
