@@ -1,7 +1,9 @@
-//! `cargo xtask codegen`: generates `crates/api/src/gen/` from `proto/**`.
+//! `cargo xtask codegen`: generates `crates/api/src/gen/` and the reference of Sinew's own API from `proto/**`.
 //!
 //! The output is committed, so that building Sinew needs neither protoc nor a generator. Invariant: the committed files
 //! are exactly what the generator would write; a test checks this.
+
+mod reference;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +12,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Every proto file, relative to `proto/`.
-const PROTOS: [&str; 19] = [
+const PROTOS: [&str; 20] = [
     "authpb/auth.proto",
     "etcdserverpb/auth.proto",
     "etcdserverpb/cluster.proto",
@@ -20,6 +22,7 @@ const PROTOS: [&str; 19] = [
     "etcdserverpb/maintenance.proto",
     "etcdserverpb/watch.proto",
     "mvccpb/kv.proto",
+    "sinew/events.proto",
     "sinew/import.proto",
     "sinew/insight.proto",
     "sinew/jobs.proto",
@@ -45,10 +48,14 @@ const RENAMED_FIELDS: [(&str, &str); 2] = [("peerURLs", "peer_urls"), ("clientUR
 /// A proto file that does not compile, a file that cannot be written, or with `check` a file that differs.
 pub fn run(check: bool) -> Result<(), String> {
     let directory = root().join("crates/api/src/gen");
-    let wanted = generate()?;
+    let descriptors = compile()?;
+    let (page_path, page) = (root().join(reference::PAGE), reference::render(&descriptors));
+    let wanted = generate(descriptors)?;
     if check {
-        return compare(&directory, &wanted);
+        compare(&directory, &wanted)?;
+        return compare_page(&page_path, &page);
     }
+    std::fs::write(&page_path, page).map_err(|error| at(&page_path, &error))?;
     std::fs::create_dir_all(&directory).map_err(|error| at(&directory, &error))?;
     for stale in names_in(&directory)? {
         if !wanted.contains_key(&stale) {
@@ -63,14 +70,17 @@ pub fn run(check: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Generates the files, by name.
-fn generate() -> Result<BTreeMap<String, Vec<u8>>, String> {
+/// Compiles [`PROTOS`], with their comments.
+fn compile() -> Result<FileDescriptorSet, String> {
     let include = root().join("proto");
     let mut compiler = protox::Compiler::new([&include]).map_err(|error| error.to_string())?;
     compiler.include_source_info(true).include_imports(true);
     compiler.open_files(PROTOS).map_err(|error| format!("{error:?}"))?;
-    let descriptors = compiler.file_descriptor_set();
+    Ok(compiler.file_descriptor_set())
+}
 
+/// Generates the files, by name.
+fn generate(descriptors: FileDescriptorSet) -> Result<BTreeMap<String, Vec<u8>>, String> {
     let scratch = Scratch::new()?;
     tonic_prost_build::configure()
         .bytes(".")
@@ -101,6 +111,14 @@ fn compare(directory: &Path, wanted: &BTreeMap<String, Vec<u8>>) -> Result<(), S
         return Ok(());
     }
     Err(format!("crates/api/src/gen is out of date with proto/ ({}); run cargo xtask codegen", stale.join(", ")))
+}
+
+/// Fails with advice if the page at `path` is missing or differs.
+fn compare_page(path: &Path, wanted: &str) -> Result<(), String> {
+    if std::fs::read_to_string(path).is_ok_and(|found| found == wanted) {
+        return Ok(());
+    }
+    Err(format!("{} is out of date with proto/; run cargo xtask codegen", reference::PAGE))
 }
 
 /// Applies [`RENAMED_FIELDS`].
@@ -205,5 +223,15 @@ mod tests {
         assert!(message.ends_with("(a.rs); run cargo xtask codegen"), "{message}");
         wanted.clear();
         assert!(compare(&scratch.0, &wanted).is_err(), "an extra file must be detected");
+    }
+
+    #[test]
+    fn a_stale_reference_is_noticed() {
+        let scratch = Scratch::new().expect("scratch directory");
+        let path = scratch.0.join("api.md");
+        assert!(compare_page(&path, "one").is_err(), "a missing page must be detected");
+        std::fs::write(&path, "one").expect("write");
+        assert_eq!(compare_page(&path, "one"), Ok(()));
+        assert!(compare_page(&path, "two").is_err(), "a changed page must be detected");
     }
 }
