@@ -54,6 +54,35 @@ fn an_outage_of_the_archive_loses_nothing_until_a_compaction_leaves_a_gap() {
 }
 
 #[test]
+fn a_process_that_was_paused_for_longer_than_the_retention_continues_at_the_end() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
+        let (client, paused) = (cluster.client(0), archive.start(&cluster, "--retention=1s"));
+        paused.prints(RESTORABLE).await;
+        paused.signal(Signal::STOP);
+        let (stored, other) =
+            (archive.objects("changes").len(), archive.start(&cluster, "--retention=1s --snapshot-every=1s"));
+        crate::eventually("the next segments of the paused process are deleted", || async {
+            put(&client, "k", "meanwhile").await;
+            let first = archive.objects("changes").first().and_then(|it| it.file_stem()?.to_str()?.parse().ok());
+            if first > Some(stored + 3) { Ok(()) } else { Err(format!("{first:?}")) }
+        })
+        .await;
+        stop(other).await;
+        let first = archive.objects("changes").swap_remove(0);
+        paused.signal(Signal::CONT);
+        let last = put(&client, "k", "afterwards").await;
+        stop(paused).await;
+        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+        // A request that was already on its way may have stored one segment.
+        assert!(archive.objects("changes").iter().filter(|path| **path < first).count() <= 1);
+    });
+}
+
+#[test]
 fn another_or_a_reinstalled_cluster_is_refused_until_it_adopts_the_archive() {
     if is_reference() {
         return;
@@ -66,7 +95,12 @@ fn another_or_a_reinstalled_cluster_is_refused_until_it_adopts_the_archive() {
             }
         };
         fill(&cluster, "original").await;
-        stop(archive.start(&cluster, "")).await;
+        // The last put, which would identify the cluster, is deleted.
+        let backup = archive.start(&cluster, "");
+        backup.prints(RESTORABLE).await;
+        archive.reaches(put(&cluster.client(0), "lock", "").await).await;
+        cluster.succeeds(0, &["del", "lock"]).await;
+        stop(backup).await;
         let objects = || [archive.objects("changes"), archive.objects("snapshots")].concat();
         let (before, other) = (objects(), Cluster::start(1).await);
         let line = |cluster| format!("backup run ARCHIVE --retention=1ms {}", endpoints(cluster));
@@ -76,7 +110,8 @@ fn another_or_a_reinstalled_cluster_is_refused_until_it_adopts_the_archive() {
         fs::remove_dir_all(&cluster.nodes[0].data_dir).expect("a data directory");
         cluster.restart(0);
         cluster.wait_ready().await;
-        archive.check(2, &line(&cluster), "it reaches revision 4, and this cluster only 1").await;
+        archive.check(2, &line(&cluster), "it reaches revision 6, and this cluster only 1").await;
+        fill(&cluster, "reinstalled").await;
         fill(&cluster, "reinstalled").await;
         archive.check(2, &line(&cluster), "a key of this cluster differs").await;
         assert_eq!(objects(), before);

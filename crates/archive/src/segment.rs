@@ -81,6 +81,7 @@ pub struct Segment {
     #[prost(message, repeated, tag = "9")]
     pub marks: Vec<Mark>,
     /// A pair that the cluster had at `after`, see [`witness_of`]. It distinguishes clusters with the same ID.
+    /// An empty key means that the cluster had no keys at `through`, unless a put has survived.
     #[prost(message, optional, tag = "10")]
     pub witness: Option<KeyValue>,
     /// The leases that are new, or all of them.

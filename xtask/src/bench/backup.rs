@@ -74,7 +74,7 @@ fn standby(run: &Run) -> Result<(), String> {
     let load = || run.load(&source.cluster.endpoints(), &format!("{LOAD} {}", run.duration(30.0)));
     let (_, lag) = with_peak(target.http_ports()[0], "sinew_standby_lag_seconds", load)?;
     let began = Instant::now();
-    output_of(&mut run.command(&format!("{line} --finish --fence")))?;
+    output_of(&mut run.command(&format!("{line} --finish --fence-source")))?;
     report(&format!("a standby 100 ms away: at most {lag:.2} s behind; a switch takes {:.1?}", began.elapsed()))
 }
 

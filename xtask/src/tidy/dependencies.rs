@@ -108,6 +108,7 @@ const ASYNC_CRATES: &[&str] = &[
     "ctl",
     "edge",
     "etcd_files",
+    "archive",
     "fake_server",
     "member",
     "offline",

@@ -111,8 +111,9 @@ fn render(Values { restorable, failures, gaps }: Values) -> String {
     .concat()
 }
 
+/// A time in the future says nothing about the present, so it counts as a lag too.
 fn lag_ms(mark: Mark) -> u64 {
-    time::now_ms().saturating_sub(mark.unix_ms)
+    time::now_ms().abs_diff(mark.unix_ms)
 }
 
 pub(super) async fn run(process: &Process<'_>) -> Infallible {

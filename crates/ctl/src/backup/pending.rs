@@ -33,11 +33,19 @@ pub(super) struct Pending {
     bytes: usize,
     /// The leases as of the last segment, if this process has written that.
     recorded_leases: Option<BTreeMap<i64, i64>>,
+    /// The revision of the cluster when the watch began.
+    backlog_end: i64,
 }
 
 impl Pending {
-    pub(super) const fn after(revision: i64) -> Self {
-        Self { complete: revision, events: Vec::new(), bytes: 0, recorded_leases: None }
+    pub(super) const fn after(revision: i64, backlog_end: i64) -> Self {
+        Self { complete: revision, events: Vec::new(), bytes: 0, recorded_leases: None, backlog_end }
+    }
+
+    /// Whether the polls are about as old as the events. Otherwise leases would end, and users change, too early.
+    fn is_current(&self, polled: &Polled) -> bool {
+        self.complete >= self.backlog_end
+            && polled.marks.iter().rev().nth(1).is_none_or(|it| it.revision <= self.complete)
     }
 
     pub(super) const fn complete(&self) -> i64 {
@@ -71,8 +79,8 @@ impl Pending {
     pub(super) fn has_changes(&self, next: &Segment, polled: &Polled) -> bool {
         self.has_whole_revision()
             || self.marks(next, polled).last().is_some_and(|mark| mark.revision > next.last_mark().revision)
-            || self.recorded_leases.as_ref() != Some(&polled.leases)
-            || newer_users(next, polled).is_some()
+            || self.is_current(polled)
+                && (self.recorded_leases.as_ref() != Some(&polled.leases) || newer_users(next, polled).is_some())
     }
 
     /// Whether it would record even that.
@@ -87,13 +95,17 @@ impl Pending {
         (next.events, next.through) = (std::mem::replace(&mut self.events, incomplete), self.complete);
         next.marks.extend(self.marks(&next, polled));
 
+        let is_recorded = |id, ttl| self.recorded_leases.as_ref().is_some_and(|it| it.get(id) == Some(ttl));
+        let changed = polled.leases.iter().filter(|(id, ttl)| !is_recorded(id, ttl));
+        next.leases = changed.map(|(&id, &ttl)| ImportedLease { id, ttl }).collect();
+        if !self.is_current(polled) {
+            self.recorded_leases.iter_mut().for_each(|recorded| recorded.extend(&polled.leases));
+            return next;
+        }
         let recorded = self.recorded_leases.replace(polled.leases.clone());
         next.has_all_leases = recorded.is_none();
-        let recorded = recorded.unwrap_or_default();
-        let changed = polled.leases.iter().filter(|(id, ttl)| recorded.get(id) != Some(ttl));
-        next.leases = changed.map(|(&id, &ttl)| ImportedLease { id, ttl }).collect();
-        next.ended_leases = recorded.into_keys().filter(|id| !polled.leases.contains_key(id)).collect();
-
+        next.ended_leases =
+            recorded.unwrap_or_default().into_keys().filter(|id| !polled.leases.contains_key(id)).collect();
         if let Some(users) = newer_users(&next, polled) {
             (next.auth_revision, next.auth_enabled) = (users.auth_revision, users.auth_enabled);
             next.users = Some(users.clone());
@@ -152,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_segment_ends_at_a_whole_revision_however_large_the_next_one_is() {
-        let (mut pending, polled) = (Pending::after(5), Polled::default());
+        let (mut pending, polled) = (Pending::after(5, 5), Polled::default());
         pending.push(update(&[5, 6], 5, SEGMENT_BYTES));
         assert!(!pending.is_full());
         pending.push(update(&[6, 7], 6, 1));
@@ -168,19 +180,21 @@ mod tests {
     #[test]
     fn marks_never_decrease_and_wait_for_their_revisions() {
         let marks = [(40, 5), (60, 4), (70, 5), (20, 6), (80, 7), (90, 8)].map(mark).into();
-        let segment = Pending::after(7).close(next(), &Polled { marks, ..Polled::default() });
+        let segment = Pending::after(7, 7).close(next(), &Polled { marks, ..Polled::default() });
         assert_eq!(segment.marks, [(50, 5), (70, 5), (70, 6), (80, 7)].map(mark));
     }
 
     #[test]
     fn the_first_segment_lists_all_leases_and_later_ones_the_changes() {
-        let mut pending = Pending::after(5);
-        let mut check = |leases: &[(i64, i64)]| {
+        let mut pending = Pending::after(5, 6);
+        let mut check = |complete, leases: &[(i64, i64)]| {
+            pending.push(update(&[], complete, 0));
             let segment =
                 pending.close(next(), &Polled { leases: leases.iter().copied().collect(), ..Polled::default() });
             (segment.has_all_leases, segment.leases.iter().map(|it| it.id).collect::<Vec<_>>(), segment.ended_leases)
         };
-        assert_eq!(check(&[(1, 60), (2, 60)]), (true, vec![1, 2], vec![]));
-        assert_eq!(check(&[(2, 60), (3, 60)]), (false, vec![3], vec![1]));
+        assert_eq!(check(5, &[(1, 60)]), (false, vec![1], vec![]), "no lease ends before the backlog does");
+        assert_eq!(check(6, &[(1, 60), (2, 60)]), (true, vec![1, 2], vec![]));
+        assert_eq!(check(6, &[(2, 60), (3, 60)]), (false, vec![3], vec![1]));
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::etcdserverpb::RangeRequest;
 use api::mvccpb::KeyValue;
 use archive::{Encoded, Gap, Mark, Segment, Stored, time, witness_of};
+use bytes::Bytes;
 use connect::Failure;
 use connect::server_error::ServerError;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,20 +17,30 @@ use tracing::{error, info};
 
 use super::pending::{Pending, follows};
 use super::process::{Backoff, Process, Tail};
-use super::{IDLE_INTERVAL, polls};
+use super::{IDLE_INTERVAL, LAG_MS_MAX, polls};
 use crate::store::{ALL_KEYS, Error, Feed, Store, probe};
 
 /// How often the recorder checks whether a segment is due.
 const TICK: Duration = Duration::from_millis(50);
 /// A watch that lacks a known revision for this long is at a member that is cut off.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// How long a segment waits for the TTLs of its leases.
-const TTL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a segment waits for the TTLs of its leases, and for a witness.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether a store had this pair at a revision. Without a witness, it only finds whether that is compacted.
 pub(crate) async fn has_witness(store: &Store, witness: Option<&KeyValue>, revision: i64) -> Result<bool, Error> {
-    let read = witness.map_or_else(probe, |witness| RangeRequest { key: witness.key.clone(), ..Default::default() });
-    Ok(store.call(RangeRequest { revision, ..read }).await?.kvs.first().map(witness_of).as_ref() == witness)
+    // Partitions are compacted one by one.
+    store.call(RangeRequest { revision, ..probe() }).await?;
+    let Some(witness) = witness else { return Ok(true) };
+    Ok(read_witness(store, &witness.key, revision).await?.0 == *witness)
+}
+
+/// The witness with this key, or with an empty key the first one, and the revision of the store. If there is no such
+/// pair, the witness is empty.
+async fn read_witness(store: &Store, key: &Bytes, revision: i64) -> Result<(KeyValue, i64), Error> {
+    let (key, range_end) = if key.is_empty() { (ALL_KEYS, ALL_KEYS) } else { (key.clone(), Bytes::new()) };
+    let found = store.call(RangeRequest { key, range_end, revision, limit: 1, ..RangeRequest::default() }).await?;
+    Ok((found.kvs.first().map(witness_of).unwrap_or_default(), found.header.unwrap_or_default().revision))
 }
 
 /// Appends segments.
@@ -42,6 +53,10 @@ pub(super) struct Recorder<'a> {
     /// Whether this process has found that it can write to the archive.
     has_started: bool,
     may_adopt: bool,
+    /// When `sequence` was last known to be free, by the wall clock, which also runs while the machine is suspended.
+    confirmed_ms: u64,
+    /// The key that last replaced a deleted witness. Finding another one makes the cluster count its keys.
+    spare_key: Bytes,
 }
 
 /// Why a watch has ended without an error.
@@ -54,9 +69,10 @@ enum End {
 
 impl<'a> Recorder<'a> {
     pub(super) async fn new(process: &'a Process<'a>) -> Result<Self, Error> {
-        let mut survey = process.archive.survey().await?;
+        let (confirmed_ms, mut survey) = (time::now_ms(), process.archive.survey().await?);
         let (sequence, next) = (survey.catalog.next_sequence(), survey.runs.pop().map(|run| run.next));
-        Ok(Self { process, next, sequence, has_started: false, may_adopt: process.arguments.adopt })
+        let (may_adopt, spare_key) = (process.arguments.adopt, Bytes::new());
+        Ok(Self { process, next, sequence, has_started: false, may_adopt, confirmed_ms, spare_key })
     }
 
     /// Records until the process is to stop.
@@ -101,9 +117,9 @@ impl<'a> Recorder<'a> {
         }
         self.may_adopt = false;
         polls::leases(self.process).await?;
-        let after = self.publish().after;
+        let (after, latest) = (self.publish().after, self.process.cluster.revision().await?);
         let feed = Feed::open(&self.process.cluster, after, false).await?;
-        self.follow(feed, Pending::after(after)).await
+        self.follow(feed, Pending::after(after, latest)).await
     }
 
     /// Whether the cluster continues the archive, or after which kind of gap.
@@ -115,6 +131,9 @@ impl<'a> Recorder<'a> {
             None => "it has no readable segment that names its cluster".to_owned(),
             Some(next) if next.cluster_id != cluster.id() => {
                 format!("it is of cluster {:x}, and this is cluster {:x}", next.cluster_id, cluster.id())
+            }
+            Some(next) if self.may_adopt && next.last_mark().unix_ms > time::now_ms() + LAG_MS_MAX => {
+                return Ok(Some(Gap::Adopted));
             }
             Some(next) if latest < next.after => {
                 format!("it reaches revision {}, and this cluster only {latest}", next.after)
@@ -140,9 +159,7 @@ impl<'a> Recorder<'a> {
     async fn first_of_chain(&self, gap: Gap) -> Result<Segment, Error> {
         let cluster = &self.process.cluster;
         let auth = cluster.auth_version().await?.ok_or_else(|| Error::fatal("the cluster is not Sinew".to_owned()))?;
-        let read = RangeRequest { key: ALL_KEYS, range_end: ALL_KEYS, limit: 1, ..RangeRequest::default() };
-        let found = cluster.call(read).await?;
-        let revision = found.header.unwrap_or_default().revision;
+        let (witness, revision) = read_witness(cluster, &Bytes::new(), 0).await?;
         Ok(Segment {
             sequence: self.sequence,
             chain: self.sequence,
@@ -151,7 +168,7 @@ impl<'a> Recorder<'a> {
             after: revision,
             through: revision,
             marks: vec![Mark { unix_ms: time::now_ms(), revision }],
-            witness: found.kvs.first().map(witness_of),
+            witness: Some(witness),
             auth_revision: auth.revision,
             auth_enabled: auth.is_enabled,
             ..Segment::default()
@@ -168,9 +185,11 @@ impl<'a> Recorder<'a> {
                 () = self.until_due(&pending, flushed, advanced) => None,
             };
             let before = pending.complete();
+            // One revision may take long to arrive.
+            let has_events = update.iter().flatten().any(|update| !update.events.is_empty());
             let failure = update.and_then(|update| update.map(|update| pending.push(update)).err());
             let is_behind = process.polled.borrow().marks.back().is_some_and(|mark| mark.revision > pending.complete());
-            if pending.complete() > before || !is_behind {
+            if has_events || pending.complete() > before || !is_behind {
                 advanced = Instant::now();
             }
             let stalled = || Error::Unavailable(format!("the watch has had no change for {STALL_MAX:?}"));
@@ -218,16 +237,31 @@ impl<'a> Recorder<'a> {
         let unknown: BTreeSet<_> =
             pending.named_leases().filter(|id| !polled.borrow().leases.contains_key(id)).collect();
         // Without them the segment is still useful, and the next poll supplies them.
-        if let Ok(Ok(ttls)) = timeout(TTL_TIMEOUT, cluster.granted_ttls(unknown.into_iter())).await {
+        if let Ok(Ok(ttls)) = timeout(READ_TIMEOUT, cluster.granted_ttls(unknown.into_iter())).await {
             polled.borrow_mut().leases.extend(ttls);
         }
         let next = self.publish().clone();
-        let segment = pending.close(next, &polled.borrow());
+        let mut segment = pending.close(next, &polled.borrow());
+        // No put has survived, so any pair at the end of the segment was there at its start. Likewise optional.
+        if segment.witness_at(segment.through).is_none()
+            && let Ok(Ok(witness)) = timeout(READ_TIMEOUT, self.spare_witness(segment.through)).await
+        {
+            segment.witness = Some(witness);
+        }
         if !self.append(segment).await? {
             return Ok(false);
         }
         self.publish();
         Ok(true)
+    }
+
+    async fn spare_witness(&mut self, revision: i64) -> Result<KeyValue, Error> {
+        let mut witness = read_witness(&self.process.cluster, &self.spare_key, revision).await?.0;
+        if witness.key.is_empty() && !self.spare_key.is_empty() {
+            witness = read_witness(&self.process.cluster, &Bytes::new(), revision).await?.0;
+        }
+        self.spare_key = witness.key.clone();
+        Ok(witness)
     }
 
     /// Shows the end of the archive to the other parts, and returns the next segment.
@@ -260,8 +294,17 @@ impl<'a> Recorder<'a> {
 
     /// Returns whether the archive has this segment afterwards. If it has another, finds the new end.
     async fn create(&mut self, sequence: u64, encoded: &Encoded) -> Result<bool, Error> {
-        let archive = &self.process.archive;
+        let (archive, retention, began_ms) = (&self.process.archive, self.process.arguments.retention, time::now_ms());
+        // Another process may have written this number, and deleted it again.
+        if !retention.is_zero() && Duration::from_millis(began_ms.saturating_sub(self.confirmed_ms)) >= retention {
+            let current = Self::new(self.process).await?;
+            if current.sequence > sequence {
+                *self = Self { has_started: true, may_adopt: self.may_adopt, ..current };
+                return Ok(false);
+            }
+        }
         if archive.create_segment(sequence, encoded).await? {
+            self.confirmed_ms = began_ms;
             // The same bytes again do no harm if the store ignores the condition.
             if !self.has_started && archive.create_segment(sequence, encoded).await? {
                 return Err(Error::Fatal(Failure::Usage(format!(

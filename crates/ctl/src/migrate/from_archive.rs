@@ -165,7 +165,8 @@ impl Importer<'_> {
 
     /// Returns the leases of the target.
     async fn check_origin(&self, segment: &Segment, cursor: i64) -> Result<BTreeSet<i64>, Error> {
-        if !has_witness(self.target, segment.witness_at(cursor).as_ref(), cursor).await? {
+        let witness = segment.witness_at(cursor).filter(|witness| !witness.key.is_empty());
+        if !has_witness(self.target, witness.as_ref(), cursor).await? {
             return Err(origin::mismatch(&format!("a key differs from the archive at revision {cursor}")));
         }
         self.target.lease_ids().await
