@@ -113,7 +113,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 42] = [
+const LAXER: [(&str, &str); 43] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -130,6 +130,7 @@ const LAXER: [(&str, &str); 42] = [
     ("etcdserverpb.Maintenance/Downgrade", "yyyyyy"),
     ("etcdserverpb.Auth/AuthStatus", "nbdddy"),
     ("etcdserverpb.KV/RangeStream", "uuuuuu"),
+    ("sinew.v1.Events/List", "uuuuuu"),
     ("sinew.v1.Import/Changes", "uuuuuu"),
     ("sinew.v1.Import/Finish", "uuuuuu"),
     ("sinew.v1.Import/Leases", "uuuuuu"),
@@ -246,6 +247,7 @@ fn of_members() -> Vec<Row> {
         row("etcdserverpb.Maintenance/HashKV", pb::HashKvRequest::default(), ROOT),
         row("etcdserverpb.Maintenance/Snapshot", snapshot, ROOT),
         row("etcdserverpb.Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id: 404 }, ROOT),
+        row("sinew.v1.Events/List", sinew::ListEventsRequest::default(), USER),
         row("sinew.v1.Import/Changes", sinew::ImportChangesRequest::default(), ROOT),
         row("sinew.v1.Import/Finish", sinew::ImportFinishRequest::default(), ROOT),
         row("sinew.v1.Import/Leases", sinew::ImportLeasesRequest::default(), ROOT),

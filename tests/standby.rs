@@ -103,7 +103,8 @@ fn a_fence_stops_expiry_and_can_be_lifted_while_the_target_is_a_standby() {
 
         // As after a switch that was interrupted. The lease is granted with the fence, so that it cannot expire before.
         let standby = target.client(0).get("k").await.expect("a get").header.expect("a header").cluster_id;
-        let fence = async |standby| ReplicationClient::new(client.channel()).fence(FenceRequest { standby }).await;
+        let request = async |request| ReplicationClient::new(client.channel()).fence(request).await;
+        let fence = async |standby| request(FenceRequest { standby, ..Default::default() }).await;
         eventually("a fence with a leased key", || async {
             fence(0).await.expect("no fence");
             let lease = client.grant(2).await.expect("a lease");
@@ -123,6 +124,16 @@ fn a_fence_stops_expiry_and_can_be_lifted_while_the_target_is_a_standby() {
             (client.get("leased").await.expect("a get").count == 0).then_some(()).ok_or_else(String::new)
         })
         .await;
+
+        // After the commit, the request that opens the target may be on its way.
+        let commit = FenceRequest { standby, commit: true, force: false };
+        request(commit).await.expect_err("the switch was given up");
+        fence(standby).await.expect("a fence");
+        request(commit).await.expect("a commit");
+        check(1, &format!("{} --unfence-source", migrate(&source, &target)), "the switch is committed").await;
+        check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "is finished").await;
+        check(0, &format!("{} --unfence-source --force", migrate(&source, &target)), "accepts writes").await;
+        check(1, &format!("{} --finish --fence-source", migrate(&source, &target)), "IS NOT FENCED").await;
     });
 }
 

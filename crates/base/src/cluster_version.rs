@@ -71,6 +71,8 @@ impl ClusterVersion {
     pub const LIMITS: Self = Self(4);
     /// Group 0 stores the progress of backups and of a standby, and the fence of a switch.
     pub const REPLICATION: Self = Self(4);
+    /// Group 0 stores a journal of events.
+    pub const EVENTS: Self = Self(4);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(4);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

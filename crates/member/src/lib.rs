@@ -5,6 +5,7 @@
 //! | [`host_threads`] | starts the threads of [`host`] and the peer transport |
 //! | [`background`] | background tasks: compaction, alarms, comparison of members |
 //! | [`request`] | the request path, from a decoded request to its result: limits, permissions, reads, writes |
+//! | [`events`] | what has happened to the cluster, derived from observations of it |
 //! | [`state`] | the state that the services of all client threads share |
 //! | [`host`] | the threads that run the node, its log and its state machine |
 //! | [`peer`] | connections with the other members |
@@ -29,6 +30,7 @@ pub mod clock;
 pub mod config;
 pub mod convert;
 pub mod errors;
+pub mod events;
 pub mod host;
 pub mod host_threads;
 pub mod limits;

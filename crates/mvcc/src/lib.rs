@@ -41,6 +41,7 @@ pub use apply::txn::{check_range, read_txn};
 pub use metadata::alarm::alarms;
 pub use metadata::auth::{Auth, ROOT, User, is_secret};
 pub use metadata::import::{ImportState, import_state, imported_revision, recorded_changes, without_import};
+pub use metadata::journal::Journal;
 pub use metadata::lease::{Lease, LeaseChange, SealedCopies, attached, attached_leases, lease, lease_hash, leases};
 pub use metadata::limits::LimitSet;
 pub use metadata::member::members;
@@ -62,6 +63,7 @@ pub use model::command_codec::{
 pub use model::import::{
     Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,
 };
+pub use model::journal::{JournalAppend, JournalEntry};
 pub use model::limit::{AddressRange, Limit, LimitChange, LimitSubject, Resource};
 pub use model::member::MemberRecord;
 pub use model::outcome::{

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::kv_server::Kv as _;
 use api::etcdserverpb::lease_server::Lease as _;
+use api::sinew::v1::events_server::EventsServer;
 use api::sinew::v1::import_server::ImportServer;
 use api::sinew::v1::insight_server::InsightServer;
 use api::sinew::v1::jobs_server::JobsServer;
@@ -44,9 +45,9 @@ use crate::client_port::standard_services::StandardServices;
 use crate::client_port::{gzip, streaming, unary};
 use crate::console::Console;
 use crate::grpc::{
-    AuthService, ClusterService, ElectionService, ImportService, InsightService, KvService, LeaseService,
-    LimitsService, LockService, MaintenanceService, NodesService, PartitionsService, ReplicationService, WatchService,
-    WatchStream,
+    AuthService, ClusterService, ElectionService, EventsService, ImportService, InsightService, KvService,
+    LeaseService, LimitsService, LockService, MaintenanceService, NodesService, PartitionsService, ReplicationService,
+    WatchService, WatchStream,
 };
 use crate::http::{Endpoints, Health, HttpEndpoints as _};
 use crate::jobs::JobsService;
@@ -58,6 +59,7 @@ const CLUSTER: &str = "/etcdserverpb.Cluster/";
 const LOCK: &str = "/v3lockpb.Lock/";
 const ELECTION: &str = "/v3electionpb.Election/";
 const AUTH: &str = "/etcdserverpb.Auth/";
+const EVENTS: &str = "/sinew.v1.Events/";
 const IMPORT: &str = "/sinew.v1.Import/";
 const INSIGHT: &str = "/sinew.v1.Insight/";
 const LIMITS: &str = "/sinew.v1.Limits/";
@@ -98,6 +100,7 @@ pub(crate) struct Services {
     lock: LockServer<LockService>,
     election: ElectionServer<ElectionService>,
     auth: pb::auth_server::AuthServer<AuthService>,
+    events: EventsServer<EventsService>,
     import: ImportServer<ImportService>,
     insight: InsightServer<InsightService>,
     limits: LimitsServer<LimitsService>,
@@ -160,6 +163,7 @@ impl Services {
             lock,
             election,
             auth,
+            events: EventsServer::new(EventsService::new(path)).accept_compressed(GZIP),
             import,
             insight,
             limits: LimitsServer::new(LimitsService::new(path)).accept_compressed(GZIP),
@@ -353,6 +357,8 @@ impl Services {
             self.limits.clone().call(request).await?
         } else if grpc && path.starts_with(REPLICATION) {
             self.replication.clone().call(request).await?
+        } else if grpc && path.starts_with(EVENTS) {
+            self.events.clone().call(request).await?
         } else if grpc && path.starts_with(PARTITIONS) {
             self.partitions.clone().call(request).await?
         } else if grpc && path.starts_with(NODES) {

@@ -117,6 +117,7 @@ impl NodeList {
             health if health.is_under_replicated => Health::UnderReplicated,
             _ => Health::Healthy,
         };
+        let lagging = leader.and_then(|(_, replica)| replica.leadership.as_ref()).map_or(&[][..], |it| &it.missing);
         let leader = leader.map(|(node, _)| *node).or_else(|| self.known_leader(cluster, group));
         pb::PartitionPlacement {
             number: number(group),
@@ -126,6 +127,7 @@ impl NodeList {
             health: health.into(),
             bytes: replicas.iter().map(|(_, replica)| replica.bytes).max().unwrap_or(0),
             moves: moves.iter().filter(|planned| planned.partition == group).map(replica_move).collect(),
+            lagging: lagging.iter().map(|node| node.0).collect(),
         }
     }
 
@@ -152,8 +154,8 @@ pub(crate) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesRespon
         copy_bytes_per_second,
         ..Default::default()
     };
-    let partition = |pb::PartitionPlacement { number, voters, learners, leader, health, moves, .. }| {
-        pb::PartitionPlacement { number, voters, learners, leader, health, moves, ..Default::default() }
+    let partition = |pb::PartitionPlacement { number, voters, learners, leader, health, moves, lagging, .. }| {
+        pb::PartitionPlacement { number, voters, learners, leader, health, moves, lagging, ..Default::default() }
     };
     let settings = |pb::PlacementSettings { managed, replication_factor, auto, .. }| pb::PlacementSettings {
         auto,

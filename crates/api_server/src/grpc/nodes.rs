@@ -212,6 +212,11 @@ impl pb::nodes_server::Nodes for NodesService {
         let (_, Proposal { topology, detail: loss, .. }) = self.apply(&change, reports, decide).await?;
         if !dry_run {
             warn!(partition, ?loss, "an operator has recovered a partition; acknowledged writes may be lost");
+            let name = self.state.member_list.member(loss.node).map(|member| member.name).unwrap_or_default();
+            let from = if loss.survivor.is_some() { "from the replica" } else { "without its keys" };
+            let text = format!("partition {partition} was recovered {from} on {name}");
+            let reason = "`sinew partition recover`; acknowledged writes may be lost";
+            self.editor.record(member::events::warning(unix_ms(), "recovery", &text, reason)).await;
         }
         Ok(Response::new(pb::RecoverPartitionResponse {
             version: topology.version,

@@ -53,8 +53,15 @@ impl pb::replication_server::Replication for ReplicationService {
     }
 
     async fn fence(&self, request: Request<pb::FenceRequest>) -> Result<Response<pb::FenceResponse>, Status> {
-        let standby = Some(request.get_ref().standby).filter(|standby| *standby != 0);
-        self.editor.fence(&self.authorizer.context(&request), standby).await?;
+        let (pb::FenceRequest { standby, commit, force }, context) =
+            (*request.get_ref(), self.authorizer.context(&request));
+        let standby = Some(standby).filter(|standby| *standby != 0);
+        if standby.map_or(force, |_| commit) {
+            self.editor.commit(&context, standby).await?;
+        }
+        if standby.is_none() || !commit {
+            self.editor.fence(&context, standby).await?;
+        }
         Ok(Response::new(pb::FenceResponse { has_gaps: self.state.stores.routing.has_several() }))
     }
 }

@@ -68,6 +68,7 @@ methods! {
     "/v3lockpb.Lock/Lock": v3lockpb::LockRequest => v3lockpb::LockResponse,
     "/v3lockpb.Lock/Unlock": v3lockpb::UnlockRequest => v3lockpb::UnlockResponse,
     "/v3electionpb.Election/Campaign": v3electionpb::CampaignRequest => v3electionpb::CampaignResponse,
+    "/sinew.v1.Events/List": v1::ListEventsRequest => v1::ListEventsResponse,
     "/sinew.v1.Import/Status": v1::ImportStatusRequest => v1::ImportStatusResponse,
     "/sinew.v1.Import/Changes": v1::ImportChangesRequest => v1::ImportResponse,
     "/sinew.v1.Import/Leases": v1::ImportLeasesRequest => v1::ImportResponse,

@@ -1,7 +1,8 @@
 //! `migrate --finish --fence-source` and `--unfence-source`: a planned switch while the clients keep running.
 //!
-//! Invariant: the target is opened only with everything up to a revision that was read after the fence, so it has every
-//! write that the source ever acknowledged. The source is fenced only after the target has proved to be its copy.
+//! Invariant: the target is opened only with everything up to a revision that was read after the switch was
+//! committed, so it has every write that the source ever acknowledged. The source is fenced only after the target has
+//! proved to be its copy.
 
 use api::sinew::v1::{FenceRequest, ImportChangesRequest};
 use connect::Failure;
@@ -16,7 +17,7 @@ use crate::store::Error;
 
 /// What to do if a switch has not completed.
 pub(super) const ADVICE: &str =
-    "the source may be fenced: repeat the command, or give up the switch with `sinew migrate --unfence-source`";
+    "the source may be fenced: repeat the command, or try to give up the switch with `sinew migrate --unfence-source`";
 
 /// Fences the source, finishes the import, and returns the revision at which it is finished.
 pub(super) async fn finish(context: &Context<'_>) -> Result<i64, Error> {
@@ -24,7 +25,7 @@ pub(super) async fn finish(context: &Context<'_>) -> Result<i64, Error> {
     if replication_status(&context.source).await?.fenced_for != context.target.id() {
         copy_everything(context, context.source.revision().await?).await?;
     }
-    let fence = FenceRequest { standby: context.target.id() };
+    let fence = FenceRequest { standby: context.target.id(), ..FenceRequest::default() };
     let switch = match context.source.call(fence).await {
         Ok(fenced) => switch(context, fenced.has_gaps).await,
         Err(error) if error.code() == Some(Code::Unimplemented) => {
@@ -40,11 +41,19 @@ pub(super) async fn finish(context: &Context<'_>) -> Result<i64, Error> {
 }
 
 async fn switch(context: &Context<'_>, has_gaps: bool) -> Result<i64, Error> {
+    let catch_up = async |revision| match context.status().await?.cursor < revision + mvcc::BUMP_REVISION / 2 {
+        true => copy_everything(context, revision).await,
+        // An interrupted attempt has copied everything, and skipped ahead.
+        false => Ok(()),
+    };
+    let fenced = context.source.revision().await?;
+    context.report(&format!("The source is fenced at revision {fenced}"))?;
+    catch_up(fenced).await?;
+    // The source's log decides between this switch and an operator who gives it up.
+    context.source.call(FenceRequest { standby: context.target.id(), commit: true, force: false }).await?;
     let last = context.source.revision().await?;
-    context.report(&format!("The source is fenced at revision {last}"))?;
-    // An interrupted attempt may have copied everything, and skipped ahead.
-    if context.status().await?.cursor < last + mvcc::BUMP_REVISION / 2 {
-        copy_everything(context, last).await?;
+    if last > fenced {
+        catch_up(last).await?;
     }
     // Each election in a source with several partitions raises its revision without a write. A client that has seen
     // such a revision and resumes its watch at the target must not miss the target's first writes.
@@ -58,16 +67,24 @@ async fn switch(context: &Context<'_>, has_gaps: bool) -> Result<i64, Error> {
                 continue;
             }
         }
-        // An operator who has lifted the fence meanwhile has given up the switch.
-        context.source.revision().await?;
-        if replication_status(&context.source).await?.fenced_for != context.target.id() {
-            return Err(Error::fatal("the fence was lifted, so the target remains a standby".to_owned()));
-        }
         if let Some(cursor) = finish_at(&context.target, cursor).await? {
             return Ok(cursor);
         }
     }
     Err(still_importing())
+}
+
+/// Fails unless the source is still fenced, now that the import is finished.
+pub(super) async fn check_afterwards(context: &Context<'_>) -> Result<(), Error> {
+    context.source.revision().await?;
+    match replication_status(&context.source).await?.fenced_for == context.target.id() {
+        true => Ok(()),
+        false => Err(Error::fatal(
+            "THE SOURCE IS NOT FENCED, so both clusters accept writes: stop its clients, and compare the clusters with \
+             `sinew verify`"
+                .to_owned(),
+        )),
+    }
 }
 
 /// Copies the changes up to a revision, and the present leases and users.
@@ -79,7 +96,7 @@ async fn copy_everything(context: &Context<'_>, revision: i64) -> Result<(), Err
     leases::copy(context, LEASES_REFRESHED_MAX).await
 }
 
-/// Lifts the fence, unless the target has taken over. With `is_forced`, the target is not contacted.
+/// Lifts the fence, unless the switch is committed. With `is_forced`, the target is not contacted.
 pub(super) async fn lift(context: &Context<'_>, is_forced: bool) -> Result<(), Error> {
     context.source.revision().await?;
     let standby = replication_status(&context.source).await?.fenced_for;
@@ -103,5 +120,5 @@ pub(super) async fn lift(context: &Context<'_>, is_forced: bool) -> Result<(), E
             ));
         }
     }
-    context.source.call(FenceRequest { standby: 0 }).await.map(drop)
+    context.source.call(FenceRequest { standby: 0, commit: false, force: is_forced }).await.map(drop)
 }

@@ -113,7 +113,11 @@ async fn poll_users(context: &Context<'_>, is_copied: &Cell<bool>) -> Result<Inf
 async fn report_lag(context: &Context<'_>) -> Result<Infallible, Error> {
     loop {
         let started = Instant::now();
-        let revision = context.source.revision().await?;
+        let (cursor, revision) = (context.cursor.get(), context.source.revision().await?);
+        // Only a switch takes the target beyond its source.
+        if cursor > revision && context::replication_status(&context.source).await?.fenced_for != context.target.id() {
+            return Err(super::origin::mismatch(&format!("it is at revision {cursor}, and the source at {revision}")));
+        }
         while context.cursor.get() < revision {
             sleep(CURSOR_POLL_INTERVAL).await;
         }

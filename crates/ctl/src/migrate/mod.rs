@@ -155,7 +155,10 @@ async fn migrate(arguments: &MigrateArgs, context: &Context<'_>, out: &mut dyn W
         false => status.cursor,
     };
     print_finished(cursor, out)?;
-    finish::check_afterwards(context, cursor).await
+    match arguments.fence_source {
+        true => Ok(fence::check_afterwards(context).await?),
+        false => finish::check_afterwards(context, cursor).await,
+    }
 }
 
 fn print_finished(cursor: i64, out: &mut dyn Write) -> Result<(), Failure> {

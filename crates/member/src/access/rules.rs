@@ -63,6 +63,8 @@ const RULES: &[(&str, Rule)] = &[
     ("etcdserverpb.Auth/RoleDelete", Rule::Root),
     ("etcdserverpb.Auth/RoleGrantPermission", Rule::Root),
     ("etcdserverpb.Auth/RoleRevokePermission", Rule::Root),
+    // The service omits the events about limits for other users than root.
+    ("sinew.v1.Events/List", Rule::User),
     // `sinew status` shows every user whether the cluster is a standby.
     ("sinew.v1.Import/Status", Rule::User),
     ("sinew.v1.Import/Changes", Rule::Root),

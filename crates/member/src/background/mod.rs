@@ -11,6 +11,7 @@ pub mod auto_compaction;
 pub mod certificates;
 mod copiers;
 mod disk_full_handover;
+mod events;
 mod member_comparison;
 mod peer_address;
 mod quota_advice;
@@ -26,6 +27,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
     tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
     tokio::spawn(quota_usage::QuotaUsage::new(path).run(stop.clone()));
+    tokio::spawn(events::EventRecorder::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
     tokio::spawn(disk_full_handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));

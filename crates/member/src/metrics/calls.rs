@@ -41,7 +41,7 @@ impl Kind {
 }
 
 /// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 85] = [
+const METHODS: [(&str, &str, Kind); 86] = [
     ("etcdserverpb.KV", "Range", Kind::Unary),
     ("etcdserverpb.KV", "Put", Kind::Unary),
     ("etcdserverpb.KV", "Txn", Kind::Unary),
@@ -91,6 +91,7 @@ const METHODS: [(&str, &str, Kind); 85] = [
     ("etcdserverpb.Auth", "RoleDelete", Kind::Unary),
     ("etcdserverpb.Auth", "RoleGrantPermission", Kind::Unary),
     ("etcdserverpb.Auth", "RoleRevokePermission", Kind::Unary),
+    ("sinew.v1.Events", "List", Kind::Unary),
     ("sinew.v1.Import", "Status", Kind::Unary),
     ("sinew.v1.Import", "Changes", Kind::Unary),
     ("sinew.v1.Import", "Leases", Kind::Unary),

@@ -58,12 +58,26 @@ impl ReplicationEditor {
         self.change(context, ReplicationChange::Forget(archive), || Error::not_found(missing)).await
     }
 
+    /// Commits the switch to `standby`, or revokes that.
+    pub async fn commit(&self, context: &Context, standby: Option<u64>) -> Result<(), Error> {
+        let lifted = || Error::precondition("sinew: the fence was lifted, so the target remains a standby");
+        self.change(context, ReplicationChange::Commit(standby), lifted).await
+    }
+
     /// Sets or lifts the fence. Once it is set, no key changes any more.
     pub async fn fence(&self, context: &Context, standby: Option<u64>) -> Result<(), Error> {
         if self.state.stores.is_importing() {
             return Err(Error::precondition("sinew: a standby cannot be fenced, because its import continues"));
         }
-        let conflict = || Error::precondition("sinew: this cluster is fenced for another one; see `sinew status`");
+        let conflict = || {
+            Error::precondition(match standby {
+                Some(_) => "sinew: this cluster is fenced for another one; see `sinew status`",
+                None => {
+                    "sinew: the switch is committed, so the target may accept writes at any moment: repeat `sinew \
+                     migrate --finish --fence-source`, or stop the target for good and add --force"
+                }
+            })
+        };
         self.change(context, ReplicationChange::Fence(standby), conflict).await?;
         if standby.is_none() {
             return Ok(());

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use api::sinew::v1::{ReportRequest, ReportResponse};
 use base::{ClusterVersion, NodeId};
-use mvcc::{Command, MemberStep, OutcomeResult, TopologyChange};
+use mvcc::{Command, JournalAppend, JournalEntry, MemberStep, OutcomeResult, TopologyChange};
 use placement::admin::Cluster;
 use placement::{Report, Topology};
 use tokio::task::JoinSet;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, reaches_version};
 use crate::errors::{self, Error};
@@ -133,6 +133,17 @@ impl TopologyEditor {
             members: node::moves::replicas(&self.state.node_status.meta_membership()),
             promoting: promoting.map(|member| member.id).collect(),
             reports,
+        }
+    }
+
+    /// Records an operator's change that no later observation of the cluster would show. A failure is only logged,
+    /// because the change itself has been made.
+    pub async fn record(&self, event: JournalEntry) {
+        let command = Command::Journal(Box::new(JournalAppend { entries: vec![event], observation: None }));
+        if self.state.member_list.cluster_version() >= ClusterVersion::EVENTS
+            && let Err(error) = self.writer.write(&Context::MEMBER, &command).await
+        {
+            warn!(%error, "cannot record an event");
         }
     }
 

@@ -151,10 +151,14 @@ fn executed_nothing(command: &Command, result: &OutcomeResult) -> bool {
 }
 
 /// Whether a command is needed to repair a corrupt cluster: to replace members and to clear alarms. For that root must
-/// authenticate, which may need a new token secret.
+/// authenticate, which may need a new token secret. The alarm itself is an event.
 const fn is_repair(command: &Command) -> bool {
     matches!(
         command,
-        Command::Alarm(_) | Command::Member(_) | Command::Topology(_) | Command::Auth(AuthChange::Secret(_))
+        Command::Alarm(_)
+            | Command::Member(_)
+            | Command::Topology(_)
+            | Command::Journal(_)
+            | Command::Auth(AuthChange::Secret(_))
     )
 }

@@ -32,7 +32,11 @@ impl LimitSet {
         &self.0
     }
 
-    pub(crate) fn load(view: &dyn View) -> Result<Self, Fault> {
+    /// Reads the limits from the store of group 0.
+    ///
+    /// # Errors
+    /// The row is malformed.
+    pub fn load(view: &dyn View) -> Result<Self, Fault> {
         view.get(keys::LIMITS)?.map_or(Ok(Self::default()), Self::decode)
     }
 

@@ -6,6 +6,7 @@
 pub mod alarm;
 pub mod auth;
 pub mod import;
+pub mod journal;
 pub mod lease;
 pub mod limits;
 pub mod member;

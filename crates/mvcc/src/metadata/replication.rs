@@ -21,9 +21,11 @@ pub struct Replication {
     pub standby: Option<CopyProgress>,
     /// The cluster in whose favour this one refuses writes.
     pub fenced_for: Option<u64>,
+    /// Whether that cluster may accept writes by now.
+    pub is_committed: bool,
 }
 
-codec!(struct Replication { backups, standby, fenced_for });
+codec!(struct Replication { backups, standby, fenced_for, is_committed });
 
 impl Replication {
     /// The maximum number of backups. Changing it needs a new cluster version.
@@ -65,7 +67,11 @@ impl Replication {
             }
             ReplicationChange::Fence(standby) => {
                 let before = std::mem::replace(&mut self.fenced_for, *standby);
-                before.zip(*standby).is_none_or(|(before, after)| before == after)
+                before == *standby || before.zip(*standby).is_none() && !self.is_committed
+            }
+            ReplicationChange::Commit(standby) => {
+                self.is_committed = standby.is_some();
+                standby.is_none() || *standby == self.fenced_for
             }
         }
     }
@@ -95,7 +101,17 @@ mod tests {
         for change in [backup("a", 0, 1), backup("a", 3, 4), backup("a", 0, 9), ReplicationChange::Fence(Some(7))] {
             assert!(check(&mut rows, &change));
         }
-        assert_eq!(rows.get(b"mcopies"), Ok(Some(Bytes::from_static(b"\x01\x01a\x06\x04\x05\0\x01\x07"))));
+        assert_eq!(rows.get(b"mcopies"), Ok(Some(Bytes::from_static(b"\x01\x01a\x06\x04\x05\0\x01\x07\0"))));
+    }
+
+    #[test]
+    fn a_switch_is_either_committed_or_given_up() {
+        use ReplicationChange::{Commit, Fence};
+        let mut rows = Staged::new(MemEngine::new().view());
+        let given_up = [Fence(Some(7)), Commit(Some(8)), Fence(None), Commit(Some(7))];
+        assert_eq!(given_up.map(|change| check(&mut rows, &change)), [true, false, true, false]);
+        let committed = [Fence(Some(7)), Commit(Some(7)), Fence(Some(7)), Fence(None), Commit(None), Fence(None)];
+        assert_eq!(committed.map(|change| check(&mut rows, &change)), [true, true, true, false, true, true]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::model::alarm::Alarm;
 use crate::model::auth::{AuthChange, ByUser, Need};
 use crate::model::import::Import;
+use crate::model::journal::JournalAppend;
 use crate::model::limit::LimitChange;
 use crate::model::member::MemberRecord;
 use crate::model::replication::ReplicationChange;
@@ -53,6 +54,8 @@ pub enum Command {
     Limit(Box<LimitChange>),
     /// Records the progress of a backup or a standby, or sets the fence.
     Replication(Box<ReplicationChange>),
+    /// Records what has happened to the cluster.
+    Journal(Box<JournalAppend>),
     /// Changes users or roles, or enables or disables authentication.
     Auth(AuthChange),
     /// Runs a command on behalf of a user, if the user has permission.
@@ -80,6 +83,7 @@ macro_rules! cluster_setting {
             | $crate::Command::ReserveRevisions(_)
             | $crate::Command::Topology(_)
             | $crate::Command::Limit(_)
+            | $crate::Command::Journal(_)
             | $crate::Command::Replication(_)
     };
 }
@@ -293,6 +297,7 @@ impl Command {
             Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
             Self::Topology(_) => ClusterVersion::TOPOLOGY,
             Self::Limit(_) => ClusterVersion::LIMITS,
+            Self::Journal(_) => ClusterVersion::EVENTS,
             Self::Replication(_) => ClusterVersion::REPLICATION,
             Self::Import(_) => ClusterVersion::IMPORT,
             Self::Split(step) if matches!(**step, SplitStep::Replace { .. } | SplitStep::Merge(..)) => {
@@ -353,6 +358,7 @@ impl Command {
             | Self::ReserveRevisions(_)
             | Self::Topology(_)
             | Self::Limit(_)
+            | Self::Journal(_)
             | Self::Replication(_)
             | Self::LeaseGrant(_)
             | Self::LeaseRevoke(_)

@@ -61,6 +61,7 @@ codec!(enum Command {
     SPLIT => Split(step),
     24 => Limit(change),
     REPLICATION => Replication(change),
+    26 => Journal(append),
 } put(out) {
     Self::Transaction(entry) => {
         out.push(TRANSACTION);
@@ -211,7 +212,7 @@ impl Command {
             Self::Put(put) => put.key.len() + put.value.len() + 24,
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
-            Self::Import(_) | Self::Split(_) | Self::Limit(_) | Self::Replication(_) => 64,
+            Self::Import(_) | Self::Split(_) | Self::Limit(_) | Self::Replication(_) | Self::Journal(_) => 64,
             Self::Topology(change) => change.topology.len() + 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),

@@ -7,6 +7,7 @@ pub mod auth;
 pub mod command;
 pub(crate) mod command_codec;
 pub mod import;
+pub mod journal;
 pub mod limit;
 pub mod member;
 mod nospace_admission;

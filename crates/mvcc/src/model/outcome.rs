@@ -101,6 +101,8 @@ pub enum OutcomeResult {
     Limit(bool),
     /// A report of progress or a change of the fence: whether it was accepted.
     Replication(bool),
+    /// Entries for the journal of events: whether they were appended.
+    Journal(bool),
     /// A change to users or roles.
     Auth,
     /// A step of a partition rule. The rule's status is in the store.

@@ -62,6 +62,7 @@ codec!(enum OutcomeResult {
     22 => Merge(own, other),
     23 => Limit(is_changed),
     24 => Replication(is_accepted),
+    25 => Journal(is_appended),
 });
 codec!(struct KeyValue { key, create_revision, mod_revision, version, lease, value });
 codec!(struct PutResult { prev_kv });

@@ -26,8 +26,11 @@ pub enum ReplicationChange {
     Forget(String),
     /// Records the progress of this cluster as a standby.
     Standby(CopyProgress),
-    /// Sets the fence in favour of the cluster with this ID, or lifts it. Refused if it is set for another cluster.
+    /// Sets the fence in favour of the cluster with this ID, or lifts it. Refused if it is set for another cluster,
+    /// or if it would lift the fence of a committed switch.
     Fence(Option<u64>),
+    /// Commits the switch to the cluster with this ID, or revokes that. Refused unless the fence is set for it.
+    Commit(Option<u64>),
 }
 
 codec!(struct CopyProgress { revision, unix_ms, lag_ms_max });
@@ -36,6 +39,7 @@ codec!(enum ReplicationChange {
     2 => Forget(archive),
     3 => Standby(progress),
     FENCE => Fence(standby),
+    5 => Commit(standby),
 });
 
 #[cfg(test)]
@@ -54,6 +58,7 @@ mod tests {
             (ReplicationChange::Standby(progress), b"\x01\x19\x03\x06\x04\x05"),
             (ReplicationChange::Fence(Some(7)), b"\x01\x19\x04\x01\x07"),
             (ReplicationChange::Fence(None), b"\x01\x19\x04\0"),
+            (ReplicationChange::Commit(Some(7)), b"\x01\x19\x05\x01\x07"),
         ] {
             let is_fence = matches!(change, ReplicationChange::Fence(_));
             let (command, golden) = (Command::Replication(Box::new(change)), Bytes::from_static(golden));

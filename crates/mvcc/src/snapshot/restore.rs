@@ -42,7 +42,8 @@ pub fn is_dropped_on_restore(row_key: &[u8]) -> bool {
     let is_left = [keys::MARK, keys::TOKEN_SECRET, keys::RULES, keys::RESERVED_REVISIONS, keys::TOPOLOGY, keys::ORIGIN]
         .contains(&row_key);
     is_left
-        || [keys::RETIRED, keys::REPLICATION].contains(&row_key)
+        || row_key == keys::RETIRED
+        || keys::is_operational(row_key)
         || keys::belongs_to_members(row_key)
         || keys::is_import(row_key)
 }

@@ -12,11 +12,11 @@ use crate::store::keys;
 const SAVED_VERSION_MAX: ClusterVersion = ClusterVersion::THIRD;
 
 /// The value of a row in a snapshot file, or `None` if the row is omitted. Secrets are omitted, because they would let
-/// any holder of the file authenticate as any user. So is the state of replication, which includes the fence.
+/// any holder of the file authenticate as any user. So are the events, and the state of replication with the fence.
 #[must_use]
 pub fn saved_value(key: &[u8], value: Bytes) -> Option<Bytes> {
     if key != keys::CLUSTER_VERSION {
-        return (!is_secret(key) && key != keys::REPLICATION).then_some(value);
+        return (!is_secret(key) && !keys::is_operational(key)).then_some(value);
     }
     // A corrupt row is saved unchanged, so that the verification of the file reports it.
     Some(VersionHistory::decode(value.clone()).map_or(value, |versions| versions.capped(SAVED_VERSION_MAX).encode()))

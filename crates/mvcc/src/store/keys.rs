@@ -9,7 +9,7 @@
 //! n | member                           a member (see `metadata::member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
 //!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin,
-//!                                      import (see `metadata::import`), retired groups, limits, copies
+//!                                      import (see `metadata::import`), retired groups, limits, copies, events
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -81,6 +81,8 @@ pub(crate) const RETIRED: &[u8] = b"mretired";
 pub(crate) const LIMITS: &[u8] = b"mlimits";
 /// The progress of backups and of a standby, and the fence (see `metadata::replication`).
 pub(crate) const REPLICATION: &[u8] = b"mcopies";
+/// The head of the journal of events. The keys of its entries begin with it (see `metadata::journal`).
+pub(crate) const JOURNAL: &[u8] = b"mevents";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.
@@ -351,6 +353,11 @@ pub(crate) fn attachment_bounds(id: LeaseId) -> (Bound<Bytes>, Bound<Bytes>) {
 /// Whether a row is about an import.
 pub(crate) fn is_import(row_key: &[u8]) -> bool {
     row_key.starts_with(IMPORT)
+}
+
+/// Whether a row describes the operation of this cluster, so that no copy of its data may have it.
+pub(crate) fn is_operational(row_key: &[u8]) -> bool {
+    row_key == REPLICATION || row_key.starts_with(JOURNAL)
 }
 
 /// The bounds of all rows about an import.

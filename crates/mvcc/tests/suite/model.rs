@@ -226,6 +226,7 @@ impl Model {
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
             Command::ReserveRevisions(_)
             | Command::Limit(_)
+            | Command::Journal(_)
             | Command::Replication(_)
             | Command::Topology(_)
             | Command::Import(_)
@@ -555,6 +556,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::ClusterVersion(_)
         | Command::ReserveRevisions(_)
         | Command::Limit(_)
+        | Command::Journal(_)
         | Command::Replication(_)
         | Command::Topology(_)
         | Command::Import(_)

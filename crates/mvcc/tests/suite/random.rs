@@ -82,6 +82,7 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::ClusterVersion
                 | OutcomeResult::ReserveRevisions
                 | OutcomeResult::Limit(_)
+                | OutcomeResult::Journal(_)
                 | OutcomeResult::Replication(_)
                 | OutcomeResult::Topology(_)
                 | OutcomeResult::Merge(..)

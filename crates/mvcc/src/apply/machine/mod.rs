@@ -48,6 +48,7 @@ use crate::apply::cross_partition::batch::BatchPart;
 use crate::apply::import_plan::LastWritten;
 use crate::metadata::auth::Auth;
 use crate::metadata::import::ImportState;
+use crate::metadata::journal::Journal;
 use crate::metadata::lease::LeaseChange;
 use crate::metadata::limits::LimitSet;
 use crate::metadata::partition_rules::AddedRules;
@@ -480,6 +481,7 @@ impl Apply<'_> {
             Command::Replication(change) => {
                 OutcomeResult::Replication(settings.change_replication(&mut store.rows, change)?)
             }
+            Command::Journal(append) => OutcomeResult::Journal(Journal::append(&mut store.rows, append)?),
             Command::Auth(change) => {
                 settings.change_auth(&mut store.rows, change)?;
                 OutcomeResult::Auth

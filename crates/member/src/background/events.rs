@@ -1,0 +1,187 @@
+//! Records events: on the leader of group 0 the changes of the cluster, and on every member its own start and the times
+//! in which it had no leader.
+//!
+//! Invariant: no event is recorded twice. A change is recorded by compare-and-swap on the stored observation, and a
+//! member's own events are not proposed again after an unknown outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::{ClusterVersion, NodeId, codec};
+use mvcc::{Command, Journal, JournalAppend, JournalEntry};
+use node::member::HostError as _;
+use placement::admin::Cluster;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use crate::clock::unix_ms;
+use crate::errors::Error;
+use crate::events::changes::{Changes, abridged};
+use crate::events::observation::{Facts, Observation};
+use crate::events::{entry, warning};
+use crate::request::{Context, RequestPath, TopologyEditor, Writer, replication_status};
+use crate::state::MemberState;
+
+/// How often a member looks at its own state, and how often the leader fetches the reports of all.
+const TICK: Duration = Duration::from_millis(250);
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(2);
+/// A node is silent, or has had no leader, only if that has lasted this long. An election takes less.
+const ABSENCE_MS_MIN: u64 = 3000;
+/// The most events of its own that a member holds while it cannot record them.
+const OWN_EVENTS_MAX: usize = 32;
+
+/// The task that records events.
+pub(super) struct EventRecorder {
+    state: Arc<MemberState>,
+    writer: Arc<Writer>,
+    editor: Arc<TopologyEditor>,
+}
+
+/// What a leader remembers between two observations.
+struct Leadership {
+    term: u64,
+    elected_ms: u64,
+    /// Since when each node has sent no report.
+    absent: BTreeMap<NodeId, u64>,
+    earlier: Option<Cluster>,
+    due: Instant,
+}
+
+impl EventRecorder {
+    pub(super) fn new(path: &RequestPath) -> Self {
+        let (state, writer) = (Arc::clone(&path.state), Arc::clone(&path.writer));
+        Self { state, writer, editor: Arc::clone(&path.topology_editor) }
+    }
+
+    /// Runs until `stop` changes.
+    pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
+        tokio::select! {
+            () = self.record_changes() => {}
+            () = self.record_own_events() => {}
+            _ = stop.changed() => {}
+        }
+    }
+
+    fn is_enabled(&self) -> bool {
+        self.state.member_list.cluster_version() >= ClusterVersion::EVENTS
+    }
+
+    async fn record_own_events(&self) {
+        let (state, name) = (&self.state, self.state.member_list.me().name.clone());
+        let release = format!("release {}", env!("CARGO_PKG_VERSION"));
+        let mut entries = vec![entry(state.started_unix_ms, "node", &format!("{name} started"), &release)];
+        // Since when it has had no leader, and which nodes have not responded since. The start is an event of its own.
+        let (mut leaderless, mut has_had_leader) = (None::<(u64, BTreeSet<NodeId>)>, false);
+        loop {
+            sleep(TICK).await;
+            if !state.node_status.has_leader() {
+                let (since, unreachable) = leaderless.get_or_insert_with(|| (unix_ms(), BTreeSet::new()));
+                if has_had_leader && unix_ms().saturating_sub(*since) >= ABSENCE_MS_MIN && unreachable.is_empty() {
+                    let reports = self.editor.reports().await;
+                    unreachable.extend(self.names().into_keys().filter(|id| !reports.contains_key(id)));
+                    sleep(OBSERVATION_INTERVAL * u32::from(unreachable.is_empty())).await;
+                }
+                continue;
+            }
+            if let Some((since, unreachable)) = leaderless.take().filter(|_| has_had_leader) {
+                entries.extend(
+                    self.leaderless_event(&name, since, &unreachable).filter(|_| entries.len() < OWN_EVENTS_MAX),
+                );
+            }
+            has_had_leader = true;
+            if !entries.is_empty() && self.is_enabled() && !state.node_status.is_learner() {
+                match self.append(JournalAppend { entries: entries.clone(), observation: None }).await {
+                    Err(error) if !error.is_unknown() => sleep(OBSERVATION_INTERVAL).await,
+                    Ok(()) | Err(_) => entries.clear(),
+                }
+            }
+        }
+    }
+
+    fn leaderless_event(&self, name: &str, since_ms: u64, unreachable: &BTreeSet<NodeId>) -> Option<JournalEntry> {
+        let (lasted_ms, names) = (unix_ms().saturating_sub(since_ms), self.names());
+        let reason = match unreachable.len() {
+            0 => String::new(),
+            count if count + 1 == names.len() => "it was running, but could reach no other node".to_owned(),
+            _ => format!("it could not reach {}", abridged(unreachable.iter().filter_map(|id| names.get(id).cloned()))),
+        };
+        let text = format!("{name} had no leader for {} s", lasted_ms / 1000);
+        (lasted_ms >= ABSENCE_MS_MIN).then(|| warning(since_ms, "node", &text, &reason))
+    }
+
+    async fn record_changes(&self) {
+        let mut leadership = None::<Leadership>;
+        loop {
+            sleep(TICK).await;
+            let (leader, term) = self.state.node_status.look(|status| (status.leader, status.ballot.round));
+            leadership.take_if(|known| leader != Some(self.state.me) || known.term != term);
+            if leader != Some(self.state.me) || !self.is_enabled() {
+                continue;
+            }
+            let elected = || Leadership {
+                term,
+                elected_ms: unix_ms(),
+                absent: BTreeMap::new(),
+                earlier: None,
+                due: Instant::now(),
+            };
+            let leadership = leadership.get_or_insert_with(elected);
+            if Instant::now() >= leadership.due {
+                leadership.due = Instant::now() + OBSERVATION_INTERVAL;
+                // The next observation finds the same changes.
+                drop(self.observe(leadership).await.inspect_err(|error| debug!(%error, "cannot record events")));
+            }
+        }
+    }
+
+    async fn observe(&self, leadership: &mut Leadership) -> Result<(), Error> {
+        let facts = self.facts(leadership).await?;
+        let journal = Journal::load(&*self.state.stores.cluster())?;
+        // There is none at first. One in the format of a later release begins the list again.
+        let before: Observation = codec::decode(journal.observation, "observation").unwrap_or_default();
+        let after = before.next(&facts);
+        if after != before {
+            let (earlier, elected_ms) = (leadership.earlier.as_ref(), leadership.elected_ms);
+            let entries =
+                Changes { before: &before, after: &after, facts: &facts, earlier, elected_ms, now_ms: unix_ms() }
+                    .entries();
+            let observation = Some((journal.observation_number + 1, codec::encode(&after)));
+            self.append(JournalAppend { entries, observation }).await?;
+        }
+        leadership.earlier = Some(facts.cluster);
+        Ok(())
+    }
+
+    async fn facts(&self, leadership: &mut Leadership) -> Result<Facts, Error> {
+        let (state, requested_ms, reports) = (&self.state, unix_ms(), self.editor.reports().await);
+        let names = self.names();
+        let absent = names.keys().filter(|id| !reports.contains_key(id));
+        leadership.absent =
+            absent.map(|id| (*id, leadership.absent.get(id).copied().unwrap_or(requested_ms))).collect();
+        let mut silent = leadership.absent.clone();
+        silent.retain(|_, since| unix_ms().saturating_sub(*since) >= ABSENCE_MS_MIN);
+        let limits = mvcc::LimitSet::load(&*state.stores.cluster())?;
+        let limits = limits.all().iter().filter(|limit| limit.applies_at(requested_ms));
+        Ok(Facts {
+            leader: (state.me, leadership.term),
+            version: state.member_list.cluster_version(),
+            cluster: self.editor.cluster(reports),
+            names,
+            silent,
+            partitions: state.stores.routing.partitions(),
+            alarms: state.quota.alarms(),
+            limits: limits.map(|limit| (limit.name.clone(), limit.to_string())).collect(),
+            replication: replication_status(state)?,
+        })
+    }
+
+    fn names(&self) -> BTreeMap<NodeId, String> {
+        self.state.member_list.members().into_iter().map(|member| (member.id, member.name)).collect()
+    }
+
+    async fn append(&self, append: JournalAppend) -> Result<(), Error> {
+        self.writer.write(&Context::MEMBER, &Command::Journal(Box::new(append))).await.map(drop)
+    }
+}

@@ -1,0 +1,56 @@
+//! What has happened to the cluster, for `sinew events` and the console (decision 0047).
+//!
+//! The leader of group 0 takes an `observation` of the cluster at intervals, and records its `changes` since the stored
+//! one. `background::events` does that, and also records what only one member can see.
+//!
+//! Invariant: no request adds an event or waits for one, and an event never names a key.
+
+pub(crate) mod changes;
+pub(crate) mod observation;
+
+use api::sinew::v1::{ClusterEvent, ListEventsRequest, ListEventsResponse};
+use base::ClusterVersion;
+use mvcc::{Journal, JournalEntry};
+
+use crate::errors::Error;
+use crate::state::MemberState;
+
+/// The kind of the events that only the root role may see, because they name prefixes, users and addresses.
+const LIMIT: &str = "limit";
+/// The longest text or reason, in characters.
+const TEXT_CHARS_MAX: usize = 400;
+
+/// An event that needed no attention.
+pub fn entry(unix_ms: u64, kind: &str, text: &str, reason: &str) -> JournalEntry {
+    let [text, reason] = [text, reason].map(|text| text.chars().take(TEXT_CHARS_MAX).collect());
+    JournalEntry { unix_ms, kind: kind.to_owned(), is_warning: false, text, reason }
+}
+
+/// An event that needed attention.
+pub fn warning(unix_ms: u64, kind: &str, text: &str, reason: &str) -> JournalEntry {
+    JournalEntry { is_warning: true, ..entry(unix_ms, kind, text, reason) }
+}
+
+/// The events that this member has applied.
+pub fn read(state: &MemberState, query: &ListEventsRequest, is_root: bool) -> Result<ListEventsResponse, Error> {
+    let view = state.stores.cluster();
+    let is_selected = |entry: &JournalEntry| entry.unix_ms >= query.since_unix_ms && (is_root || entry.kind != LIMIT);
+    let entries = Journal::entries(&*view, query.after)?.into_iter().filter(|(_, entry)| is_selected(entry));
+    let events = entries.map(|(sequence, JournalEntry { unix_ms, kind, is_warning, text, reason })| ClusterEvent {
+        sequence,
+        unix_ms,
+        kind,
+        warning: is_warning,
+        text,
+        reason,
+    });
+    let incomplete = if state.member_list.cluster_version() < ClusterVersion::EVENTS {
+        "events are recorded only once all members have run Sinew 0.4"
+    } else if !state.node_status.has_leader() {
+        "this member has no leader, so later events are missing; see `sinew status`"
+    } else {
+        ""
+    };
+    let last_sequence = Journal::load(&*view)?.last_sequence;
+    Ok(ListEventsResponse { events: events.collect(), last_sequence, incomplete: incomplete.to_owned() })
+}
