@@ -110,6 +110,10 @@ fn a_certificate_admits_to_the_copy_and_is_never_lent() {
         edge.flags.extend(certificates.flags(""));
         edge.restart();
         edge.wait_status("/readyz", 200).await;
+        eventually("a warning", || async {
+            Some(edge.output()).filter(|log| log.contains("--forward-cert")).ok_or_else(String::new)
+        })
+        .await;
         let refused = edge.client().put("k", "x").await.expect_err("no certificate to forward with");
         assert!(refused.code() == Code::Unavailable && refused.message().contains("--forward-cert"), "{refused}");
 

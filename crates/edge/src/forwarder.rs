@@ -33,7 +33,7 @@ use tonic::body::Body;
 use tonic::codec::BufferSettings;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::metadata::{PROXIED, VIA};
 use crate::state::EdgeState;
@@ -179,6 +179,14 @@ impl Forwarder {
         Err(unreachable("the connection was closed"))
     }
 
+    /// Connects before the first call does, so that the log shows a missing certificate at the start.
+    pub(crate) async fn check_certificate(self: Arc<Self>) {
+        if self.edge.config.forwarding.iter().any(|target| target.tls.is_some()) {
+            // `connect` logs the failure.
+            drop(self.connection().await);
+        }
+    }
+
     async fn connection(&self) -> Result<Connection, Status> {
         let arrived = clock::now();
         let connecting = async {
@@ -213,7 +221,11 @@ impl Forwarder {
                 Err(reason) => reasons.push(format!("{}: {reason}", target.address)),
             }
         }
-        Err(unreachable(&route.failure.insert((clock::now(), reasons.join("; "))).1))
+        let reasons = reasons.join("; ");
+        if route.failure.as_ref().is_none_or(|(_, known)| *known != reasons) {
+            warn!(reasons, "cannot forward calls");
+        }
+        Err(unreachable(&route.failure.insert((clock::now(), reasons)).1))
     }
 }
 

@@ -154,11 +154,15 @@ impl EdgeService {
     pub(crate) fn new(edge: &Arc<EdgeState>, thread: usize) -> Self {
         let receive_max = edge.config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
         let endpoints = Arc::new(EdgeEndpoints(Arc::clone(edge)));
+        let forwarder = Arc::new(Forwarder::new(edge));
+        if thread == 0 {
+            tokio::spawn(Arc::clone(&forwarder).check_certificate());
+        }
         Self {
             edge: Arc::clone(edge),
             common: Common::new(&edge.clients, &edge.metrics, ClientPing::default(), receive_max),
             thread,
-            forwarder: Arc::new(Forwarder::new(edge)),
+            forwarder,
             standard: StandardServices::new(Arc::clone(&endpoints)),
             endpoints,
             calls: edge.metrics.calls.for_thread(),
