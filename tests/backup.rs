@@ -128,10 +128,8 @@ fn regular_snapshots_replace_the_oldest_and_outlive_failures_and_restarts() {
     }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let (directory, log) = (folder.path().join("backups"), folder.path().join("log"));
-        fs::create_dir(&directory).expect("a folder");
+        let (directory, log) = (folder.path().join("new/backups"), folder.path().join("log"));
         let foreign = directory.join("sinew-20000229T000000Z-r7-00000000000000ab.snap");
-        fs::write(&foreign, "of another cluster").expect("a file");
         let files = || {
             let names = fs::read_dir(&directory).expect("a folder").map(|entry| entry.expect("an entry").path());
             let mut names: Vec<PathBuf> = names.filter(|name| *name != foreign).collect();
@@ -143,6 +141,8 @@ fn regular_snapshots_replace_the_oldest_and_outlive_failures_and_restarts() {
         let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());
         let often = ["--every=1s", "--keep=2", &endpoint];
         let mut series = Series::start(&directory, &log, &often);
+        series.says(1, "saving snapshots").await;
+        fs::write(&foreign, "of another cluster").expect("a file");
         series.says(2, "removed an old snapshot").await;
         refused(&[&["snapshot", "save", directory.to_str().expect("text")], &often[..]].concat(), "another");
         cluster.kill(0);

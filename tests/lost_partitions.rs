@@ -58,8 +58,8 @@ fn position(cluster: &Cluster, listed: &ListNodesResponse, id: u64) -> usize {
     cluster.nodes.iter().position(|node| node.name == *name).expect("a node of the cluster")
 }
 
-/// Removes dead nodes, and recovers every partition that has lost its majority. Returns those, with what was printed.
-async fn recover(cluster: &Cluster, dead: &[usize]) -> BTreeMap<u32, String> {
+/// Removes dead nodes, and recovers every partition that has lost its majority. Returns those.
+async fn recover(cluster: &Cluster, dead: &[usize]) -> Vec<u32> {
     let endpoints = format!("--endpoints={}", cluster.nodes[cluster.running()[0]].endpoint());
     // A survivor that leads steps down only after an election timeout. Until then, no recovery is considered.
     let is_noticed = |listed: &ListNodesResponse| {
@@ -81,8 +81,12 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> BTreeMap<u32, String> {
         leaderless.map(|partition| partition.number).eq(lost.iter().copied())
     };
     cluster.wait_placement("only the lost partitions have no leader", is_still_lost).await;
-    let recover = |number: &u32| check(0, &["partition", "recover", &number.to_string(), "--unsafe", &endpoints]);
-    lost.iter().map(|number| (*number, recover(number))).collect()
+    let numbers: Vec<_> = lost.iter().map(u32::to_string).collect();
+    let words = ["partition", "recover", "--unsafe", &endpoints].into_iter().chain(numbers.iter().map(String::as_str));
+    assert_eq!(check(0, &words.collect::<Vec<_>>()).matches(" is recovered on ").count(), lost.len());
+    let kept = cluster.succeeds(cluster.running()[0], &["events"]).await;
+    assert!(kept.contains(&format!("! recovery  partition {} was recovered", lost[0])), "{kept}");
+    lost
 }
 
 /// Waits for the cancellation of a watch, and returns the compaction floor.
@@ -164,7 +168,7 @@ fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
         // This node may not have noticed the loss yet. The transaction then stays open until the recovery.
         with_short_timeout(bystander).txn(txn.clone()).await.expect_err("a lost participant");
 
-        assert!(recover(&cluster, &dead).await.contains_key(&number));
+        assert!(recover(&cluster, &dead).await.contains(&number));
         for watch in [&mut remote_watch, &mut local_watch] {
             assert!(compacted(watch).await > last_seen);
         }
@@ -243,9 +247,9 @@ fn a_cluster_that_no_node_holds_is_recovered_restored_and_loses_a_node() {
         new.kill(2);
         let lost = recover(&new, &[2]).await;
         assert!(compacted(&mut watch).await > before);
-        let is_kept = |key: &&String| lost.keys().all(|number| !key.starts_with(&directories[number]));
+        let is_kept = |key: &&String| lost.iter().all(|number| !key.starts_with(&directories[number]));
         assert_eq!(keys(&client, "d").await, expected.iter().filter(is_kept).cloned().collect());
-        for number in lost.keys() {
+        for number in &lost {
             client.put_leased(&format!("{}leased", directories[number]), lease).await;
         }
         (0..2).for_each(|at| new.kill(at));

@@ -55,6 +55,7 @@ mod house;
 mod http;
 mod import;
 mod import_source;
+mod incidents;
 mod inspection;
 mod interactive;
 mod jobs;

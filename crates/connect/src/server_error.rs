@@ -10,11 +10,16 @@ use tonic::Status;
 /// The error of `Authenticate` if authentication is disabled.
 pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
+/// The text for any timeout, as in etcdctl.
+pub(crate) const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
+
 /// A server error that the client handles specially.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerError {
     /// Authentication is disabled.
     AuthNotEnabled,
+    /// The user name or the password is wrong.
+    AuthFailed,
     /// The token has expired, or users or roles have changed since it was issued.
     StaleToken,
     /// Authentication is enabled, and the request has no user.
@@ -41,8 +46,12 @@ pub enum ServerError {
     NoLeader,
     /// Some partitions have no leader. Reported in the `errors` of a status response.
     PartitionsWithoutLeader,
+    /// Replicas of some partitions are down or far behind. Reported in the `errors` of a status response.
+    ReplicasMissing,
     /// The request timed out, and may have been applied.
     TimedOut,
+    /// The client or the server has stopped waiting for the request.
+    DeadlineExceeded,
     /// The requested revision is compacted.
     Compacted,
     /// The server does not implement the method.
@@ -52,7 +61,8 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 18] = [
+const PREFIXES: [(&str, ServerError); 21] = [
+    ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
     ("etcdserver: revision of auth store is old", ServerError::StaleToken),
@@ -69,9 +79,11 @@ const PREFIXES: [(&str, ServerError); 18] = [
     ("etcdserver: no leader", ServerError::NoLeader),
     ("etcdserver: request timed out", ServerError::TimedOut),
     ("etcdserver: mvcc: required revision has been compacted", ServerError::Compacted),
-    // Part of a successful response of Sinew, so it has no code.
+    // Parts of a successful response of Sinew, so they have no code.
     ("no leader in ", ServerError::PartitionsWithoutLeader),
-    // The gRPC code, as `describe` formats it.
+    ("a replica is missing in ", ServerError::ReplicasMissing),
+    // gRPC codes, as `describe` formats them.
+    (DEADLINE_EXCEEDED, ServerError::DeadlineExceeded),
     ("rpc error: code = Unimplemented", ServerError::Unimplemented),
 ];
 

@@ -7,8 +7,8 @@ use crate::print::Output;
 use crate::snapshot::SnapshotFiles;
 use crate::streams::Streams;
 use crate::{
-    admin, endpoint, explain, history, job, kv, lease, limit, lock, member, nodes, partition, revert, role, snapshot,
-    txn, users, watch,
+    admin, endpoint, events, explain, history, job, kv, lease, limit, lock, member, nodes, partition, revert, role,
+    snapshot, txn, users, watch,
 };
 
 /// The version of the etcd API that the subcommands use.
@@ -43,6 +43,8 @@ pub enum Command {
     Job(job::JobArgs),
     /// Show the health, status or data hash of each endpoint
     Endpoint(endpoint::EndpointArgs),
+    /// List what has happened to the cluster: elections, silent nodes, moves, alarms and more
+    Events(events::EventsArgs),
     /// List, add, remove, promote and update members
     Member(member::MemberArgs),
     /// List, admit, drain and remove nodes, and set the replication factor
@@ -157,8 +159,9 @@ pub(crate) async fn run(
         Command::Elect(arguments) => lock::elect(&arguments, &settings, streams).await,
         Command::Job(arguments) => job::run(arguments, &settings, streams).await,
         Command::Endpoint(arguments) => endpoint::run(&arguments, settings, streams).await,
+        Command::Events(arguments) => events::run(&arguments, &settings, streams).await,
         Command::Member(arguments) => member::run(&arguments, &settings, streams).await,
-        Command::Node(arguments) => nodes::run(arguments, &settings, streams).await,
+        Command::Node(arguments) => nodes::run(arguments, &settings, streams, crate::status::command::can_stop).await,
         Command::Partition(arguments) => partition::run(&arguments, &settings, streams).await,
         Command::Limit(arguments) => limit::run(arguments, &settings, streams).await,
         Command::Auth(arguments) => users::auth(&arguments, &settings, streams).await,

@@ -9,6 +9,7 @@ mod admin;
 mod backup;
 mod command;
 mod endpoint;
+mod events;
 mod explain;
 mod history;
 mod job;
@@ -39,6 +40,7 @@ mod watch;
 
 use std::io;
 
+use connect::server_error::ServerError;
 use connect::{Failure, Globals};
 
 pub use backup::BackupArgs;
@@ -48,6 +50,7 @@ pub use nodes::Listing;
 pub use partition_flags::PartitionFlags;
 pub use print::SnapshotSummary;
 pub use snapshot::{InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
+pub use status::command::StatusArgs;
 pub use streams::Streams;
 pub use top::TopArgs;
 pub use verify::VerifyArgs;
@@ -62,16 +65,30 @@ pub fn run(command: Command, globals: Globals, snapshots: &'static dyn SnapshotF
     }
     let settings = globals.settings()?;
     let mut streams = Streams { input: &mut io::stdin(), out: &mut io::stdout().lock(), err: &mut io::stderr() };
-    runtime()?.block_on(command::run(command, settings, snapshots, &mut streams))
+    let is_write = matches!(command, Command::Put(_) | Command::Del(_) | Command::Txn(_));
+    runtime()?.block_on(command::run(command, settings, snapshots, &mut streams)).map_err(|it| with_hint(it, is_write))
+}
+
+/// Adds a line to a timeout, whose text scripts match.
+fn with_hint(failure: Failure, is_write: bool) -> Failure {
+    if failure.server_error() != Some(ServerError::DeadlineExceeded) {
+        return failure;
+    }
+    let outcome = if is_write { "The write may still take effect. " } else { "" };
+    Failure::Request(format!(
+        "{}\n{outcome}`sinew status` shows whether a node or a partition is down.",
+        failure.reason()
+    ))
 }
 
 /// Runs `sinew status`.
 ///
 /// # Errors
 /// The flags are invalid, or the cluster is not available.
-pub fn status(globals: Globals) -> Result<(), Failure> {
+pub fn status(arguments: &StatusArgs, globals: Globals) -> Result<(), Failure> {
     let settings = globals.settings()?;
-    runtime()?.block_on(status::run(&settings, &mut io::stdout().lock()))
+    let mut streams = Streams { input: &mut io::empty(), out: &mut io::stdout().lock(), err: &mut io::stderr() };
+    runtime()?.block_on(status::command::run(arguments, &settings, &mut streams))
 }
 
 /// Runs `sinew top`.

@@ -126,6 +126,7 @@ impl Report {
         for (member, response) in members.iter().zip(results.await) {
             match response {
                 Ok(response) => responses.push(response),
+                Err(reason) if std::io::stdout().is_terminal() => silent.push(format!("{}: {reason}", member.name)),
                 Err(reason) => silent.push(format!("{} does not tell: {reason}", member.name)),
             }
         }

@@ -134,7 +134,9 @@ fn instructions(made: &Made, ends: &str) -> String {
          For each member, with https:// instead of http:// in its URLs:\n\n  \
          --cert-file={certificate} --key-file={key} --trusted-ca-file={ca} \\\n  \
          --peer-cert-file={certificate} --peer-key-file={key} --peer-trusted-ca-file={ca}\n\n\
-         For clients:\n\n{}",
+         For clients:\n\n{}\n\n\
+         With these flags, a client's certificate can also act as a member. Outside of tests, run this\n\
+         command again with another FOLDER, and take the three --peer flags from its output.",
         for_clients(&made.ca, client)
     )
 }

@@ -75,12 +75,7 @@ enum Action {
     /// Generate TLS certificates for testing
     Cert(CertArgs),
     /// Show cluster availability, fault tolerance, leadership and replication lag
-    #[command(after_help = "Exits with code 0 if the cluster is available, and 1 otherwise.
-
-Examples:
-  sinew status
-  sinew status -w json --endpoints 127.0.0.1:22379")]
-    Status,
+    Status(ctl::StatusArgs),
     /// Show a live view of hot spots, data sizes and connected clients
     Top(TopArgs),
     /// Back up every change continuously, and extract the state of any moment
@@ -133,7 +128,7 @@ pub(crate) enum Invocation {
     /// Generate certificates.
     Cert(CertArgs),
     /// Describe the cluster.
-    Status(Box<Globals>),
+    Status(ctl::StatusArgs, Box<Globals>),
     /// Show what the cluster is busy with.
     Top(TopArgs, Box<Globals>),
     /// Write or read an archive.
@@ -178,7 +173,7 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
         Action::Edge(flags) => Invocation::Edge(flags, sources),
         Action::Demo(arguments) => Invocation::Demo(arguments),
         Action::Cert(arguments) => Invocation::Cert(arguments),
-        Action::Status => Invocation::Status(globals()?),
+        Action::Status(arguments) => Invocation::Status(arguments, globals()?),
         Action::Top(arguments) => Invocation::Top(arguments, globals()?),
         Action::Backup(arguments) => Invocation::Backup(arguments, globals()?),
         Action::Migrate(arguments) => Invocation::Migrate(arguments, globals()?),
@@ -371,7 +366,7 @@ mod tests {
     fn endpoints(invocation: Invocation) -> Vec<String> {
         match invocation {
             Invocation::Client(_, globals)
-            | Invocation::Status(globals)
+            | Invocation::Status(_, globals)
             | Invocation::Top(_, globals)
             | Invocation::Migrate(_, globals)
             | Invocation::Verify(_, globals)

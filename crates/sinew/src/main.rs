@@ -48,7 +48,7 @@ fn main() -> ExitCode {
         }
         Ok(Invocation::Completion(arguments)) => exit(shell_docs::completion(&arguments, cli::documented())),
         Ok(Invocation::Manual(arguments)) => exit(shell_docs::manual(&arguments, cli::documented())),
-        Ok(Invocation::Status(globals)) => exit(ctl::status(*globals)),
+        Ok(Invocation::Status(arguments, globals)) => exit(ctl::status(&arguments, *globals)),
         Ok(Invocation::Top(arguments, globals)) => exit(ctl::top(&arguments, *globals)),
         Ok(Invocation::Migrate(arguments, globals)) => exit(ctl::migrate(&arguments, *globals, &LocalSnapshots)),
         Ok(Invocation::Backup(arguments, globals)) => exit(

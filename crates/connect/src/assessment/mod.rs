@@ -3,6 +3,7 @@
 //! Invariant: `sinew status` and the console draw their conclusions here, so they differ only in wording.
 
 pub mod alarms;
+mod stopping;
 
 use std::collections::BTreeSet;
 
@@ -13,6 +14,7 @@ use api::sinew::v1::partition_placement::Health;
 
 use crate::server_error::ServerError;
 use alarms::Alarm;
+pub use stopping::Hazard;
 
 /// A member that is more entries behind than this is lagging. A healthy one is within a few batches.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;

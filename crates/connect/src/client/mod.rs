@@ -482,7 +482,7 @@ pub fn describe(status: &Status) -> String {
     let is_timeout =
         is_timeout || status.code() == Code::Internal && ServerError::of(status) == Some(ServerError::TimedOut);
     if is_timeout && !message.starts_with("sinew: ") {
-        "context deadline exceeded".to_owned()
+        crate::server_error::DEADLINE_EXCEEDED.to_owned()
     } else if let Some(limit) = status.metadata().get(ErrorCode::LIMIT_METADATA) {
         format!("{message} (limit {}; see `sinew limit list`)", limit.as_bytes().escape_ascii())
     } else if has_etcd_prefix(message) {

@@ -287,7 +287,12 @@ fn describe(plan: &GrowResponse, old_factor: &str, stage: Stage) -> String {
     match stage {
         Stage::Checked => {
             let line = |it: &PlannedSplit| {
-                format!("partition {}: split into {}, about {}\n", it.partition, it.targets, bytes(it.bytes))
+                let source = match it.partition {
+                    // Elsewhere, 0 is the group that holds no keys.
+                    0 if std::io::IsTerminal::is_terminal(&std::io::stdout()) => "the only partition".to_owned(),
+                    number => format!("partition {number}"),
+                };
+                format!("{source}: split into {}, about {}\n", it.targets, bytes(it.bytes))
             };
             format!(
                 "the cluster can grow from {} to {result}\n{}dry run, nothing was changed: each node needs up to {} \

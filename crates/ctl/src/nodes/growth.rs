@@ -29,8 +29,17 @@ pub(super) fn progress(growth: &PartitionGrowth) -> Option<String> {
     (!growth.stopped).then_some(line)
 }
 
+/// Like [`progress`], in a few words.
+pub(super) fn outline(growth: &PartitionGrowth) -> Option<String> {
+    let change = match growth.merged_with {
+        0 => format!("splitting into {} partitions", growth.goal),
+        other => format!("merging partitions {} and {other}", growth.source),
+    };
+    (!growth.stopped).then(|| format!("{change}, {:.0} %", 100.0 * fraction(growth)))
+}
+
 /// Why the last attempt has failed, and what to do if the growth has stopped.
-pub(super) fn failure(growth: &PartitionGrowth) -> Option<String> {
+pub(crate) fn failure(growth: &PartitionGrowth) -> Option<String> {
     let (PartitionGrowth { goal, source, failures, .. }, reason) = (growth, printable(&growth.last_error));
     if growth.merged_with != 0 {
         let merge = format!("the merge of partitions {source} and {}", growth.merged_with);

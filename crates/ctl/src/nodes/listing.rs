@@ -2,6 +2,7 @@
 //!
 //! Invariant: names and zones are chosen by users, so text output escapes their control characters.
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use api::sinew::v1::node::{Role, State};
@@ -16,7 +17,7 @@ use connect::{Client, Failure};
 use serde_json::{Value, json};
 
 use super::growth;
-use crate::print::{bytes, duration, grid};
+use crate::print::{bytes, duration, grid, readable};
 use crate::quote::printable;
 
 /// The state of placement.
@@ -91,11 +92,28 @@ impl Listing {
 
     /// Why pending work does not proceed, with names in place of the IDs of nodes.
     pub fn obstacle(&self) -> Option<String> {
-        let with_name = |text: String, node: &Node| {
-            text.replace(&format!("node {:x} ", node.id), &format!("node {} ", self.name(node.id)))
-        };
         let waiting = &self.response.waiting;
-        (!waiting.is_empty()).then(|| self.response.nodes.iter().fold(printable(waiting), with_name))
+        (!waiting.is_empty()).then(|| self.with_names(printable(waiting)))
+    }
+
+    /// A sentence of the server, with names in place of the IDs of nodes.
+    fn with_names(&self, text: String) -> String {
+        self.response.nodes.iter().fold(text, |text, node| {
+            let [id, name] = [format!("node {:x}", node.id), format!("node {}", self.name(node.id))];
+            [" ", ":"].iter().fold(text, |text, end| text.replace(&format!("{id}{end}"), &format!("{name}{end}")))
+        })
+    }
+
+    /// Names the nodes in a refusal: in place on a terminal, and otherwise on further lines, which scripts ignore.
+    pub(super) fn name_nodes(&self, failure: Failure) -> Failure {
+        let Failure::Request(text) = failure else { return failure };
+        if std::io::stderr().is_terminal() {
+            return Failure::Request(self.with_names(text));
+        }
+        let named =
+            self.response.nodes.iter().filter(|it| !it.name.is_empty() && text.contains(&format!(" {:x}", it.id)));
+        let lines: String = named.map(|node| format!("\nnode {:x} is {}", node.id, self.name(node.id))).collect();
+        Failure::Request(text + &lines)
     }
 
     /// The moves that are running or planned.
@@ -120,6 +138,12 @@ impl Listing {
         lines.extend(self.obstacle().map(|obstacle| format!("waiting: {obstacle}")));
         lines.extend(self.speed());
         lines
+    }
+
+    /// The moves, the growth and their speed, without details.
+    pub(crate) fn progress(&self) -> impl Iterator<Item = String> {
+        let moves = self.moves().next().map(|_| summarize(self.moves()));
+        [moves, self.response.growth.as_ref().and_then(growth::outline), self.speed()].into_iter().flatten()
     }
 
     /// How fast the moves and the current split or merge copy, and how long the rest takes at that rate.
@@ -267,7 +291,7 @@ pub(super) fn describe_settings(settings: &PlacementSettings) -> String {
     format!(
         "replication factor {}{provisional}, grace period {}{}{}",
         settings.replication_factor,
-        duration(Duration::from_millis(settings.grace_period_ms)),
+        readable(Duration::from_millis(settings.grace_period_ms), &std::io::stdout()),
         if settings.paused { ", moves are paused" } else { "" },
         settings
             .auto

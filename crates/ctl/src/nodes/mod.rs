@@ -23,7 +23,7 @@ use connect::{Client, Failure, Format, Settings};
 use placement::Factor;
 use serde_json::json;
 
-use crate::print::duration;
+use crate::print::readable;
 use crate::quote::printable;
 use crate::streams::Streams;
 pub use listing::Listing;
@@ -42,6 +42,7 @@ not the moves.
 Examples:
   sinew node list
   sinew node token --ttl 1h
+  sinew node can-stop node4 && ssh node4 reboot
   sinew node drain node4 --dry-run
   sinew node remove node4 node5
   sinew node set --replication-factor 5 --grace-period 30m")]
@@ -58,6 +59,12 @@ enum NodeCommand {
         /// period of an unreachable node
         #[arg(long)]
         wait: bool,
+    },
+    /// Exit with 0 only if stopping these nodes together is known to leave every group a majority
+    CanStop {
+        /// Names or hexadecimal IDs of the nodes
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
     },
     /// Print a token that admits any number of nodes until it expires
     Token {
@@ -147,14 +154,20 @@ impl Stage {
     }
 }
 
-/// Runs `node`.
-pub(crate) async fn run(arguments: NodeArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+/// Runs `node`. `can_stop` is a part of `status`, which depends on this module.
+pub(crate) async fn run(
+    arguments: NodeArgs,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+    can_stop: impl AsyncFn(&[String], &Settings, &mut dyn std::io::Write) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     if matches!(settings.style.format, Format::Fields | Format::Protobuf) {
         return Err(Failure::Usage("node supports only -w simple, table or json".to_owned()));
     }
     let pause = |paused| ConfigureNodesRequest { paused: Some(paused), ..Default::default() };
     match arguments.subcommand {
         NodeCommand::List { wait } => list(wait, settings, streams).await,
+        NodeCommand::CanStop { nodes } => can_stop(&nodes, settings, streams.out).await,
         NodeCommand::Token { ttl } => token(ttl, settings, streams).await,
         NodeCommand::Drain { node, cancel, flags } => {
             let kind = if cancel { Change::CancelDrain } else { Change::Drain };
@@ -206,7 +219,7 @@ async fn token(ttl: Duration, settings: &Settings, streams: &mut Streams<'_>) ->
     writeln!(
         streams.err,
         "The token is valid for {}. On each new machine, run:\n  sinew serve --name NAME --join {} --join-token TOKEN",
-        duration(ttl),
+        readable(ttl, &std::io::stderr()),
         printable(&created.peer_urls.join(","))
     )?;
     Ok(())
@@ -239,7 +252,7 @@ async fn remove(
                 for changed in recorded {
                     finish(Change::Remove, changed, &before, ChangeFlags::RECORD_ONLY, settings, streams).await?;
                 }
-                return Err(failure);
+                return Err(before.name_nodes(failure));
             }
         }
     }
@@ -259,7 +272,7 @@ async fn change(
 ) -> Result<(), Failure> {
     let client = Client::new(settings);
     let before = Listing::fetch(&client).await.map_err(advise)?;
-    let changed = client.administer(Kind::Write, request).await?;
+    let changed = client.administer(Kind::Write, request).await.map_err(|failure| before.name_nodes(failure))?;
     finish(kind, changed, &before, flags, settings, streams).await
 }
 

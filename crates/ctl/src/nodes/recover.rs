@@ -2,6 +2,8 @@
 //!
 //! Invariant: what may be lost is printed before anything changes, and nothing changes without `--unsafe`.
 
+use std::collections::BTreeMap;
+
 use api::sinew::v1::{RecoverPartitionRequest, RecoverPartitionResponse};
 use clap::Args;
 use connect::client::Kind;
@@ -23,11 +25,12 @@ there is none. Without --unsafe, the command only prints what may be lost.
 
 Examples:
   sinew partition recover 7 --dry-run
-  sinew partition recover 7 --unsafe")]
+  sinew partition recover 2 5 7 --unsafe")]
 pub(crate) struct RecoverArgs {
-    /// Number of the partition
-    number: u32,
-    /// Recover the partition, accepting that acknowledged writes may be lost
+    /// Numbers of the partitions. All are checked before the first is recovered
+    #[arg(value_name = "NUMBER", required = true)]
+    numbers: Vec<u32>,
+    /// Recover the partitions, accepting that acknowledged writes may be lost
     #[arg(long = "unsafe")]
     accepts_loss: bool,
     /// Only print what may be lost
@@ -44,40 +47,56 @@ pub(crate) async fn run(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let RecoverArgs { number: partition, accepts_loss, dry_run, no_wait } = *arguments;
+    let RecoverArgs { accepts_loss, dry_run, no_wait, .. } = *arguments;
     let (client, is_json) = (Client::new(settings), settings.style.format == Format::Json);
     let listing = Listing::fetch(&client).await.map_err(advise)?;
-    let mut recovery = client.administer(Kind::Read, RecoverPartitionRequest { partition, dry_run: true }).await?;
-    // With JSON, standard output has only the result.
+    let request = async |kind, partition, dry_run| {
+        let response = client.administer(kind, RecoverPartitionRequest { partition, dry_run }).await;
+        response.map_err(|failure| listing.name_nodes(failure))
+    };
+    let mut recoveries = BTreeMap::new();
+    for &partition in &arguments.numbers {
+        recoveries.insert(partition, request(Kind::Read, partition, true).await?);
+    }
+    // With JSON, standard output has only the results.
     let warnings = if is_json { &mut *streams.err } else { &mut *streams.out };
-    write!(warnings, "{}", describe_loss(partition, &recovery, &listing))?;
+    recoveries
+        .iter()
+        .try_for_each(|(partition, it)| write!(warnings, "{}", describe_loss(*partition, it, &listing)))?;
     warnings.flush()?;
     let acts = accepts_loss && !dry_run;
-    if acts {
-        recovery = client.administer(Kind::Write, RecoverPartitionRequest { partition, dry_run: false }).await?;
-        // A retired partition is not listed, and never serves.
-        if !no_wait && listing.partition(partition).is_some() {
-            wait(Goal::Available(partition), recovery.version, &listing, settings, streams.err).await?;
+    for (partition, mut recovery) in recoveries {
+        if acts {
+            recovery = request(Kind::Write, partition, false).await?;
+            // A retired partition is not listed, and never serves.
+            if !no_wait && listing.partition(partition).is_some() {
+                wait(Goal::Available(partition), recovery.version, &listing, settings, streams.err).await?;
+            }
+        }
+        if is_json {
+            let json = json!({
+                "partition": partition,
+                "dry_run": !acts,
+                "finished": acts && !no_wait,
+                "node": listing.node_json(recovery.node_id),
+                "has_survivor": recovery.has_survivor,
+                "last_index": recovery.last_index,
+                "size_bytes": recovery.bytes,
+                "lost": listing.nodes_json(&recovery.lost),
+                "discarded": listing.nodes_json(&recovery.discarded),
+                "revision": acts.then_some(recovery.revision),
+            });
+            writeln!(streams.out, "{json}")?;
+        } else if acts {
+            let (state, name) = (if no_wait { "is being" } else { "is" }, listing.name(recovery.node_id));
+            writeln!(
+                streams.out,
+                "partition {partition} {state} recovered on {name}, at revision {}",
+                recovery.revision
+            )?;
         }
     }
-    if is_json {
-        let json = json!({
-            "partition": partition,
-            "dry_run": !acts,
-            "finished": acts && !no_wait,
-            "node": listing.node_json(recovery.node_id),
-            "has_survivor": recovery.has_survivor,
-            "last_index": recovery.last_index,
-            "size_bytes": recovery.bytes,
-            "lost": listing.nodes_json(&recovery.lost),
-            "discarded": listing.nodes_json(&recovery.discarded),
-            "revision": acts.then_some(recovery.revision),
-        });
-        writeln!(streams.out, "{json}")?;
-    } else if acts {
-        let (state, name) = (if no_wait { "is being" } else { "is" }, listing.name(recovery.node_id));
-        writeln!(streams.out, "partition {partition} {state} recovered on {name}, at revision {}", recovery.revision)?;
-    } else if dry_run {
+    if dry_run && !is_json {
         writeln!(streams.out, "dry run, nothing was changed")?;
     }
     match accepts_loss || dry_run {

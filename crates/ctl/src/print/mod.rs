@@ -246,6 +246,35 @@ pub(crate) fn lag(milliseconds: u64) -> String {
     duration(Duration::from_millis(milliseconds / unit * unit))
 }
 
+/// A duration in its largest unit, and the next one unless that is zero: `38ms`, `12s`, `1m15s`, `24h`.
+pub(crate) fn rounded(time: Duration) -> String {
+    let both = |count: u64, [large, small]: [&str; 2]| match count % 60 {
+        0 => format!("{}{large}", count / 60),
+        rest => format!("{}{large}{rest}{small}", count / 60),
+    };
+    match time.as_secs() {
+        0 => format!("{}ms", time.as_millis().max(1)),
+        seconds @ 1..60 => format!("{seconds}s"),
+        seconds @ 60..3600 => both(seconds, ["m", "s"]),
+        seconds => both(seconds / 60, ["h", "m"]),
+    }
+}
+
+/// A duration for this stream: rounded on a terminal, and otherwise exact, as scripts expect it.
+pub(crate) fn readable(time: Duration, stream: &impl std::io::IsTerminal) -> String {
+    if stream.is_terminal() { rounded(time) } else { duration(time) }
+}
+
+/// The first items, and the number of the others.
+pub(crate) fn abridged(items: impl Iterator<Item = String>) -> String {
+    const NAMED_MAX: usize = 6;
+    let items: Vec<String> = items.collect();
+    match items.split_at_checked(NAMED_MAX) {
+        Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
+        _ => items.join(", "),
+    }
+}
+
 /// Formats a rate, with one decimal if it is small.
 pub(crate) fn rate(per_second: f64) -> String {
     if per_second < 9.95 { format!("{per_second:.1}") } else { format!("{per_second:.0}") }

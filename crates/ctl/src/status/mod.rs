@@ -4,11 +4,12 @@
 //! data comes from the members (`Maintenance.Status` of each, `Cluster.MemberList`, `Nodes.Availability`) and from one
 //! linearizable read, so availability is observed and not inferred. [`Assessment`] draws the conclusions.
 //!
-//! Scripts match the labels and the lines of the report, in text and in JSON, so their wording must not change.
+//! Scripts match the labels and the lines of the full report, in text and in JSON, so their wording must not change.
 
+pub(crate) mod command;
 mod copies;
+mod summary;
 
-use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, StatusResponse};
@@ -19,35 +20,13 @@ use api::sinew::v1::{
 use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Format, Settings, for_each};
+use connect::{Client, Failure, Settings, for_each};
 use tokio::time::Instant;
 
 use crate::limit;
 use crate::nodes::{Listing, growth};
-use crate::print::{Object, bytes, duration, grid, list};
+use crate::print::{Object, abridged, bytes, duration, grid, list};
 use crate::quote::printable;
-
-/// Queries the cluster and prints its status.
-///
-/// # Errors
-/// No member responds, or the cluster is not available for both reads and writes.
-pub(crate) async fn run(settings: &Settings, out: &mut dyn Write) -> Result<(), Failure> {
-    let text = match settings.style.format {
-        Format::Simple | Format::Table => Report::text,
-        Format::Json => Report::json,
-        Format::Fields | Format::Protobuf => {
-            return Err(Failure::Usage("status supports only -w simple, table or json".to_owned()));
-        }
-    };
-    let mut report = Report::gather(settings).await?;
-    // The read has waited for an election, so the statuses of the members are out of date.
-    if report.read.is_ok() && report.assessment().leader().is_none() {
-        report = Report::gather(settings).await?;
-    }
-    out.write_all(text(&report).as_bytes())?;
-    out.flush()?;
-    if report.is_available() { Ok(()) } else { Err(Failure::Silent) }
-}
 
 /// The status of the cluster.
 struct Report {
@@ -93,6 +72,16 @@ impl MemberStatus {
 }
 
 impl Report {
+    async fn current(settings: &Settings) -> Result<Self, Failure> {
+        let report = Self::gather(settings).await?;
+        // The read has waited for an election, so the statuses of the members are out of date.
+        if report.read.is_ok() && report.assessment().leader().is_none() {
+            Self::gather(settings).await
+        } else {
+            Ok(report)
+        }
+    }
+
     async fn gather(settings: &Settings) -> Result<Self, Failure> {
         let client = Client::new(settings);
         // A serializable read, because the list is also needed when there is no quorum.
@@ -197,6 +186,10 @@ impl Report {
         known.map_or_else(|| format!("{id:x}"), |entry| printable(&entry.member.name))
     }
 
+    fn names(&self, ids: &[u64]) -> String {
+        abridged(ids.iter().map(|id| self.name(*id)))
+    }
+
     /// Learners, lagging members and moving replicas, one line each.
     fn movements(&self) -> Vec<String> {
         let mut lines = Vec::new();
@@ -243,6 +236,13 @@ impl Report {
             }
         }
         lines.extend(self.managed().into_iter().flat_map(Listing::problems));
+        lines.extend(self.cluster_problems());
+        lines
+    }
+
+    /// The problems that no failed node or partition explains.
+    fn cluster_problems(&self) -> Vec<String> {
+        let mut lines = Vec::new();
         if let (Ok(_), Err(reason)) = (&self.read, &self.placement) {
             lines.push(format!("the holders of the partitions are unknown, so fewer members may be spare: {reason}"));
         }
@@ -489,7 +489,7 @@ mod tests {
 
     use super::*;
 
-    fn member(id: u64, applied: Option<u64>, is_learner: bool) -> MemberStatus {
+    pub(super) fn member(id: u64, applied: Option<u64>, is_learner: bool) -> MemberStatus {
         let status = StatusResponse {
             header: Some(ResponseHeader { revision: 7, ..ResponseHeader::default() }),
             version: "3.7.1".to_owned(),
@@ -508,7 +508,7 @@ mod tests {
         }
     }
 
-    fn report(members: Vec<MemberStatus>, available: bool) -> Report {
+    pub(super) fn report(members: Vec<MemberStatus>, available: bool) -> Report {
         let read = if available { Ok(Duration::from_millis(2)) } else { Err("etcdserver: no leader".to_owned()) };
         Report {
             cluster: 0xc,

@@ -73,6 +73,8 @@ pub enum Waiting {
     NotStarted(NodeId),
     /// No node can take a replica of this partition.
     NoCapacity(GroupId),
+    /// No node can take a replica of this partition, but this one is drained and could.
+    Drained(GroupId, NodeId),
     /// A node has too little disk space for its share of the replicas.
     NoDiskSpace(NodeId),
     /// The next split of a growth cannot start.
@@ -176,9 +178,14 @@ impl Cluster {
                     .any(|node| is_draining(*node) || topology.nodes.get(node).is_some_and(|it| it.is_dead))
         };
         let stuck = rows().find(|(_, row)| is_stuck(row)).map(|(partition, _)| *partition);
+        let has_dead = topology.nodes.values().any(|it| it.is_dead);
+        let idle =
+            topology.nodes.iter().find(|(node, it)| has_dead && it.intent == Intent::Drain && observed.is_live(**node));
+        let shortage =
+            |partition| idle.map_or(Waiting::NoCapacity(partition), |(node, _)| Waiting::Drained(partition, *node));
         (silent(true).map(Waiting::Silent))
             .or(silent(false).map(Waiting::NotStarted))
-            .or(shortages.partitions.first().copied().or(stuck).map(Waiting::NoCapacity))
+            .or(shortages.partitions.first().copied().or(stuck).map(shortage))
             .or(shortages.node.map(Waiting::NoDiskSpace))
     }
 }
@@ -211,6 +218,12 @@ impl fmt::Display for Waiting {
                 node.0
             ),
             Self::Split(obstacle) => obstacle.fmt(out),
+            Self::Drained(partition, node) => write!(
+                out,
+                "{}, or return node {:x} to service with `sinew node drain --cancel`",
+                Self::NoCapacity(*partition),
+                node.0
+            ),
             Self::NoCapacity(partition) => {
                 write!(out, "no node can take a replica of partition {}: add a node or free disk space", partition.0)
             }

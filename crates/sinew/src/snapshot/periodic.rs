@@ -89,10 +89,8 @@ pub(super) async fn run(directory: &Path, every: Duration, keep: u32, settings: 
     if !(EVERY_MIN..=EVERY_MAX).contains(&every) {
         return Err(Failure::Usage(format!("--every {every:?}: the interval must be between 1s and 8784h (one year)")));
     }
-    if !directory.is_dir() {
-        let shown = directory.display();
-        return Err(Failure::Usage(format!("{shown} is not a directory: --every requires an existing directory")));
-    }
+    std::fs::create_dir_all(directory)
+        .map_err(|error| Failure::Usage(format!("cannot create the directory {}: {error}", directory.display())))?;
     logging::install("info", "console", "stderr", None)?;
     let _lock = lock(directory)?;
     tracing::info!(target: LOG_TARGET, directory = %directory.display(), ?every, keep, "saving snapshots");

@@ -1,0 +1,282 @@
+//! The summary of `sinew status` for people: the cause first, then what to do, then the facts.
+//!
+//! Invariant: it has at most [`LINES_MAX`] lines, however many nodes and problems there are. Its wording may change.
+
+use api::sinew::v1::node::State;
+use api::sinew::v1::partition_placement::Health;
+use connect::assessment::{Availability, LAG_ENTRIES_MAX, alarms, lost_partition_remedy};
+use connect::server_error::ServerError;
+
+use super::{MemberStatus, Report, copies};
+use crate::nodes::{Listing, growth};
+use crate::print::{abridged, bytes, rounded};
+use crate::quote::printable;
+
+const LINES_MAX: usize = 23;
+/// The most lines under one title.
+const SECTION_LINES_MAX: usize = 3;
+const FULL_REPORT: &str = "`sinew status -w table`";
+
+/// Something that is wrong, and what to do unless the text says so itself.
+struct Finding {
+    text: String,
+    remedy: Option<String>,
+}
+
+impl Report {
+    pub(super) fn summary(&self) -> String {
+        let mut lines = Vec::new();
+        let mut add = |title: &str, mut texts: Vec<String>| {
+            if let more @ 2.. = texts.len().saturating_sub(SECTION_LINES_MAX - 1) {
+                texts.truncate(SECTION_LINES_MAX - 1);
+                texts.push(format!("and {more} more: see {FULL_REPORT}"));
+            }
+            let titles = std::iter::once(title).chain(std::iter::repeat(""));
+            lines.extend(titles.zip(texts).map(|(title, text)| format!("{title:<16}{text}")));
+        };
+        let mut findings = self.findings().into_iter();
+        if let Some(Finding { text, remedy }) = findings.next() {
+            add("Cause", vec![text]);
+            add("Next", vec![remedy.unwrap_or_else(|| "`sinew events --since 1h` shows when it began".to_owned())]);
+        }
+        add("Status", vec![self.condition()]);
+        let with_remedy = |it: Finding| it.remedy.map_or(it.text.clone(), |remedy| format!("{}; {remedy}", it.text));
+        add("Also", findings.map(with_remedy).collect());
+        add("Nodes", vec![self.node_counts()]);
+        add("Partitions", self.shown_placement().map(partition_counts).into_iter().collect());
+        add("In progress", self.progress().into_iter().collect());
+        if let Ok(Some(cursor)) = self.import_cursor {
+            add("Standby", vec![format!("at revision {cursor}; writes are refused until `sinew migrate --finish`")]);
+        }
+        self.replication.iter().flat_map(copies::sections).for_each(|(title, copies)| add(title, copies));
+        if !self.limits.is_empty() {
+            add("Limits", vec![abridged(self.limits.iter().flat_map(|it| &it.limit).map(|it| printable(&it.name)))]);
+        }
+        let advice = self.advice.iter().map(|advice| match advice.command.is_empty() {
+            true => printable(&advice.finding),
+            false => printable(&format!("{}; run `{}`", advice.finding, advice.command)),
+        });
+        add("Advice", advice.collect());
+        let (term, revision) = (self.assessment().term(), self.assessment().revision());
+        add("Cluster", vec![format!("{:x}, term {term}, revision {revision}", self.cluster)]);
+        lines.push(String::new());
+        lines.extend(self.node_table(LINES_MAX.saturating_sub(lines.len() + 1)));
+        lines.join("\n") + "\n"
+    }
+
+    fn condition(&self) -> String {
+        match (self.assessment().availability(), self.failures_left(), &self.read) {
+            (Availability::Unavailable(reason), ..) => format!("UNAVAILABLE: {reason}"),
+            (Availability::PartlyLost { lost, all }, ..) => {
+                format!("PARTLY UNAVAILABLE: requests for {lost} of {all} partitions fail")
+            }
+            (Availability::Leaderless(partitions), ..) => format!("PARTLY UNAVAILABLE: {partitions}"),
+            (Availability::ReadOnly, ..) if self.assessment().is_fenced => "READ-ONLY: writes are refused".to_owned(),
+            (Availability::ReadOnly, ..) => "READ-ONLY: writes that need disk space are refused".to_owned(),
+            (Availability::AtRisk, ..) => "AT RISK: available, but cannot lose another node".to_owned(),
+            (Availability::Available, spare, read) => {
+                let spare = if spare == 1 { "1 node".to_owned() } else { format!("{spare} nodes") };
+                let took = read.iter().map(|took| format!("; a read took {}", rounded(*took))).collect::<String>();
+                format!("available, and can lose {spare}{took}")
+            }
+        }
+    }
+
+    /// Causes precede their consequences, and consequences that a cause explains are left out.
+    fn findings(&self) -> Vec<Finding> {
+        let select = |is: &dyn Fn(&MemberStatus) -> bool| -> Vec<u64> {
+            self.members.iter().filter(|entry| is(entry)).map(|entry| entry.member.id).collect()
+        };
+        let is_leaderless = |entry: &MemberStatus| entry.status.as_ref().is_ok_and(|status| status.leader == 0);
+        let is_unreachable = |entry: &MemberStatus| {
+            entry.status.is_ok()
+                && self.listing().and_then(|it| it.node(entry.member.id)).is_some_and(|it| !it.reachable)
+        };
+        let silent = select(&|entry| entry.status.as_ref().is_err_and(|error| !error.is_rejection()));
+        let rejecting = select(&|entry| entry.status.as_ref().is_err_and(|error| error.is_rejection()));
+        // Without a quorum, it is no news that the remaining nodes have no leader.
+        let cut_off =
+            select(&|entry| is_unreachable(entry) || is_leaderless(entry) && (self.read.is_ok() || silent.is_empty()));
+        let mut findings = Vec::new();
+        let mut add = |ids: &[u64], [one, several]: [&str; 2], remedy: String| {
+            let errors = self.members.iter().filter(|it| ids.contains(&it.member.id));
+            let reason = errors.filter_map(|it| it.status.as_ref().err()).map(|error| format!(" ({error})")).next();
+            let text = format!(
+                "{} {}{}",
+                self.names(ids),
+                if ids.len() == 1 { one } else { several },
+                reason.unwrap_or_default()
+            );
+            findings.extend((!ids.is_empty()).then_some(Finding { text, remedy: Some(remedy) }));
+        };
+        add(&silent, ["does not respond", "do not respond"], self.remedy(&silent));
+        let network = "check the network, the firewall and the peer certificates".to_owned();
+        add(&cut_off, ["runs, but is cut off from other nodes", "run, but are cut off from other nodes"], network);
+        add(&rejecting, ["rejects this client", "reject this client"], "check its user and certificates".to_owned());
+        let is_explained = !findings.is_empty();
+        let errors = self.members.iter().flat_map(|entry| {
+            let errors = entry.status.iter().flat_map(|status| alarms::sort(status.errors.iter()).1);
+            errors.map(|error| (entry.member.id, error))
+        });
+        let is_moving = self.managed().is_some_and(|it| it.moves().next().is_some() || it.response.growth.is_some());
+        let errors = errors.filter(|(_, error)| match ServerError::parse(error) {
+            Some(ServerError::NoLeader | ServerError::PartitionsWithoutLeader) => !is_explained,
+            Some(ServerError::ReplicasMissing) => !is_explained && !is_moving,
+            _ => true,
+        });
+        let placement = self.managed().into_iter().flat_map(|listing| {
+            let failure = listing.response.growth.as_ref().and_then(growth::failure);
+            failure.into_iter().chain(listing.obstacle().filter(|_| !is_explained))
+        });
+        let others = self.cluster_problems().into_iter().chain(placement);
+        let others = others.chain(errors.map(|(id, error)| format!("{}: {}", self.name(id), printable(error))));
+        findings.extend(others.map(|text| Finding { text, remedy: None }));
+        findings
+    }
+
+    /// What to do about nodes that do not respond.
+    fn remedy(&self, silent: &[u64]) -> String {
+        let (them, they) = if silent.len() == 1 { ("it", "it is") } else { ("them", "they are") };
+        let Some(listing) = self.managed() else {
+            return match self.read.is_ok() {
+                true => format!("start {them}; if {they} lost for good, see `sinew member remove --help`"),
+                false => format!("start {them}; if a majority is lost for good, see `sinew recover --help`"),
+            };
+        };
+        let idle = listing.response.nodes.iter().find(|node| node.reachable && node.state() == State::Drained);
+        match (listing.partitions_with(Health::Unavailable).is_empty(), idle) {
+            (false, _) => lost_partition_remedy(&listing.response).to_owned(),
+            (true, Some(idle)) => format!("start {them}, or `sinew node drain --cancel {}`", listing.name(idle.id)),
+            (true, None) => {
+                let nodes = match silent {
+                    [id] => self.name(*id),
+                    _ => "NAME...".to_owned(),
+                };
+                format!("start {them}; if {they} lost for good, run `sinew node remove {nodes}`")
+            }
+        }
+    }
+
+    fn node_counts(&self) -> String {
+        let (responding, all) = (self.members.iter().filter(|it| it.status.is_ok()).count(), self.members.len());
+        let leader = self.assessment().leader().map_or("no leader".to_owned(), |it| format!("{} leads", self.name(it)));
+        format!("{responding} of {all} respond; {leader}")
+    }
+
+    /// All running changes, as one line.
+    fn progress(&self) -> Option<String> {
+        let behind = self.members.iter().filter(|it| self.is_behind(it)).map(|it| it.member.id).collect::<Vec<_>>();
+        let behind = (!behind.is_empty()).then(|| format!("catching up: {}", self.names(&behind)));
+        let parts: Vec<String> = self.managed().into_iter().flat_map(Listing::progress).chain(behind).collect();
+        (!parts.is_empty()).then(|| parts.join("; "))
+    }
+
+    fn is_behind(&self, entry: &MemberStatus) -> bool {
+        entry.status.as_ref().is_ok_and(|status| self.assessment().lag(status) > LAG_ENTRIES_MAX)
+    }
+
+    /// At most `lines` lines. If not all nodes fit, those that need attention come first.
+    fn node_table(&self, lines: usize) -> Vec<String> {
+        let state = |entry: &MemberStatus| match (self.listing().and_then(|it| it.node(entry.member.id)), &entry.status)
+        {
+            (Some(node), Err(_)) if node.state() == State::Dead => Listing::describe_state(node),
+            (_, Err(_)) => "no response".to_owned(),
+            (Some(node), Ok(_)) if !node.reachable => "cut off".to_owned(),
+            (_, Ok(_)) if self.is_behind(entry) => "catching up".to_owned(),
+            (Some(node), Ok(_)) => Listing::describe_state(node),
+            (None, Ok(_)) => if entry.member.is_learner { "learner" } else { "serving" }.to_owned(),
+        };
+        let row = |entry: &MemberStatus| {
+            let node = self.listing().and_then(|listing| listing.node(entry.member.id));
+            let size = entry.status.as_ref().ok().map(|status| bytes(status.db_size.try_into().unwrap_or(0)));
+            let [replicas, size] =
+                [node.map(|it| it.replicas.to_string()), size].map(|it| it.unwrap_or("-".to_owned()));
+            [self.name(entry.member.id), state(entry), replicas, size, printable(&entry.url)]
+        };
+        let (mut rows, fitting): (Vec<_>, _) = (self.members.iter().map(row).collect(), lines.max(2));
+        let omitted = (rows.len() > fitting).then(|| {
+            rows.sort_by_key(|row| row[1] == "serving");
+            format!("and {} more: see {FULL_REPORT}", rows.drain(fitting - 1..).count())
+        });
+        rows.insert(0, ["NAME", "STATE", "REPLICAS", "SIZE", "ENDPOINT"].map(str::to_owned));
+        let [a, b, c, d] = [0, 1, 2, 3].map(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0));
+        let line = |[name, state, replicas, size, url]: &[String; 5]| {
+            format!("{name:<a$}  {state:<b$}  {replicas:>c$}  {size:>d$}  {url}")
+        };
+        rows.iter().map(line).chain(omitted).collect()
+    }
+}
+
+fn partition_counts(listing: &Listing) -> String {
+    let settings = listing.settings();
+    let mut text = format!("{}, replication factor {}", listing.response.partitions.len(), settings.replication_factor);
+    text.push_str(if settings.auto.is_some() { ", split and merged automatically" } else { "" });
+    let unavailable = listing.partitions_with(Health::Unavailable);
+    if !unavailable.is_empty() {
+        text.push_str(&format!("; no majority in {}", abridged(unavailable.iter().map(u32::to_string))));
+    }
+    if let count @ 1.. = listing.partitions_with(Health::UnderReplicated).len() {
+        text.push_str(&format!("; {count} under-replicated"));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{member, report};
+    use super::*;
+
+    fn cluster(nodes: u64, down: &[u64], listing: Listing) -> Report {
+        let members = (1..=nodes).map(|id| member(id, (!down.contains(&id)).then_some(9), false)).collect();
+        Report { placement: Ok(Some(listing)), ..report(members, true) }
+    }
+
+    #[test]
+    fn lost_nodes_are_the_cause_and_their_consequences_are_counted() {
+        let mut listing = Listing::example(5, &[&[1, 2, 4], &[3, 4, 5]]);
+        listing.response.nodes[3..].iter_mut().for_each(|node| node.reachable = false);
+        listing.response.partitions[0].set_health(Health::UnderReplicated);
+        listing.response.partitions[1].set_health(Health::Unavailable);
+        let mut report = cluster(5, &[4, 5], listing);
+        report.members[0].status.as_mut().expect("it responds").errors.push("a replica is missing in 1".to_owned());
+        let expected = "\
+Cause           m4, m5 do not respond (Connection refused)
+Next            start the missing nodes, or see `sinew partition recover`
+Status          PARTLY UNAVAILABLE: requests for 1 of 2 partitions fail
+Nodes           3 of 5 respond; m1 leads
+Partitions      2, replication factor 3; no majority in 2; 1 under-replicated
+Cluster         c, term 2, revision 7
+
+NAME  STATE        REPLICAS   SIZE  ENDPOINT
+m1    serving             1  20 kB  http://127.0.0.1:1
+m2    serving             1  20 kB  http://127.0.0.1:2
+m3    serving             1  20 kB  http://127.0.0.1:3
+m4    no response         2      -  http://127.0.0.1:4
+m5    no response         1      -  http://127.0.0.1:5
+";
+        assert_eq!(report.summary(), expected);
+    }
+
+    #[test]
+    fn a_scale_out_to_fifty_nodes_fits_on_one_screen() {
+        let listing = Listing::example(50, &[&[1, 2, 3][..]; 40]);
+        let listing = (1..=40).fold(listing, |it, number| it.with_move(number, (1, u64::from(number) + 3), 500, 500));
+        let mut report = cluster(50, &[49], listing);
+        for entry in &mut report.members[..9] {
+            entry.status.as_mut().expect("it responds").errors.push("its disk is slow".to_owned());
+        }
+        let summary = report.summary();
+        assert_eq!(summary.lines().count(), LINES_MAX, "{summary}");
+        assert!(summary.lines().all(|line| line.len() <= 80), "{summary}");
+        assert!(summary.contains("\nIn progress     40 replicas to move, 20 kB to copy\n"), "{summary}");
+        assert!(summary.contains("ENDPOINT\nm49   no response"), "{summary}");
+    }
+
+    #[test]
+    fn an_idle_drained_node_can_replace_a_lost_one() {
+        let mut listing = Listing::example(4, &[&[1, 2, 3], &[1, 2, 3]]);
+        listing.response.nodes[3].set_state(State::Drained);
+        let summary = cluster(4, &[3], listing).summary();
+        assert!(summary.contains("Next            start it, or `sinew node drain --cancel m4`\n"), "{summary}");
+    }
+}
