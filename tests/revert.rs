@@ -120,7 +120,7 @@ fn a_restricted_user_reverts_from_a_snapshot_and_repeats_after_a_refusal() {
         check(&cluster, "del --prefix app/", 0, "300");
         let last = revision(client.put("app/007", "later").await.expect("a put").header.as_ref());
         check(&cluster, &format!("compaction {last}"), 0, "");
-        check(&cluster, &format!("revert --prefix app/ --to-revision={good}"), 1, "is compacted; use --snapshot");
+        check(&cluster, &format!("revert --prefix app/ --to-revision={good}"), 1, "is compacted; use --archive");
         check(&cluster, "get --prefix app/ --history", 0, &format!("before revision {last} has been compacted"));
 
         let mut admin = Admin::new(client.channel());
