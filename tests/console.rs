@@ -143,6 +143,14 @@ fn the_overview_agrees_with_status_and_needs_no_quorum() {
         let top = console.call("top", json!({"member": other["id"]})).await.ok();
         assert_eq!(top["member"], other["id"]);
         assert_eq!(column(&top["largest"], "/key"), json!([base64("a")]));
+        assert!(other["memory_bytes"].as_u64() > Some(0) && other["disk_bytes"].as_u64() > Some(0), "{other}");
+        for name in ["charts", "minutes", "slow"] {
+            eventually("every member sends its records", || async {
+                let missing = console.call(name, json!({})).await.ok()["missing"].take();
+                if missing == json!([]) { Ok(()) } else { Err(missing.to_string()) }
+            })
+            .await;
+        }
 
         cluster.kill(2);
         let risky = console
@@ -150,6 +158,8 @@ fn the_overview_agrees_with_status_and_needs_no_quorum() {
             .await;
         let finding = format!("{} is unreachable", other["name"].as_str().expect("a name"));
         assert!(risky["findings"].to_string().contains(&finding), "{risky}");
+        assert_eq!(risky["nodes"][2]["memory_bytes"], Value::Null);
+        assert_eq!(console.call("slow", json!({})).await.ok()["missing"], json!([other["id"]]));
         let status = ctl(&console.endpoint, "", &["status", "-w", "json"]).output;
         let status: Value = serde_json::from_str(&status).expect("JSON");
         assert_eq!(risky["failures_tolerated"], status["failures_left"]);
@@ -183,6 +193,12 @@ fn keys_are_paged_with_bounded_values_and_their_history() {
         assert_eq!((column(&second["pairs"], "/key"), &second["next"]), (json!([base64("k/3")]), &Value::Null));
         let pair = console.call("value", json!({"key": base64("l")})).await.ok()["pair"].take();
         assert!(pair["value"] == base64(vec![0xff; 65_536]) && pair["value_bytes"] == 100_000);
+        for (from, pairs, directories, next) in [("", vec![], vec!["k/"], Some("l")), ("l", vec!["l"], vec![], None)] {
+            let page = console.call("keys", json!({"directories": true, "limit": 1, "from": base64(from)})).await.ok();
+            let encoded = |keys: Vec<&str>| keys.into_iter().map(base64).collect::<Value>();
+            assert_eq!((column(&page["pairs"], "/key"), &page["directories"]), (encoded(pairs), &encoded(directories)));
+            assert_eq!(page["next"], json!(next.map(base64)));
+        }
 
         client.put("h", "1").await.expect("a put");
         client.delete("h").await.expect("a delete");
@@ -228,9 +244,10 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         let anonymous = Console::at(cluster.nodes[0].endpoint());
         let (app, root) = (anonymous.login("app").await, anonymous.login("root").await);
         let secret = json!({"key": base64("secret/c")});
-        let open = ["session", "overview", "keys"].map(|name| (name, json!({}), 200));
+        let open = ["session", "overview", "charts", "events", "keys"].map(|name| (name, json!({}), 200));
         let closed =
-            ["top", "clients", "limits", "transactions", "advice", "jobs", "leases"].map(|name| (name, json!({}), 403));
+            ["top", "clients", "minutes", "slow", "limits", "transactions", "advice", "jobs", "schedules", "leases"]
+                .map(|name| (name, json!({}), 403));
         let keyed =
             [("value", secret.clone(), 403), ("history", secret.clone(), 403), ("leases", json!({"id": "c"}), 403)];
         for (name, body, restricted) in open.into_iter().chain(closed).chain(keyed) {
@@ -243,6 +260,8 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
             let (_, mut watch) = console.open("watch", json!({"create_request": secret})).await;
             assert_eq!(watch.result().await["canceled"] == true, is_refused);
         }
+        assert_eq!(app.call("failures", json!({"job": "a"})).await.status, 403);
+        assert_eq!(app.call("keys", json!({"directories": true})).await.ok()["directories"], json!([base64("app/")]));
         let page = app.call("keys", json!({})).await.ok();
         assert_eq!(column(&page["pairs"], "/key"), json!(["app/lock/a", "app/lock/b"].map(base64)));
         assert_eq!(page["count"], 2);

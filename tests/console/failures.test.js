@@ -19,6 +19,7 @@ check("a killed node, a lost quorum, an unreachable member and the recovery appe
   await shows(card(tab, "Findings"), /node3/);
   await click(tab, "Map");
   await shows(card(tab, "Nodes and zones"), /node3\s+Unreachable/);
+  await shows(tab.locator(".figures .warning"), /^2 of 3$/m);
   await shows(card(tab, "Replicas"), /Serving\s+Leader/);
   await click(tab, "Overview");
 
@@ -26,6 +27,7 @@ check("a killed node, a lost quorum, an unreachable member and the recovery appe
   await shows(banner, /may be stale/);
   await shows(status, /Unavailable/);
   await shows(card(tab, "Fault tolerance"), /No quorum/);
+  await shows(card(tab, "Findings").getByRole("listitem"), /^Critical\s+node2, node3 are unreachable/);
 
   await cluster.kill(cluster.nodes[0].process);
   await shows(banner, /Cannot reach node1\. The last update was at/);

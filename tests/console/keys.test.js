@@ -68,6 +68,21 @@ check("a prefix search pages forwards and backwards", async (tab) => {
   }
 });
 
+check("keys are browsed as directories, which does not make them hot", async (tab) => {
+  const large = Array.from({ length: 60 }, (_, index) => `/tree/large/${index}`);
+  await Promise.all([...large, "/tree/a", "/tree/small/deep/x", "/tree/z"].map((key) => cluster.put(key, "")));
+  await open(tab, "keys");
+  await click(tab, "/tree/");
+  await lists(card(tab, "Results"), "Key", ["/tree/a", "/tree/large/", "/tree/small/", "/tree/z"]);
+  await click(tab, "/tree/small/");
+  await lists(card(tab, "Results"), "Key", ["/tree/small/deep/"]);
+  await click(tab, "/tree/");
+  await shows(card(tab, "Results"), /63 keys/);
+  await click(tab, "Hot prefixes");
+  await lists(card(tab, "Prefixes").getByRole("row").filter({ hasText: "/tree/small/" }), "Reads/s", ["0"]);
+  assert.doesNotMatch(await card(tab, "Prefixes").innerText(), /\\x00/);
+});
+
 check("unusual keys are distinguishable, and each links to its own value", async (tab) => {
   /** @type {[Buffer | string, string][]} */
   const cases = [

@@ -1,8 +1,9 @@
 // The console with authentication on.
 
 import assert from "node:assert/strict";
-import { card, click, suite } from "./support/browser.js";
+import { card, click, open, suite } from "./support/browser.js";
 import { assertUsable, lists, shows } from "./support/checks.js";
+import { eventually } from "./support/cluster.js";
 
 const ROOT = "--user=root:secret";
 const READABLE = ["/app/a", "/app/b", "/shared/motd"];
@@ -12,7 +13,7 @@ const HOSTILE = "<img/src=x>\u202eeve";
 const HOSTILE_SHOWN = String.raw`<img/src=x>\xe2\x80\xaeeve`;
 
 const { cluster, check } = suite(async (cluster) => {
-  await cluster.start(1, "--bcrypt-cost=4");
+  await cluster.start(1, "--bcrypt-cost=4", "--warning-unary-request-duration=1us");
   for (const key of [...READABLE, ...HIDDEN]) await cluster.put(key, HIDDEN.includes(key) ? "classified" : "public");
   const commands = [
     "user add root:secret",
@@ -40,7 +41,7 @@ async function logIn(tab, user, password = "secret") {
 }
 
 check("nothing is shown before login or after logout", async (tab) => {
-  await tab.goto("/console#/keys");
+  await tab.goto("/console#/keys?flat=1");
   await logIn(tab, "root", "wrong");
   await shows(tab.getByRole("alert"), /Login failed/);
   assert.doesNotMatch(await tab.content(), /node1|\/app\/|classified/);
@@ -56,6 +57,8 @@ check("nothing is shown before login or after logout", async (tab) => {
 check("a restricted user sees and watches only their keys", async (tab) => {
   await tab.goto("#/keys");
   await logIn(tab, "alice");
+  await lists(card(tab, "Results"), "Key", ["/app/", "/shared/"]);
+  await click(tab, "Show a flat list");
   await lists(card(tab, "Results"), "Key", READABLE);
   await shows(tab.locator(".notice"), /may read \/app\/, \/shared\/motd$/);
   await click(tab, "Watch live");
@@ -67,13 +70,28 @@ check("a restricted user sees and watches only their keys", async (tab) => {
     "Value",
     READABLE.map(() => "changed"),
   );
-  for (const page of ["key?key=/payroll/boss", "prefixes", "clients", "limits", "transactions"]) {
+  for (const page of ["key?key=/payroll/boss", "prefixes", "clients", "slow", "limits", "transactions", "jobs"]) {
     await click(tab, "Overview");
     await shows(card(tab, "Members"), /node1/);
     await tab.goto(`#/${page}`);
     await shows(tab.locator("main"), /Your user may not see this/);
     assert.doesNotMatch(await tab.content(), /classified|Busiest clients|request failed|hostile/);
   }
+});
+
+check("a restricted user sees the charts, the resources and the events, but no clients", async (tab) => {
+  await tab.goto("#/overview");
+  await logIn(tab, "alice");
+  await shows(card(tab, "Members"), /Disk: .* free of/);
+  await shows(card(tab, "Latest events"), /\d\d:\d\d:\d\d/);
+  assert.doesNotMatch(await tab.content(), /who caused|request failed|hostile/);
+  await click(tab, "See all events");
+  await shows(card(tab, "All events"), /node1/);
+  assert.doesNotMatch(await tab.content(), /img\/src/);
+  await click(tab, "Map");
+  await shows(card(tab, "Nodes and zones"), /CPU .* memory/);
+  await click(tab, "Leases and locks");
+  await shows(card(tab, "Leases"), /No leases/);
 });
 
 check("limits show their usage, and their subjects as text", async (tab) => {
@@ -96,6 +114,20 @@ check("the busiest clients include a user, whose name is shown as text", async (
     card(tab, "Busiest clients").getByRole("row").filter({ hasText: HOSTILE_SHOWN }),
     /127\.0\.0\.1.*KV\/Range/s,
   );
+  await assertUsable(tab);
+});
+
+check("a slow request names its user and its key as text", async (tab) => {
+  await tab.goto("#/slow");
+  await logIn(tab, "root");
+  await card(tab, "Recent slow requests").waitFor();
+  // The log's rate limit may omit the request.
+  await eventually(async () => {
+    await cluster.run("get", "/app/<b>", `--user=${HOSTILE}:secret`);
+    await open(tab, "slow");
+    const rows = await tab.getByRole("row").filter({ hasText: HOSTILE_SHOWN }).allInnerTexts();
+    assert.match(rows.join(), /on node1\s+KV\/Range\s+\/app\/<b>.* at 127\.0\.0\.1:\d+\s+OK/s);
+  });
   await assertUsable(tab);
 });
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { card, click, open, PAGES, suite } from "./support/browser.js";
 import { assertUsable, lists, shows } from "./support/checks.js";
 import { eventually } from "./support/cluster.js";
-import { lockWait, storedPrefix } from "./support/synthetic.js";
+import { floodedHour, lockWait, storedPrefix } from "./support/synthetic.js";
 import { populate, startLoad } from "./support/workload.js";
 
 const { cluster, check } = suite(async (cluster) => {
@@ -18,6 +18,7 @@ check("the charts, hot prefixes and clients show the load", async (tab) => {
   await card(tab, "Members").getByText("node1").selectText();
   await card(tab, "Requests").locator(".chart .series-0[d*=L]").waitFor({ state: "attached" });
   await shows(card(tab, "Requests"), /Reads\s+[1-9]/);
+  await shows(card(tab, "Members"), /[\d.]+ MiB.*Disk: [\d.,]+ .iB free of [\d.,]+ .iB/s);
   await shows(card(tab, "Latency"), /Write p99\s+[\d.]+ m?s/);
   assert.equal(await tab.evaluate(() => String(getSelection())), "node1", "the selection survives updates");
   await click(tab, "Hot prefixes");
@@ -25,6 +26,34 @@ check("the charts, hot prefixes and clients show the load", async (tab) => {
   await click(tab, "Clients");
   await shows(card(tab, "Busiest clients"), /127\.0\.0\.1\s+[1-9]/);
   await shows(card(tab, "Open connections"), /127\.0\.0\.1\s+[1-9]/);
+});
+
+check("a flood ten minutes ago is in the charts when the page opens, with its user and its time", async (tab) => {
+  const markup = "<img class=injected src=logo.svg>";
+  const hour = floodedHour(markup, markup);
+  for (const [name, json] of Object.entries(hour))
+    await tab.route(`**/api/${name}`, (route) => route.fulfill({ json }));
+  await open(tab, "overview");
+  const chart = card(tab, "Requests").locator(".chart");
+  await eventually(async () => assert.match(String(await chart.getAttribute("aria-label")), /peak of 9,000/));
+  await chart.locator(".marker.warning[d^=M8]").waitFor({ state: "attached" });
+  await lists(card(tab, "Latest events"), "Event", [markup]);
+  await shows(tab.locator(".notice"), /history of f+01 is missing/);
+  await tab.getByLabel("Period of the charts").selectOption("5");
+  await eventually(async () => assert.doesNotMatch(String(await chart.getAttribute("aria-label")), /9,000/));
+
+  await click(tab, "See who caused the load");
+  const past = card(tab, "Busiest clients of the last hour");
+  const time = new Intl.DateTimeFormat("en", { timeStyle: "short", hourCycle: "h23" });
+  const [first, from, until, last] = [0, 47, 50, 59].map((index) => hour.minutes.minutes[index].unix_ms);
+  /** @type {(from: number, until: number) => string} */
+  const period = (from, until) => `${time.format(from)} to ${time.format(until)}`;
+  await lists(past, "User", [markup, "app"]);
+  await lists(past, "Busy", [period(from, until), period(first, last + 60_000)]);
+  assert.equal(await tab.locator(".injected").count(), 0);
+  await assertUsable(tab);
+  await tab.getByLabel("Minute", { exact: true }).selectOption(String(until));
+  await lists(past, "User", ["app"]);
 });
 
 check("sampled sizes are rounded and marked as estimates, and exact ones are not", async (tab) => {
@@ -51,9 +80,27 @@ check("a lock shows its holder and waiter, and a key links to its lease", async 
 
 check("a job shows its progress", async (tab) => {
   await open(tab, "jobs");
-  await shows(card(tab, "All jobs"), /rollout\s+0% · 0 of 4\s+Running/);
+  await shows(card(tab, "All jobs"), /rollout\s+0% · 0 of 4\s+Needs a worker/);
   cluster.spawn("job", "work", "rollout", "--", "cat");
   await shows(card(tab, "All jobs"), /rollout\s+100% · 4 of 4\s+Succeeded/);
+});
+
+check("jobs show their schedules, and the errors of failed tasks", async (tab) => {
+  await cluster.run("job", "schedule", "nightly", "--cron=30 2 29 2 *", "--from-keys=/machines/");
+  await cluster.run("job", "submit", "broken", "--from-keys=/machines/", "--tries=1");
+  cluster.spawn("job", "work", "broken", "--", "sh", "-c", "echo '<b>no route</b>' >&2; exit 1");
+  await open(tab, "jobs");
+  await shows(card(tab, "Schedules"), /nightly\s+30 2 29 2 \*\s+UTC\s+Feb 2\d/);
+  await click(tab, "4 errors");
+  await shows(card(tab, "Failed tasks of broken"), /(<b>no route<\/b>.*){4}/s);
+});
+
+check("an election shows the value of its leader", async (tab) => {
+  const candidate = cluster.spawn("elect", "/elections/scheduler", "host-7");
+  await eventually(async () => assert.match(await cluster.run("get", "--prefix", "/elections/"), /host-7/));
+  await open(tab, "leases");
+  await shows(card(tab, "Locks and elections"), /with the value host-7/);
+  await cluster.kill(candidate);
 });
 
 check("transactions show who waits for whom", async (tab) => {
@@ -68,6 +115,7 @@ check("only the current page of a visible tab polls", async (tab) => {
   await open(tab, "jobs");
   await click(tab, "Clients");
   await card(tab, "Busiest clients").waitFor();
+  await card(tab, "Busiest clients of the last hour").waitFor();
   await tab.evaluate(`{
     Object.defineProperty(document, "hidden", { value: true, configurable: true });
     const original = fetch;
@@ -78,7 +126,10 @@ check("only the current page of a visible tab polls", async (tab) => {
   assert.deepEqual(await tab.evaluate("sent"), []);
   await tab.evaluate(`delete document.hidden; document.dispatchEvent(new Event("visibilitychange"))`);
   await eventually(async () =>
-    assert.deepEqual(new Set(await tab.evaluate("sent")), new Set(["api/overview", "api/top", "api/clients"])),
+    assert.deepEqual(
+      new Set(await tab.evaluate("sent")),
+      new Set(["api/overview", "api/top", "api/clients", "api/minutes"]),
+    ),
   );
 });
 
@@ -106,10 +157,22 @@ check("every page is accessible and fits a phone", async (tab) => {
   }
 });
 
+check("the members have recorded the load and its client while no page was open", async (tab) => {
+  await eventually(async () => {
+    const { samples } = await (await tab.request.post("api/charts", { data: {} })).json();
+    assert(samples.some((/** @type {Sample} */ { load, cpu_cores_max }) => load?.reads_per_second && cpu_cores_max));
+  });
+  await open(tab, "clients");
+  await shows(card(tab, "Busiest clients of the last hour"), /127\.0\.0\.1\s+[1-9].*KV\/Range/s);
+});
+
 check("planted low contrast, overflow and a request outside the console are found", async (tab, problems) => {
   await open(tab, "jobs");
   await tab.locator("h1").evaluate((title) => (title.style.cssText = "color: #333"));
-  await tab.locator("h2").evaluate((title) => (title.style.cssText = "min-width: 500px"));
+  await tab
+    .locator("h2")
+    .first()
+    .evaluate((title) => (title.style.cssText = "min-width: 500px"));
   await assert.rejects(assertUsable(tab), /color-contrast.*overflow/s);
   await tab.evaluate(async () => (await fetch("/version")).text());
   await eventually(async () => assert.deepEqual(problems, [`requested ${cluster.url}/version`]));

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { card, open, suite } from "./support/browser.js";
 import { assertUsable, lists, shows } from "./support/checks.js";
 import { largeOverview, rangedOverview } from "./support/synthetic.js";
+import { startLoad } from "./support/workload.js";
 
 const { cluster, check } = suite((cluster) => cluster.start(1));
 
@@ -22,6 +23,9 @@ check("the map follows splits, a merge and the automatic settings", async (tab) 
   await lists(ranges, "Partition", ["Partition 3", "Partition 4", "Partition 2"]);
   await lists(ranges, "From", ["no bound", "c", "m"]);
   await lists(ranges, "Below", ["c", "m", "no bound"]);
+  const load = startLoad(cluster, 50);
+  await shows(ranges.locator('td[data-label="Requests/s"]').first(), /^[1-9]/);
+  await cluster.kill(load);
 
   await cluster.run("partition", "merge", "3", "4");
   await lists(ranges, "Partition", ["Partition 5", "Partition 2"]);

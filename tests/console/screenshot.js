@@ -1,4 +1,4 @@
-// Writes the README's picture: the overview of three members under a varying load. See docs/console.md.
+// Writes the README's picture: three members under a varying load. See docs/formats/console.md.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { launch, open } from "./support/browser.js";

@@ -30,6 +30,40 @@ interface Load {
   write_p99_ms: number | null;
 }
 
+interface Sample {
+  unix_ms: number;
+  members: number;
+  load: Load | null;
+  bytes: number;
+  bytes_max: number | null;
+  disk_free_bytes_min: number | null;
+  memory_bytes_max: number | null;
+  cpu_cores_max: number | null;
+}
+
+interface ClusterEvent {
+  sequence: string;
+  unix_ms: number;
+  kind: string;
+  warning: boolean;
+  text: string;
+  reason: string;
+}
+
+interface SlowCall {
+  member: Id;
+  unix_ms: number;
+  method: string;
+  keys: string;
+  user: string;
+  address: string;
+  code: string;
+  took_ms: number;
+  stages_ms: number[];
+  response_bytes: number;
+  omitted: number;
+}
+
 interface Lag {
   lag_entries: number | null;
   lagging: boolean;
@@ -48,6 +82,10 @@ interface Member extends Lag {
   bytes: number | null;
   quota_bytes: number | null;
   requests_per_second: number | null;
+  disk_free_bytes: number | null;
+  disk_bytes: number | null;
+  memory_bytes: number | null;
+  cpu_cores: number | null;
 }
 
 interface Replica extends Lag {
@@ -60,6 +98,7 @@ interface Partition {
   health: "healthy" | "under_replicated" | "unavailable";
   leader: Id | null;
   bytes: number | null;
+  requests_per_second: number | null;
   range: KeyRange | null;
   replicas: Replica[];
 }
@@ -152,18 +191,25 @@ interface Top {
   clients: { address: string; connections: number; calls_per_second: number; watches: number }[];
 }
 
+interface ClientLoad {
+  user: string;
+  address: string;
+  calls_per_second: number;
+  methods: string[];
+  received_bytes_per_second: number;
+  sent_bytes_per_second: number;
+  queued: number;
+  wait_ms: number;
+}
+
 interface Clients {
   silent_members: number;
-  clients: {
-    user: string;
-    address: string;
-    calls_per_second: number;
-    methods: string[];
-    received_bytes_per_second: number;
-    sent_bytes_per_second: number;
-    queued: number;
-    wait_ms: number;
-  }[];
+  clients: ClientLoad[];
+}
+
+interface Minute {
+  unix_ms: number;
+  clients: ClientLoad[];
 }
 
 interface Limit {
@@ -196,6 +242,7 @@ interface Lease {
 interface LockQueue {
   name: Base64;
   more: boolean;
+  holder: Pick<Pair, "value" | "value_bytes">;
   queue: { key: Base64; lease: Id | null; create_revision: Revision }[];
 }
 
@@ -224,12 +271,32 @@ interface Job {
   repeated: number;
 }
 
+interface Schedule {
+  name: string;
+  cron: string;
+  zone: string;
+  next_unix_ms: number | null;
+  skipped: number;
+  running: string | null;
+}
+
 interface Responses {
   login: { token: string };
   session: Session;
   overview: Overview;
+  charts: { samples: Sample[]; missing: Id[] };
+  events: { events: ClusterEvent[]; count: number; next: number | null; incomplete: string };
+  minutes: { minutes: Minute[]; missing: Id[] };
+  slow: { calls: SlowCall[]; threshold_ms: number; missing: Id[] };
   advice: { finding: string; command: string };
-  keys: { pairs: Pair[]; next: Base64 | null; count: number | null; revision: Revision; stale: boolean };
+  keys: {
+    pairs: Pair[];
+    directories: Base64[];
+    next: Base64 | null;
+    count: number | null;
+    revision: Revision;
+    stale: boolean;
+  };
   value: { pair: Pair | null; partition: number; stale: boolean };
   history: {
     versions: { revision: Revision; pair: Pair | null }[];
@@ -243,6 +310,8 @@ interface Responses {
   leases: { count: number; next: Id | null; leases: Lease[]; locks: LockQueue[] };
   transactions: { silent: Id[]; transactions: Transaction[] };
   jobs: { jobs: Job[] };
+  schedules: { schedules: Schedule[]; more: boolean };
+  failures: { failures: { task: number; attempts: number; error: string }[] };
 }
 
 /** The gateway omits fields that have their default value. */

@@ -80,12 +80,13 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
                     let (stores, maintenance) = (Arc::clone(&path.state.stores), Arc::clone(&path.state.maintenance));
                     tokio::spawn(filling::run(stores, maintenance, Arc::clone(&mailbox), stop.clone()));
                     tokio::spawn(reaper::task(&path, stop.clone()));
+                    tokio::spawn(Arc::clone(&thread.console.recorder).run(Arc::clone(&path.state)));
                 }
                 if let Some(task) = thread.startup_task {
                     tokio::spawn(task);
                 }
                 if let Some(incoming_calls) = thread.incoming_calls {
-                    tokio::spawn(MemberCalls::new(&path).serve(incoming_calls));
+                    tokio::spawn(MemberCalls::new(&path, &thread.console.recorder).serve(incoming_calls));
                 }
                 tokio::spawn(Arc::clone(&hub).run(stop.clone()));
                 match to_async(thread.http_listeners) {

@@ -8,7 +8,19 @@ import { chromium } from "playwright-core";
 import { recordProblems } from "./checks.js";
 import { Cluster, TIMEOUT_MS } from "./cluster.js";
 
-export const PAGES = ["overview", "map", "keys", "prefixes", "clients", "limits", "leases", "transactions", "jobs"];
+export const PAGES = [
+  "overview",
+  "events",
+  "map",
+  "keys",
+  "prefixes",
+  "clients",
+  "slow",
+  "limits",
+  "leases",
+  "transactions",
+  "jobs",
+];
 
 /** @import { Browser, Page as Tab } from "playwright-core" */
 

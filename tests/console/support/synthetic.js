@@ -23,6 +23,7 @@ export function largeOverview() {
       health: reachable.length < 3 ? "under_replicated" : "healthy",
       leader: reachable[0],
       bytes: 400 * MIB,
+      requests_per_second: number,
       range: null,
       replicas,
     };
@@ -101,6 +102,48 @@ export function lockWait() {
   };
 }
 
+/**
+ * An hour in which `user` sent 9,000 calls per second from 12 to 9 minutes ago, and a warning has `text`.
+ * @param {string} user
+ * @param {string} text
+ * @returns {Pick<Responses, "charts" | "minutes" | "events">}
+ */
+export function floodedHour(user, text) {
+  const nowMs = Date.now() - (Date.now() % 10_000);
+  const minuteMs = nowMs - (nowMs % 60_000);
+  /** @param {number} unixMs */
+  const isFlooded = (unixMs) => minuteMs - 12 * 60_000 <= unixMs && unixMs < minuteMs - 9 * 60_000;
+  /** @type {(user: string, rate: number) => ClientLoad} */
+  const client = (user, rate) => ({
+    user,
+    address: "10.0.0.7",
+    calls_per_second: rate,
+    methods: ["KV/Put"],
+    received_bytes_per_second: 300 * rate,
+    sent_bytes_per_second: 40 * rate,
+    queued: 0,
+    wait_ms: 0,
+  });
+  const samples = Array.from({ length: 359 }, (_, index) => {
+    const unix_ms = nowMs - (358 - index) * 10_000;
+    const factor = isFlooded(unix_ms) ? 90 : 1;
+    const rates = { reads_per_second: 0, writes_per_second: 100 * factor, errors_per_second: 0 };
+    const load = { ...rates, read_p50_ms: null, read_p99_ms: null, write_p50_ms: factor, write_p99_ms: 3 * factor };
+    const sizes = { bytes: MIB, bytes_max: MIB, disk_free_bytes_min: 9000 * MIB, memory_bytes_max: 50 * MIB };
+    return { unix_ms, members: 1, load, ...sizes, cpu_cores_max: factor / 100 };
+  });
+  const minutes = Array.from({ length: 60 }, (_, index) => {
+    const unix_ms = minuteMs - (59 - index) * 60_000;
+    return { unix_ms, clients: [client("app", 100), ...(isFlooded(unix_ms) ? [client(user, 9000)] : [])] };
+  });
+  const events = [{ sequence: "1", unix_ms: nowMs - 600_000, kind: "alarm", warning: true, text, reason: text }];
+  return {
+    charts: { samples, missing: [idOf(1)] },
+    minutes: { minutes, missing: [] },
+    events: { events, count: 1, next: null, incomplete: "" },
+  };
+}
+
 /** @type {(estimated: boolean) => Top} An idle member with one large prefix. */
 export function storedPrefix(estimated) {
   const idle = { reads_per_second: 0, writes_per_second: 0 };
@@ -136,5 +179,9 @@ function member(index, partitions) {
     bytes: replicas * 400 * MIB,
     quota_bytes: 16_384 * MIB,
     requests_per_second: 0,
+    disk_free_bytes: 90_000 * MIB,
+    disk_bytes: 200_000 * MIB,
+    memory_bytes: 700 * MIB,
+    cpu_cores: 1.25,
   };
 }

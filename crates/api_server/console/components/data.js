@@ -21,6 +21,11 @@ export function prefixLink(prefix) {
   return h("a.data", { href: href("keys", { prefix: text }) }, shortened(text, KEY_CHARACTERS_MAX) || "(all keys)");
 }
 
+/** @param {{ user: string, address: string }} client */
+export function clientName({ user, address }) {
+  return user ? `${visible(user)} at ${address}` : address;
+}
+
 /** @param {Id | null} id */
 export function leaseLink(id) {
   return id ? h("a.data", { href: href("leases", { id }) }, id) : UNKNOWN;

@@ -2,7 +2,7 @@
 
 import { FORBIDDEN, UNREACHABLE } from "../core/api.js";
 import { visible } from "../core/bytes.js";
-import { cluster } from "../core/cluster.js";
+import { cluster, memberName } from "../core/cluster.js";
 import { h } from "../core/dom.js";
 import { icon } from "./icon.js";
 
@@ -38,6 +38,12 @@ export function loaded({ data, error, reload }, render, permission) {
       notice("critical", heading, error.message, " ", h("button.link", { onclick: reload }, "Retry")),
     data ? render(data) : !error && h("p.empty.loading", {}, "Loading…"),
   ];
+}
+
+/** @param {Id[]} missing The members whose records a response lacks. */
+export function missingNotice(missing) {
+  const names = missing.map(memberName).sort().join(", ");
+  return missing.length > 0 && notice("info", `The history of ${names} is missing: no response, or release 0.3.`);
 }
 
 /** @param {{ stale: boolean }} response */

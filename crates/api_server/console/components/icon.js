@@ -12,6 +12,8 @@ const PATHS = {
   warning: "M10 3l8 14H2zM10 8.5v3M10 14.3v.1",
   critical: "M7 2.5h6L17.5 7v6L13 17.5H7L2.5 13V7zM7.5 7.5l5 5M12.5 7.5l-5 5",
   overview: "M2 10h3.5L8 4l4 12 2.5-6H18",
+  events: "M4 3v14M4 4h12l-3 3.5 3 3.5H4",
+  slow: `${CIRCLE}M10 6v4.3l3 1.7`,
   map: "M3 3h5.5v5.5H3zM11.5 3H17v5.5h-5.5zM3 11.5h5.5V17H3zM11.5 11.5H17V17h-5.5z",
   keys: "M6.5 10a3.5 3.5 0 1 0 0 7a3.5 3.5 0 1 0 0-7M9 11l7.5-7.5M14 6l2.5 2.5",
   prefixes: "M3 4.5h14M3 10h9M3 15.5h5",

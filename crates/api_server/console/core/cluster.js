@@ -2,9 +2,7 @@
 
 import { load } from "./resource.js";
 
-export const HISTORY_MS = 600_000;
-
-/** @typedef {{ unixMs: number, load: Load | null, bytes: number[] }} Sample */
+export const HISTORY_MS = 3_600_000;
 
 /** @type {Resource<Overview> & { samples: Sample[], receivedMs: number }} */
 export const cluster = { samples: [], receivedMs: 0, reload() {} };
@@ -36,8 +34,24 @@ function record({ data, error }) {
   cluster.data = data;
   cluster.receivedMs = Date.now();
   const now = data.unix_ms;
-  cluster.samples = cluster.samples.filter(({ unixMs }) => now - HISTORY_MS <= unixMs && unixMs < now);
-  cluster.samples.push({ unixMs: now, load: data.load, bytes: data.nodes.flatMap((node) => node.bytes ?? []) });
+  cluster.samples = cluster.samples.filter(({ unix_ms }) => now - HISTORY_MS <= unix_ms && unix_ms < now);
+  cluster.samples.push(sampleOf(data));
+}
+
+/** @type {(overview: Overview) => Sample} */
+function sampleOf({ unix_ms, load, nodes }) {
+  /** @type {(field: "bytes" | "disk_free_bytes" | "memory_bytes" | "cpu_cores") => number[]} */
+  const known = (field) => nodes.flatMap((node) => node[field] ?? []).sort((a, b) => a - b);
+  return {
+    unix_ms,
+    members: known("bytes").length,
+    load,
+    bytes: known("bytes").reduce((sum, used) => sum + used, 0),
+    bytes_max: known("bytes").at(-1) ?? null,
+    disk_free_bytes_min: known("disk_free_bytes").at(0) ?? null,
+    memory_bytes_max: known("memory_bytes").at(-1) ?? null,
+    cpu_cores_max: known("cpu_cores").at(-1) ?? null,
+  };
 }
 
 /**

@@ -5,6 +5,8 @@ export const UNKNOWN = "–";
 const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const ROUNDED = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 const CLOCK = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" });
+const MINUTE = new Intl.DateTimeFormat("en", { timeStyle: "short", hourCycle: "h23" });
+const DAY = new Intl.DateTimeFormat("en", { month: "short", day: "numeric" });
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 
 /** @typedef {number | null | undefined} Quantity */
@@ -22,6 +24,11 @@ export function bytes(value) {
   return `${number(value / 1024 ** power)} ${BYTE_UNITS[power]}`;
 }
 
+/** @param {Quantity} value */
+export function cores(value) {
+  return typeof value === "number" ? `${number(Math.round(1000 * value) / 10)}%` : UNKNOWN;
+}
+
 /** @param {Quantity} ms */
 export function duration(ms) {
   if (typeof ms !== "number") return UNKNOWN;
@@ -36,6 +43,16 @@ export function duration(ms) {
 /** @param {number} unixMs */
 export function clock(unixMs) {
   return CLOCK.format(unixMs);
+}
+
+/** @param {number} unixMs */
+export function minute(unixMs) {
+  return MINUTE.format(unixMs);
+}
+
+/** @param {number} unixMs */
+export function moment(unixMs) {
+  return `${DAY.format(unixMs)}, ${clock(unixMs)}`;
 }
 
 /** @type {(count: number, singular: string, plural?: string) => string} */

@@ -1,6 +1,7 @@
 // The list of pages, in the order of the navigation.
 
 import { empty } from "../components/feedback.js";
+import { eventsPage } from "./events.js";
 import { jobsPage } from "./jobs.js";
 import { keyPage } from "./keys/detail.js";
 import { keysPage } from "./keys/list.js";
@@ -8,6 +9,7 @@ import { leasesPage } from "./leases.js";
 import { limitsPage } from "./limits.js";
 import { mapPage } from "./map/page.js";
 import { overviewPage } from "./overview/page.js";
+import { slowPage } from "./slow.js";
 import { clientsPage, prefixesPage } from "./top.js";
 import { transactionsPage } from "./transactions.js";
 
@@ -23,11 +25,13 @@ import { transactionsPage } from "./transactions.js";
 /** @type {Entry[]} */
 export const PAGES = [
   { name: "overview", title: "Overview", open: overviewPage, isLive: true },
+  { name: "events", title: "Events", open: eventsPage },
   { name: "map", title: "Map", open: mapPage, isLive: true },
   { name: "keys", title: "Keys", open: keysPage },
   { name: "key", title: "Key", open: keyPage, parent: "keys" },
   { name: "prefixes", title: "Hot prefixes", open: prefixesPage },
   { name: "clients", title: "Clients", open: clientsPage },
+  { name: "slow", title: "Slow requests", open: slowPage },
   { name: "limits", title: "Limits", open: limitsPage },
   { name: "leases", title: "Leases and locks", open: leasesPage },
   { name: "transactions", title: "Transactions", open: transactionsPage },

@@ -1,4 +1,4 @@
-// Jobs and the progress of their tasks.
+// Jobs with the progress and the errors of their tasks, and schedules.
 
 import { empty, loaded } from "../components/feedback.js";
 import { card, progress } from "../components/layout.js";
@@ -6,20 +6,58 @@ import { badge } from "../components/status.js";
 import { table } from "../components/table.js";
 import { visible } from "../core/bytes.js";
 import { h } from "../core/dom.js";
-import { capitalized, counted, number } from "../core/format.js";
+import { capitalized, counted, moment, number, UNKNOWN } from "../core/format.js";
 import { load } from "../core/resource.js";
+import { href } from "../core/route.js";
 
 const INTERVAL_MS = 3000;
+const DETAILS_INTERVAL_MS = 30_000;
 
 /** @type {Page} */
-export function jobsPage({ signal }) {
+export function jobsPage({ params, signal }) {
+  const job = params.get("failed");
   const listed = load("jobs", {}, { signal, intervalMs: INTERVAL_MS });
+  const schedules = load("schedules", {}, { signal, intervalMs: DETAILS_INTERVAL_MS });
+  const failures = job ? load("failures", { job }, { signal, intervalMs: DETAILS_INTERVAL_MS }) : null;
   return () =>
     loaded(
       listed,
-      ({ jobs }) => card("All jobs", counted(jobs.length, "job"), jobsTable(jobs)),
+      ({ jobs }) => [
+        job && failures && loaded(failures, (response) => failuresCard(job, response)),
+        card("All jobs", counted(jobs.length, "job"), jobsTable(jobs)),
+        loaded(schedules, schedulesCard, "Schedules need the same permission as `sinew job schedule`."),
+      ],
       "It needs the same permission as `sinew job list`.",
     );
+}
+
+/** @type {(job: string, response: Responses["failures"]) => View} */
+function failuresCard(job, { failures }) {
+  return card(
+    `Failed tasks of ${visible(job)}`,
+    `The first ${counted(failures.length, "task")}`,
+    table(failures, (row) => String(row.task), [
+      ["Task", (row) => row.task],
+      ["Attempts", (row) => row.attempts, "number"],
+      ["Last error", (row) => h("span.data", {}, visible(row.error, "\n")), "wide"],
+    ]),
+  );
+}
+
+/** @param {Responses["schedules"]} response */
+function schedulesCard({ schedules, more }) {
+  if (schedules.length === 0) return null;
+  return card(
+    "Schedules",
+    more && `The first ${schedules.length}`,
+    table(schedules, (row) => row.name, [
+      ["Schedule", (row) => h("strong", {}, visible(row.name))],
+      ["Times", (row) => [h("span.data", {}, visible(row.cron)), h("small", {}, visible(row.zone))], "wide"],
+      ["Next job", (row) => (row.next_unix_ms === null ? UNKNOWN : moment(row.next_unix_ms))],
+      ["Current job", (row) => (row.running ? h("span.data", {}, visible(row.running)) : UNKNOWN)],
+      ["Skipped", (row) => number(row.skipped), "number"],
+    ]),
+  );
 }
 
 /** @param {Job[]} jobs */
@@ -34,7 +72,7 @@ function jobsTable(jobs) {
     ["Waiting", (job) => number(job.initial + job.delayed), "number"],
     ["Running", (job) => number(job.running), "number"],
     ["Committed", (job) => number(job.committed), "number"],
-    ["Failed", (job) => number(job.failed), "number"],
+    ["Failed", failed, "number"],
     ["Retries", (job) => number(job.repeated), "number"],
   ]);
 }
@@ -47,8 +85,15 @@ function finished(job) {
 }
 
 /** @param {Job} job */
+function failed({ name, failed }) {
+  return failed > 0 ? h("a", { href: href("jobs", { failed: name }) }, counted(failed, "error")) : 0;
+}
+
+/** @param {Job} job */
 function state(job) {
-  if (job.state === "open") return badge("info", "Running");
+  if (job.state === "open" && job.running > 0) return badge("info", "Running");
+  if (job.state === "open")
+    return badge("neutral", job.committed + job.failed + job.delayed > 0 ? "Idle" : "Needs a worker");
   if (job.state !== "ended") return badge("neutral", capitalized(job.state));
   if (job.cancelled > 0) return badge("warning", "Cancelled");
   return job.failed > 0 ? badge("critical", "Failed") : badge("good", "Succeeded");

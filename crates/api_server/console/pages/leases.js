@@ -1,6 +1,6 @@
 // Leases with their keys, and the locks and elections for which they contend.
 
-import { keyLink, leaseLink, prefixLink } from "../components/data.js";
+import { keyLink, leaseLink, prefixLink, valuePreview } from "../components/data.js";
 import { empty, loaded, notice } from "../components/feedback.js";
 import { card, meter, pager } from "../components/layout.js";
 import { table } from "../components/table.js";
@@ -12,6 +12,7 @@ import { href } from "../core/route.js";
 const INTERVAL_MS = 10_000;
 /** The member reads all leases, and all keys of those shown. Beyond this many, the page is not refreshed. */
 const POLLED_ROWS_MAX = 10_000;
+const HOLDER_KEYS_MAX = 2;
 const PERMISSION = "It needs read permission for every key of these leases. The page of a key links to its own lease.";
 
 /** @type {Page} */
@@ -31,7 +32,7 @@ export function leasesPage({ params, signal }) {
 
   /** @param {Responses["leases"]} page */
   const cards = ({ leases, locks, count, next }) => [
-    card("Locks and elections", "Of the leases below", locksTable(locks)),
+    card("Locks and elections", "Of the leases below", locksTable(locks, leases)),
     card(
       "Leases",
       !id && counted(count, "lease"),
@@ -47,16 +48,29 @@ export function leasesPage({ params, signal }) {
   ];
 }
 
-/** @param {LockQueue[]} locks */
-function locksTable(locks) {
+/** @type {(locks: LockQueue[], leases: Lease[]) => View} */
+function locksTable(locks, leases) {
   if (locks.length === 0)
     return empty("No locks are held", "Locks such as `sinew lock NAME` appear here, with their holder and waiters.");
   return table(locks, (lock) => lock.name, [
     ["Name", (lock) => prefixLink(lock.name)],
-    ["Held by lease", (lock) => leaseLink(lock.queue[0]?.lease), "wide"],
+    ["Held by lease", (lock) => holder(lock, leases), "wide"],
     ["Waiting, in order", waiters, "wide"],
     ["Fencing token", (lock) => lock.queue[0]?.create_revision, "number"],
   ]);
+}
+
+/**
+ * The store does not know who uses a lease, but the holder's value and its lease's other keys often name it.
+ * @type {(lock: LockQueue, leases: Lease[]) => View}
+ */
+function holder({ queue: [first], holder }, leases) {
+  const others = leases.find(({ id }) => id === first.lease)?.keys.filter((key) => key !== first.key) ?? [];
+  return [
+    leaseLink(first.lease),
+    holder.value_bytes > 0 && h("small", {}, "with the value ", valuePreview(holder)),
+    others.slice(0, HOLDER_KEYS_MAX).map((key) => h("small", {}, "also holds ", keyLink(key))),
+  ];
 }
 
 /** @param {LockQueue} lock */

@@ -4,16 +4,15 @@ import { keyLink, prefixLink } from "../components/data.js";
 import { empty, loaded } from "../components/feedback.js";
 import { card, figures, meter } from "../components/layout.js";
 import { table } from "../components/table.js";
-import { visible } from "../core/bytes.js";
 import { cluster, memberName } from "../core/cluster.js";
 import { h } from "../core/dom.js";
 import { bytes, counted, duration, number } from "../core/format.js";
 import { load } from "../core/resource.js";
 import { href } from "../core/route.js";
+import { clientColumns, methods, pastClients } from "./minutes.js";
 
 const INTERVAL_MS = 3000;
 const LARGEST_KEYS_MAX = 10;
-const METHODS_MAX = 3;
 
 export const prefixesPage = memberPage("prefixes", (top) => [
   figures({
@@ -35,24 +34,21 @@ export function clientsPage(context) {
   const addresses = addressesPage(context);
   if (!context.session.root) return addresses;
   const users = load("clients", {}, { signal: context.signal, intervalMs: INTERVAL_MS });
-  return () => [loaded(users, busiest), addresses()];
+  const past = pastClients(context);
+  return () => [loaded(users, busiest), past(), addresses()];
 }
 
 /** @param {Clients} response */
 function busiest({ clients, silent_members }) {
   const uncounted = silent_members > 0 ? `, except ${counted(silent_members, "silent one")}` : "";
   const listed = table(clients, (row) => `${row.address} ${row.user}`, [
-    ["User", (row) => h("span.data.name", {}, visible(row.user) || "–")],
-    ["Address", (row) => h("span.data.name", {}, row.address)],
-    ["Calls/s", (row) => number(row.calls_per_second), "number"],
-    ["Received/s", (row) => bytes(row.received_bytes_per_second), "number"],
-    ["Sent/s", (row) => bytes(row.sent_bytes_per_second), "number"],
+    ...clientColumns(),
     ["Queued", (row) => number(row.queued), "number"],
     ["Wait", (row) => duration(row.wait_ms), "number"],
-    ["Methods", (row) => row.methods.slice(0, METHODS_MAX).join(", "), "wide"],
+    ["Methods", methods, "wide"],
   ]);
   const content = clients.length > 0 ? listed : empty("No recent requests", "Generate some load with `sinew bench`.");
-  return card("Busiest clients", `By user and address, on all members${uncounted}`, content);
+  return card("Busiest clients", `Now, by user and address, on all members${uncounted}`, content);
 }
 
 /** @type {(name: string, render: (top: Top) => View) => Page} */

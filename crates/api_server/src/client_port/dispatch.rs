@@ -148,7 +148,7 @@ impl Services {
             authorizer: Arc::clone(&path.authorizer),
             common: Common::new(clients, metrics, config.client_ping, receive_max),
             leader_wait: LeaderWait::new(&path.state),
-            slow_log: Arc::new(SlowLog::new(&path.state)),
+            slow_log: Arc::new(SlowLog::new(&path.state, &console.recorder)),
             endpoints: Endpoints::new(path),
             console,
             watches: Arc::new(WatchService::new(path, hub)),
@@ -201,7 +201,7 @@ impl Service for Services {
         let version = request.headers().get(&super::call_options::API_VERSION);
         let call = if is_grpc && open.is_some() { self.calls.start(request.uri().path(), version) } else { None };
         let requester = self.authorizer.requester(connection, &request);
-        let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, call));
+        let timed = call.as_ref().and_then(|call| TimedCall::begin(&self.slow_log, connection, &requester, call));
         let responding = open.map(|open| (open, self.dispatch(connection.id, request, call)));
         Box::pin(requester.scope(async move {
             let Some((open, responding)) = responding else { return Ok(open_calls::refusal()) };

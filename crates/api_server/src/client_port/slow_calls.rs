@@ -1,21 +1,24 @@
-//! Logs one line for each slow request: its method and keys, its client, and where the time was spent.
+//! Logs one line for each slow request: its method and keys, its client, and where the time was spent. The
+//! [`Recorder`] keeps the last lines for the console.
 //!
 //! Invariant: a line names keys and sizes, never values.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb as pb;
 use bytes::Bytes;
 use http::Response;
-use member::convert;
 use member::metrics::Metrics;
 use member::metrics::calls::{self, Call};
 use member::request::{AccessKind, KeyAccess, accesses_of};
 use member::shared::call_timing::{CallTiming, Stage};
 use member::shared::clients::Connection;
+use member::shared::requester::Requester;
 use member::state::MemberState;
+use member::{clock, convert};
 use mvcc::Command;
 use prost::Message as _;
 use tonic::Code;
@@ -23,6 +26,7 @@ use tracing::warn;
 
 use crate::client_port::body::ResponseBody;
 use crate::client_port::counted;
+use crate::recorder::{Recorder, SlowCall};
 
 /// The maximum number of keys in a line, and the maximum length of each.
 const KEYS_MAX: usize = 3;
@@ -32,18 +36,24 @@ const KEY_BYTES_MAX: usize = 128;
 pub(crate) struct SlowLog {
     threshold: Duration,
     metrics: Arc<Metrics>,
+    recorder: Arc<Recorder>,
 }
 
 impl SlowLog {
-    pub(crate) fn new(state: &MemberState) -> Self {
-        Self { threshold: state.config.slow_request, metrics: Arc::clone(&state.metrics) }
+    pub(crate) fn new(state: &MemberState, recorder: &Arc<Recorder>) -> Self {
+        Self {
+            threshold: state.config.slow_request,
+            metrics: Arc::clone(&state.metrics),
+            recorder: Arc::clone(recorder),
+        }
     }
 }
 
 /// A call that is expected to be fast. It is dropped when the response has been sent or the client has cancelled.
 pub struct TimedCall {
     log: Arc<SlowLog>,
-    connection: Arc<Connection>,
+    address: SocketAddr,
+    requester: Requester,
     pub(crate) timing: Arc<CallTiming>,
     method: (&'static str, &'static str),
     /// The status code of the response; `None` until there is one.
@@ -53,10 +63,16 @@ pub struct TimedCall {
 
 impl TimedCall {
     /// Starts timing a call; `None` if the call is not expected to be quick.
-    pub(crate) fn begin(log: &Arc<SlowLog>, connection: &Arc<Connection>, call: &Call) -> Option<Self> {
+    pub(crate) fn begin(
+        log: &Arc<SlowLog>,
+        connection: &Connection,
+        requester: &Requester,
+        call: &Call,
+    ) -> Option<Self> {
         call.should_be_quick().then(|| Self {
             log: Arc::clone(log),
-            connection: Arc::clone(connection),
+            address: connection.address,
+            requester: requester.clone(),
             timing: CallTiming::new(call.begun()),
             method: call.method(),
             code: None,
@@ -77,12 +93,26 @@ impl TimedCall {
         let (service, name) = self.method;
         let ms = |stage| self.timing.spent_ms(stage);
         let request = self.timing.request();
+        let stages =
+            [Stage::Receiving, Stage::Queueing, Stage::Deciding, Stage::Applying, Stage::Reading, Stage::Sending];
+        let call = SlowCall {
+            unix_ms: clock::unix_ms(),
+            method: format!("{}/{name}", service.rsplit('.').next().unwrap_or(service)),
+            keys: request.map(|message| named_keys(name, message)).unwrap_or_default(),
+            user: self.requester.account().and_then(|account| account.user.as_deref()).unwrap_or_default().to_owned(),
+            address: self.address.to_string(),
+            code: calls::word(self.code.unwrap_or(Code::Cancelled)).to_owned(),
+            took_ms: u64::try_from(self.timing.begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+            stages_ms: stages.map(ms).into(),
+            response_bytes: self.response_bytes,
+            omitted: left_out,
+        };
         warn!(
             method = %format_args!("{service}/{name}"),
-            keys = request.map(|message| named_keys(name, message)).unwrap_or_default(),
-            client = %self.connection.address,
-            code = calls::word(self.code.unwrap_or(Code::Cancelled)),
-            took_ms = u64::try_from(self.timing.begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+            keys = call.keys,
+            client = %self.address,
+            code = call.code,
+            took_ms = call.took_ms,
             receive_ms = ms(Stage::Receiving),
             queue_ms = ms(Stage::Queueing),
             log_ms = ms(Stage::Deciding),
@@ -94,6 +124,7 @@ impl TimedCall {
             left_out,
             "slow request"
         );
+        self.log.recorder.record_slow_call(call);
     }
 }
 

@@ -138,7 +138,7 @@ fn top(top: pb::TopResponse) -> Value {
     })
 }
 
-fn client_load(load: &pb::ClientLoad) -> Value {
+pub(super) fn client_load(load: &pb::ClientLoad) -> Value {
     json!({
         "user": load.user,
         "address": load.address,

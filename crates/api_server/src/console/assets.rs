@@ -15,6 +15,7 @@ macro_rules! embed {
 
 /// The names and contents of the files. A test compares the names with the directory.
 const FILES: &[(&str, &str)] = embed![
+    "components/chart.js",
     "components/data.js",
     "components/feedback.js",
     "components/icon.js",
@@ -33,6 +34,7 @@ const FILES: &[(&str, &str)] = embed![
     "index.html",
     "logo.svg",
     "main.js",
+    "pages/events.js",
     "pages/index.js",
     "pages/jobs.js",
     "pages/keys/detail.js",
@@ -48,9 +50,10 @@ const FILES: &[(&str, &str)] = embed![
     "pages/map/nodes.js",
     "pages/map/page.js",
     "pages/map/partitions.js",
-    "pages/overview/chart.js",
+    "pages/minutes.js",
     "pages/overview/load.js",
     "pages/overview/page.js",
+    "pages/slow.js",
     "pages/top.js",
     "pages/transactions.js",
     "styles/components.css",

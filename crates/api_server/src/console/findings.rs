@@ -1,5 +1,7 @@
 //! What needs an operator's attention, as sentences. They reveal nothing that `sinew status` hides from a user.
 
+use std::collections::BTreeMap;
+
 use api::sinew::v1::partition_placement::Health;
 use connect::assessment::{Assessment, LAG_ENTRIES_MAX, alarms, fence_advice, lost_partition_remedy};
 use connect::server_error::ServerError;
@@ -9,6 +11,9 @@ use super::survey::Survey;
 
 /// A finding names this many members or partitions, and counts the rest.
 const NAMED_MAX: usize = 8;
+/// A disk is nearly full below this much free space, or below a quarter of its size if that is less. Writes are
+/// refused only well below either.
+const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
 
 #[derive(Serialize)]
 pub(super) struct Finding {
@@ -25,12 +30,14 @@ enum Severity {
     Info,
 }
 
-/// The findings, worst first.
+/// The findings, worst first, and causes before their consequences.
 pub(super) fn list(survey: &Survey, assessment: &Assessment<'_>) -> Vec<Finding> {
     let mut findings = Findings { survey, assessment, found: Vec::new() };
     findings.check_members();
-    findings.check_space();
     findings.check_placement();
+    findings.check_reachability();
+    findings.check_disks();
+    findings.check_space();
     if survey.is_standby {
         findings.add(Severity::Info, "This cluster is a standby, and refuses writes until `sinew migrate --finish`");
     }
@@ -46,23 +53,39 @@ struct Findings<'a> {
 }
 
 impl Findings<'_> {
+    /// Puts the unreachable members before the findings so far. As their likely cause, it is as severe as the worst.
+    fn check_reachability(&mut self) {
+        let nodes = self.survey.placement.nodes.iter();
+        let lost: Vec<_> = nodes
+            .filter_map(|node| Some((node.id, self.survey.members.get(&node.id)?.status.as_ref().err()?)))
+            .collect();
+        let names: Vec<String> = lost.iter().map(|(id, _)| self.name(*id)).collect();
+        let text = match lost[..] {
+            [] => return,
+            [(id, reason)] => format!("{} is unreachable ({reason}); {}", names[0], self.assessment.remedy(id)),
+            [(_, reason), ..] => format!(
+                "{} are unreachable ({}: {reason}); start them, or replace those whose data is lost",
+                abridge(&names),
+                names[0]
+            ),
+        };
+        self.add(self.found.iter().map(|finding| finding.severity).fold(Severity::Warning, Ord::min), &text);
+        self.found.rotate_right(1);
+    }
+
     fn check_members(&mut self) {
-        let mut leaderless = Vec::new();
+        let (mut leaderless, mut reported) = (Vec::new(), BTreeMap::<&str, Vec<String>>::new());
+        let partitions = self.assessment.managed().into_iter().flat_map(|placement| &placement.partitions);
+        let has_lost_partitions = partitions.map(|partition| partition.health()).any(|it| it == Health::Unavailable);
         for node in &self.survey.placement.nodes {
-            let Some(member) = self.survey.members.get(&node.id) else { continue };
+            let Some(status) = self.survey.status(node.id) else { continue };
             let name = self.name(node.id);
-            let status = match &member.status {
-                Ok(status) => status,
-                Err(reason) => {
-                    let remedy = self.assessment.remedy(node.id);
-                    self.add(Severity::Warning, &format!("{name} is unreachable ({reason}); {remedy}"));
-                    continue;
-                }
-            };
             for error in alarms::sort(status.errors.iter()).1 {
                 match ServerError::parse(error) {
                     Some(ServerError::NoLeader) => leaderless.push(name.clone()),
-                    _ => self.add(Severity::Warning, &format!("{name} reports: {error}")),
+                    // The finding about the placement names them once.
+                    Some(ServerError::PartitionsWithoutLeader) if has_lost_partitions => {}
+                    _ => reported.entry(error).or_default().push(name.clone()),
                 }
             }
             let lag = self.assessment.lag(status);
@@ -72,9 +95,32 @@ impl Findings<'_> {
                 self.add(Severity::Info, &format!("{name} is catching up, {lag} entries behind"));
             }
         }
+        for (error, names) in reported {
+            let verb = if names.len() == 1 { "reports" } else { "report" };
+            self.add(Severity::Warning, &format!("{} {verb}: {error}", abridge(&names)));
+        }
         if !leaderless.is_empty() {
             let advice = "check that a majority of the voters is running and reachable";
             self.add(Severity::Critical, &format!("No leader is known to {}; {advice}", abridge(&leaderless)));
+        }
+    }
+
+    fn check_disks(&mut self) {
+        let filling = self.survey.placement.nodes.iter().filter_map(|node| {
+            let resources = self.survey.members.get(&node.id)?.resources?;
+            let (free, size) = resources.disk_free_bytes.zip(resources.disk_bytes)?;
+            (free < DISK_FREE_BYTES_MIN.min(size / 4))
+                .then(|| format!("{} ({} MiB free)", self.name(node.id), free >> 20))
+        });
+        let names: Vec<String> = filling.collect();
+        if !names.is_empty() {
+            // If it has raised the alarm, it must come before that.
+            let has_alarm = self.assessment.alarms().iter().any(|alarm| matches!(alarm, alarms::Alarm::NoSpace(_)));
+            let severity = if has_alarm { Severity::Critical } else { Severity::Warning };
+            self.add(
+                severity,
+                &format!("The disk is nearly full on {}; free some space, or enlarge it", abridge(&names)),
+            );
         }
     }
 

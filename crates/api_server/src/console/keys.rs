@@ -1,4 +1,4 @@
-//! The key browser: pages of keys, one value, and the history of a key.
+//! The key browser: pages of keys and directories, one value, and the history of a key.
 //!
 //! Invariant: the values that a request reads and returns are bounded, however large they are in the store.
 
@@ -40,6 +40,7 @@ pub(super) struct ListRequest {
     #[serde(deserialize_with = "read_bytes")]
     from: Bytes,
     limit: Option<usize>,
+    directories: bool,
 }
 
 #[derive(Deserialize)]
@@ -55,10 +56,38 @@ pub(super) struct KeyRequest {
 #[derive(Default)]
 struct Page {
     limit: usize,
+    /// The length of the prefix, if the keys below it are grouped into directories.
+    grouped_from: Option<usize>,
     pairs: Vec<Value>,
+    directories: Vec<Bytes>,
     bytes: usize,
     /// The first key that did not fit.
     next: Option<Bytes>,
+}
+
+impl Page {
+    fn entries(&self) -> usize {
+        self.pairs.len() + self.directories.len()
+    }
+
+    /// The key up to the first slash after the prefix. A slash at the start of a key ends no directory.
+    fn directory_of(&self, key: &Bytes) -> Option<Bytes> {
+        let start = self.grouped_from?.max(1);
+        let slash = key.get(start..)?.iter().position(|byte| *byte == b'/')?;
+        Some(key.slice(..=start + slash))
+    }
+
+    /// Adds a key or its directory, or sets `next` if the page is full.
+    fn add(&mut self, found: &KeyValue) {
+        let is_full = self.entries() == self.limit || self.bytes >= PAGE_BYTES_MAX;
+        self.bytes += found.key.len() + found.value.len();
+        match self.directory_of(&found.key) {
+            Some(directory) if self.directories.last() == Some(&directory) => {}
+            _ if is_full => self.next = Some(found.key.clone()),
+            Some(directory) => self.directories.push(directory),
+            None => self.pairs.push(pair(found, PREVIEW_BYTES_MAX)),
+        }
+    }
 }
 
 /// Reads keys on behalf of a user.
@@ -68,15 +97,15 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn new(path: &RequestPath) -> Self {
-        Self { state: Arc::clone(&path.state), reader: Arc::clone(&path.reader) }
+    pub(super) fn new(path: &RequestPath, reader: &Arc<Reader>) -> Self {
+        Self { state: Arc::clone(&path.state), reader: Arc::clone(reader) }
     }
 
     pub(super) async fn list(
         &self,
         context: &Context,
         readable: &[Interval],
-        ListRequest { prefix, from, limit }: ListRequest,
+        ListRequest { prefix, from, limit, directories }: ListRequest,
     ) -> Result<Value, Error> {
         let limit = limit.unwrap_or(PAGE_KEYS);
         if !(1..=PAGE_KEYS_MAX).contains(&limit) {
@@ -84,7 +113,8 @@ impl Keys {
         }
         let wanted = Interval::of(Span::new((&prefix).max(&from), &end_of_prefix(&prefix)));
         let intervals: Vec<_> = readable.iter().filter_map(|keys| keys.intersect(&wanted)).collect();
-        let (serializable, mut page) = (self.is_stale(), Page { limit, ..Page::default() });
+        let (serializable, mut page) =
+            (self.is_stale(), Page { limit, grouped_from: directories.then_some(prefix.len()), ..Page::default() });
         let (mut count, mut revision) = (from.is_empty().then_some(0), None);
         for Interval { key, end } in intervals {
             let range_end = end.unwrap_or(Bytes::from_static(&[0]));
@@ -101,6 +131,7 @@ impl Keys {
         }
         Ok(json!({
             "pairs": page.pairs,
+            "directories": page.directories.iter().map(|directory| base64(directory)).collect::<Value>(),
             "next": page.next.as_deref().map(base64),
             "count": count,
             "revision": revision.map_or_else(|| self.state.stores.revision(), Ok)?.0.to_string(),
@@ -193,18 +224,28 @@ impl Keys {
         Ok((response.revision, response.result.kvs.pop()))
     }
 
+    /// Seeks past a directory that continues beyond a chunk, so the work does not depend on the directory's size.
     async fn fill(&self, context: &Context, range: RangeRequest, page: &mut Page) -> Result<(), Error> {
-        let mut cursor = self.reader.open_cursor(context.clone(), range).await?;
-        while let Some((rest, chunk)) = self.reader.next_chunk(cursor, page.limit + 1 - page.pairs.len()).await? {
-            for found in chunk.kvs {
-                if page.pairs.len() == page.limit || page.bytes >= PAGE_BYTES_MAX {
-                    page.next = Some(found.key);
+        let mut cursor = self.reader.open_cursor(context.clone(), range.clone()).await?;
+        while let Some((rest, chunk)) = self.reader.next_chunk(cursor, page.limit + 1 - page.entries()).await? {
+            for found in &chunk.kvs {
+                page.add(found);
+                if page.next.is_some() {
                     return Ok(());
                 }
-                page.bytes += found.key.len() + found.value.len();
-                page.pairs.push(pair(&found, PREVIEW_BYTES_MAX));
             }
-            cursor = rest;
+            let last = chunk.kvs.last().filter(|_| chunk.end.is_none());
+            let Some(directory) = last.and_then(|last| page.directory_of(&last.key)) else {
+                cursor = rest;
+                continue;
+            };
+            let key = end_of_prefix(&directory);
+            if range.range_end[..] != [0] && key >= range.range_end {
+                break;
+            }
+            // Its permit may be the one that the next cursor needs.
+            drop(rest);
+            cursor = self.reader.open_cursor(context.clone(), RangeRequest { key, ..range.clone() }).await?;
         }
         Ok(())
     }

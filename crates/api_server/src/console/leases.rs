@@ -24,6 +24,8 @@ const KEYS_PER_LEASE_MAX: usize = 10;
 const CONTENDERS_MAX: i64 = 20;
 /// Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 1024;
+/// How much of a holder's value is returned.
+const VALUE_BYTES_MAX: usize = 256;
 /// The number of leases or locks that are read concurrently.
 const READS_MAX: usize = 10;
 
@@ -44,12 +46,8 @@ pub(super) struct LeasePages {
 }
 
 impl LeasePages {
-    pub(super) fn new(path: &RequestPath) -> Self {
-        Self {
-            authorizer: Arc::clone(&path.authorizer),
-            leases: Arc::clone(&path.leases),
-            reader: Arc::clone(&path.reader),
-        }
+    pub(super) fn new(path: &RequestPath, reader: &Arc<Reader>) -> Self {
+        Self { authorizer: Arc::clone(&path.authorizer), leases: Arc::clone(&path.leases), reader: Arc::clone(reader) }
     }
 
     pub(super) async fn page(&self, context: &Context, request: PageRequest) -> Result<Value, Error> {
@@ -110,7 +108,12 @@ impl LeasePages {
         };
         let queue: Vec<Value> = found.kvs.iter().map(contender).collect();
         let name = preview(name, KEY_BYTES_MAX);
-        Ok((!queue.is_empty()).then(|| json!({ "name": name, "more": found.more, "queue": queue })))
+        let Some(first) = found.kvs.first() else { return Ok(None) };
+        // The candidates of an election name themselves in their values.
+        let holder = self.reader.range(context, recipe::get(&first.key)).await?.response.result.kvs.pop();
+        let value = holder.map(|holder| holder.value).unwrap_or_default();
+        let holder = json!({ "value": preview(&value, VALUE_BYTES_MAX), "value_bytes": value.len() });
+        Ok(Some(json!({ "name": name, "more": found.more, "queue": queue, "holder": holder })))
     }
 }
 

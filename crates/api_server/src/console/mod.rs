@@ -4,7 +4,8 @@
 //! assets ── the embedded files
 //! session ── who the user is, and which keys they may read; `polls` keeps polling out of the audit log
 //! overview ── availability and placement, from a `survey` of the members, with `findings` and `load`
-//! keys, leases, activity ── the other pages
+//! past ── the history of the charts and of the clients, events and slow requests
+//! keys, leases, activity, job_details ── the other pages
 //! json ── the encodings that they share
 //! ```
 //!
@@ -14,11 +15,13 @@
 mod activity;
 mod assets;
 mod findings;
+mod job_details;
 mod json;
 mod keys;
 mod leases;
 mod load;
 mod overview;
+mod past;
 mod polls;
 mod session;
 mod survey;
@@ -34,8 +37,9 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use member::access::caller::{Origin, Repeated};
 use member::errors::Error;
-use member::request::{Authorizer, NodeClient, OnLearner, RequestPath};
+use member::request::{Authorizer, NodeClient, OnLearner, Reader, RequestPath};
 use member::shared::clients::Connection;
+use member::shared::hot_prefixes::HotPrefixes;
 use mvcc::Reject;
 use serde_json::Value;
 use tonic::body::Body;
@@ -43,10 +47,13 @@ use tonic::{Code, Status};
 
 use crate::gateway;
 use crate::http::{json_response, not_found, text};
+use crate::recorder::Recorder;
 use activity::Activity;
+use job_details::JobDetails;
 use json::parse;
 use keys::Keys;
 use leases::LeasePages;
+use past::Past;
 use polls::Polls;
 use session::{Session, Sessions};
 use survey::Surveyor;
@@ -60,9 +67,13 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The requests, each with the gRPC method whose rule it must pass.
-const REQUESTS: [(&str, Kind, &str); 12] = [
+const REQUESTS: [(&str, Kind, &str); 18] = [
     ("session", Kind::Session, "/etcdserverpb.Auth/UserGet"),
     ("overview", Kind::Overview, "/sinew.v1.Nodes/Availability"),
+    ("charts", Kind::Charts, "/sinew.v1.Nodes/Availability"),
+    ("events", Kind::Events, "/sinew.v1.Events/List"),
+    ("minutes", Kind::Minutes, "/sinew.v1.Insight/Top"),
+    ("slow", Kind::Slow, "/sinew.v1.Insight/Top"),
     ("advice", Kind::Advice, "/sinew.v1.Nodes/Advise"),
     ("keys", Kind::Keys, "/etcdserverpb.KV/Range"),
     ("value", Kind::Value, "/etcdserverpb.KV/Range"),
@@ -73,12 +84,18 @@ const REQUESTS: [(&str, Kind, &str); 12] = [
     ("leases", Kind::Leases, "/etcdserverpb.Lease/LeaseLeases"),
     ("transactions", Kind::Transactions, "/sinew.v1.Partitions/Transactions"),
     ("jobs", Kind::Jobs, "/sinew.v1.Jobs/List"),
+    ("schedules", Kind::Schedules, "/sinew.v1.Jobs/List"),
+    ("failures", Kind::Failures, "/sinew.v1.Jobs/Results"),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Kind {
     Session,
     Overview,
+    Charts,
+    Events,
+    Minutes,
+    Slow,
     Advice,
     Keys,
     Value,
@@ -89,6 +106,8 @@ enum Kind {
     Leases,
     Transactions,
     Jobs,
+    Schedules,
+    Failures,
 }
 
 /// Whether `path` belongs to the console.
@@ -120,12 +139,15 @@ pub(crate) fn protect(headers: &mut HeaderMap) {
 /// What the consoles of all client threads share.
 #[derive(Default)]
 pub struct Shared {
+    pub(crate) recorder: Arc<Recorder>,
     survey: Arc<survey::Cache>,
+    charts: Arc<past::Cache>,
     polls: Arc<Polls>,
 }
 
 /// The console of one client thread.
 pub struct Console {
+    pub(crate) recorder: Arc<Recorder>,
     authorizer: Arc<Authorizer>,
     node: Arc<NodeClient>,
     /// Present if there is an audit log.
@@ -135,20 +157,29 @@ pub struct Console {
     keys: Keys,
     leases: LeasePages,
     activity: Activity,
+    past: Past,
+    job_details: JobDetails,
     request_bytes_max: usize,
 }
 
 impl Console {
     pub(crate) fn new(path: &RequestPath, shared: &Shared) -> Self {
+        // Browsing must not make a prefix hot, so these reads are counted in a sketch that nobody reports.
+        let mut reader = Reader::clone(&path.reader);
+        reader.heat = HotPrefixes::default().for_thread();
+        let reader = Arc::new(reader);
         Self {
+            recorder: Arc::clone(&shared.recorder),
             authorizer: Arc::clone(&path.authorizer),
             node: Arc::clone(&path.node),
             polls: path.state.access.audit.is_some().then(|| Arc::clone(&shared.polls)),
             sessions: Sessions::new(path),
-            surveyor: Surveyor::new(path, &shared.survey),
-            keys: Keys::new(path),
-            leases: LeasePages::new(path),
+            surveyor: Surveyor::new(path, &shared.recorder, &shared.survey),
+            keys: Keys::new(path, &reader),
+            leases: LeasePages::new(path, &reader),
             activity: Activity::new(path),
+            past: Past::new(path, &shared.recorder, &shared.charts),
+            job_details: JobDetails { reader },
             // Enough for the longest key in base64.
             request_bytes_max: 2 * path.state.config.max_request_bytes,
         }
@@ -178,7 +209,10 @@ impl Console {
     async fn call(&self, kind: Kind, method: &str, mut head: Parts, body: Incoming) -> Result<Value, Error> {
         let body = self.receive(body).await?;
         // Other members trust this one, so it must know the current users before it requests their data.
-        if matches!(kind, Kind::Top | Kind::Clients | Kind::Limits | Kind::Transactions | Kind::Advice) {
+        if matches!(
+            kind,
+            Kind::Top | Kind::Clients | Kind::Minutes | Kind::Slow | Kind::Limits | Kind::Transactions | Kind::Advice
+        ) {
             self.node.read_point(OnLearner::Serve).await?;
         }
         let session = self.sessions.identify(&self.authorizer.context_of(&head.headers, &head.extensions)).await?;
@@ -216,6 +250,10 @@ impl Console {
         match kind {
             Kind::Session => Ok(self.sessions.describe(session)),
             Kind::Overview => Ok(overview::describe(&*self.surveyor.recent().await, session.is_root)),
+            Kind::Charts => Ok(self.past.charts().await),
+            Kind::Events => self.past.events(parse(body)?, session.is_root),
+            Kind::Minutes => Ok(self.past.minutes().await),
+            Kind::Slow => Ok(self.past.slow_calls().await),
             Kind::Advice => Ok(self.activity.advice().await),
             Kind::Keys => self.keys.list(&context, &session.readable, parse(body)?).await,
             Kind::Value => self.keys.value(&context, parse(body)?).await,
@@ -226,6 +264,8 @@ impl Console {
             Kind::Leases => self.leases.page(&context, parse(body)?).await,
             Kind::Transactions => self.activity.transactions().await,
             Kind::Jobs => self.activity.jobs(context).await,
+            Kind::Schedules => self.job_details.schedules(&context).await,
+            Kind::Failures => self.job_details.failures(&context, parse(body)?).await,
         }
     }
 }

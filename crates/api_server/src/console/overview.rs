@@ -76,6 +76,7 @@ impl View<'_> {
     fn node(&self, node: &pb::Node) -> Value {
         let (member, status) = (self.survey.members.get(&node.id), self.survey.status(node.id));
         let (lag, is_lagging) = self.member_lag(node.id);
+        let resources = member.and_then(|member| member.resources).unwrap_or_default();
         json!({
             "id": id(node.id),
             "name": node.name,
@@ -91,6 +92,10 @@ impl View<'_> {
             "bytes": status.map(|status| status.db_size),
             "quota_bytes": status.map(|status| status.db_size_quota).filter(|quota| *quota > 0),
             "requests_per_second": member.and_then(|member| member.load).map(Load::requests_per_second),
+            "disk_free_bytes": resources.disk_free_bytes,
+            "disk_bytes": resources.disk_bytes,
+            "memory_bytes": resources.memory_bytes,
+            "cpu_cores": resources.cpu_cores,
         })
     }
 
@@ -113,9 +118,19 @@ impl View<'_> {
             "health": partition.health().as_str_name().to_ascii_lowercase(),
             "leader": id(partition.leader),
             "bytes": self.is_root.then_some(partition.bytes),
+            "requests_per_second": self.rate(GroupId(partition.number.into())).filter(|_| self.is_root),
         });
         described["replicas"] = partition.voters.iter().chain(&partition.learners).map(replica).collect();
         described
+    }
+
+    /// With automatic splits, the load by which they are decided. Otherwise only leaders count requests.
+    fn rate(&self, partition: GroupId) -> Option<f64> {
+        if self.survey.placement.settings.as_ref().is_none_or(|settings| settings.auto.is_none()) {
+            return self.survey.rates.get(&partition).copied();
+        }
+        let loads = self.survey.reports.values().filter_map(|report| report.measures.as_ref()?.load.get(&partition));
+        Some(loads.fold(0.0, |sum, load| sum + load.amount as f64))
     }
 
     /// How many entries a member is behind in group 0, and whether that is too many.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use api::etcdserverpb::maintenance_server::Maintenance as _;
 use api::etcdserverpb::{StatusRequest, StatusResponse};
 use api::sinew::v1::ListNodesResponse;
-use base::NodeId;
+use base::{GroupId, NodeId};
 use connect::assessment::{Assessment, Observed};
 use futures_util::future::join_all;
 use member::clock;
@@ -28,9 +28,10 @@ use super::load::Load;
 use crate::grpc::MaintenanceService;
 use crate::grpc::member_calls::CALLS;
 use crate::grpc::node_list::NodeList;
+use crate::recorder::{RESOURCES, Recorder, Resources};
 
 /// How long a member or a quorum may take to respond.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A survey is reused for this long, and longer for each member, since its cost grows with their number.
 const REUSE: Duration = Duration::from_millis(500);
 const REUSE_PER_MEMBER: Duration = Duration::from_millis(80);
@@ -43,6 +44,8 @@ pub(super) struct Survey {
     pub(super) unix_ms: u64,
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) reports: Reports,
+    /// The requests per second of the partitions for which that is known.
+    pub(super) rates: BTreeMap<GroupId, f64>,
     pub(super) placement: ListNodesResponse,
     /// The partitions of `placement`, with their bounds.
     pub(super) map: PartitionMap,
@@ -61,6 +64,7 @@ pub(super) struct Member {
     pub(super) status: Result<StatusResponse, String>,
     calls: Option<(Instant, KvCalls)>,
     pub(super) load: Option<Load>,
+    pub(super) resources: Option<Resources>,
 }
 
 impl Survey {
@@ -83,6 +87,19 @@ impl Survey {
         self.members.get(&id)?.status.as_ref().ok()
     }
 
+    /// The requests per second that each partition's leader has served between this survey and later reports.
+    fn rates_until(&self, reports: &Reports) -> BTreeMap<GroupId, f64> {
+        let served = |reports: &Reports| -> BTreeMap<(NodeId, GroupId), u64> {
+            let replicas = reports.iter().flat_map(|(node, report)| report.replicas.iter().map(move |it| (*node, it)));
+            replicas.filter_map(|(node, it)| Some(((node, it.partition), it.leadership.as_ref()?.requests))).collect()
+        };
+        let (before, elapsed) = (served(&self.reports), self.finished.elapsed());
+        let rates = served(reports).into_iter().filter_map(|((node, partition), after)| {
+            Some((partition, after.checked_sub(*before.get(&(node, partition))?)? as f64 / elapsed.as_secs_f64()))
+        });
+        rates.filter(|_| elapsed < LOAD_INTERVAL_MAX).collect()
+    }
+
     /// The load of a member between this survey and a later reading of its counters.
     fn load_until(&self, id: NodeId, (now, after): &(Instant, KvCalls)) -> Option<Load> {
         let (then, before) = self.members.get(&id.0)?.calls.as_ref()?;
@@ -99,11 +116,14 @@ struct Responses {
     status: StatusResponse,
     report: Report,
     calls: (Instant, KvCalls),
+    /// Release 0.3 does not report them.
+    resources: Option<Resources>,
 }
 
 /// Surveys the cluster.
 pub(super) struct Surveyor {
     state: Arc<MemberState>,
+    recorder: Arc<Recorder>,
     cache: Arc<Cache>,
     node: Arc<NodeClient>,
     peers: Arc<Peers>,
@@ -113,9 +133,10 @@ pub(super) struct Surveyor {
 }
 
 impl Surveyor {
-    pub(super) fn new(path: &RequestPath, cache: &Arc<Cache>) -> Self {
+    pub(super) fn new(path: &RequestPath, recorder: &Arc<Recorder>, cache: &Arc<Cache>) -> Self {
         Self {
             state: Arc::clone(&path.state),
+            recorder: Arc::clone(recorder),
             cache: Arc::clone(cache),
             node: Arc::clone(&path.node),
             peers: Arc::clone(&path.peers),
@@ -148,18 +169,18 @@ impl Surveyor {
         let (mut members, mut reports) = (BTreeMap::new(), Reports::new());
         for (id, (responses, placeholder)) in ids.into_iter().zip(responses) {
             reports.extend(placeholder.map(|placeholder| (id, placeholder)));
-            let (status, calls) = match responses {
-                Ok(Ok(Responses { status, report, calls })) => {
+            let (status, calls, resources) = match responses {
+                Ok(Ok(Responses { status, report, calls, resources })) => {
                     reports.insert(id, report);
-                    (Ok(status), Some(calls))
+                    (Ok(status), Some(calls), resources)
                 }
-                Ok(Err(reason)) => (Err(reason), None),
-                Err(_) => (Err(format!("no response within {RESPONSE_TIMEOUT:?}")), None),
+                Ok(Err(reason)) => (Err(reason), None, None),
+                Err(_) => (Err(format!("no response within {RESPONSE_TIMEOUT:?}")), None, None),
             };
             let load = calls.as_ref().and_then(|calls| last?.load_until(id, calls));
             let is_learner = self.state.node_status.look(|status| learns(status, id));
             let client_urls = self.state.member_list.client_urls(id);
-            members.insert(id.0, Member { is_learner, client_urls, status, calls, load });
+            members.insert(id.0, Member { is_learner, client_urls, status, calls, load, resources });
         }
         let cluster = self.editor.cluster(reports);
         let placement = self.list.describe(&cluster);
@@ -169,6 +190,7 @@ impl Surveyor {
             finished: Instant::now(),
             unix_ms: clock::unix_ms(),
             members,
+            rates: last.map(|last| last.rates_until(&cluster.reports)).unwrap_or_default(),
             reports: cluster.reports,
             is_stale: quorum.is_err(),
             read_failure: quorum.err().or_else(|| self.state.quota.is_corrupt().then(|| errors::corrupt().to_string())),
@@ -195,6 +217,7 @@ impl Surveyor {
                 status: status.map_err(|status| status.message().to_owned())?.into_inner(),
                 report: Report::clone(&self.state.node_status.report()),
                 calls: (Instant::now(), self.state.metrics.calls.kv()),
+                resources: Some(self.recorder.resources(&self.state)),
             });
         }
         let member = self.peers.open(id).await?;
@@ -202,6 +225,11 @@ impl Surveyor {
         let status = status.map_err(|error| error.to_string())?;
         let report = fetch_report(&member, id).await?;
         let calls = member.call(CALLS, ()).await.map_err(|error| error.to_string())?;
-        Ok(Responses { status, report, calls: (Instant::now(), calls) })
+        Ok(Responses {
+            status,
+            report,
+            calls: (Instant::now(), calls),
+            resources: member.call(RESOURCES, ()).await.ok(),
+        })
     }
 }

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::advice::{LOAD, own_load};
 use super::{ClusterService, InsightService, MaintenanceService, PartitionsService};
+use crate::recorder::{self, Recorder};
 
 /// The calls with which the console fetches another member's counters, and its hot prefixes and clients.
 pub(crate) const CALLS: &str = "/sinew.v1.Members/Calls";
@@ -35,10 +36,11 @@ pub(crate) struct MemberCalls {
     insight: InsightService,
     acks: Arc<Acks>,
     enrolment: Arc<Enrolment>,
+    recorder: Arc<Recorder>,
 }
 
 impl MemberCalls {
-    pub(crate) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath, recorder: &Arc<Recorder>) -> Self {
         Self {
             state: Arc::clone(&path.state),
             cluster: ClusterService::new(path),
@@ -47,6 +49,7 @@ impl MemberCalls {
             insight: InsightService::new(path),
             acks: Arc::clone(&path.acks),
             enrolment: Arc::clone(&path.enrolment),
+            recorder: Arc::clone(recorder),
         }
     }
 
@@ -87,6 +90,10 @@ impl MemberCalls {
             REPORT => encode_response(Ok(Response::new(own_report(state.me, &state.node_status)))),
             LOAD => encode_response(Ok(Response::new(own_load(&state.hot_prefixes)))),
             CALLS => encode_response(Ok(Response::new(self.state.metrics.calls.kv()))),
+            recorder::RESOURCES => encode_response(Ok(Response::new(self.recorder.resources(state)))),
+            recorder::SAMPLES => encode_response(Ok(Response::new(self.recorder.samples()))),
+            recorder::MINUTES => encode_response(Ok(Response::new(self.recorder.minutes()))),
+            recorder::SLOW_CALLS => encode_response(Ok(Response::new(self.recorder.slow_calls()))),
             TOP => encode_response(self.insight.top(decode_request(message)?).await),
             LIST_LIMITS => encode_response(Ok(Response::new(ListLimitsResponse {
                 limits: state.limits.statuses(),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use crate::metrics::line_limit::LineLimit;
-use crate::metrics::{Counter, header, line};
+use crate::metrics::{Counter, Metrics, header, line};
 
 /// A flush of the log that takes longer causes a warning: all writes wait for it.
 pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(500);
@@ -72,6 +72,14 @@ impl Disks {
         let name = "sinew_disk_slow_flushes_total";
         header(out, name, "counter", "Log flushes slower than 500 ms and engine flushes slower than 10 s.");
         line(out, format_args!("{name} {}", self.slow.get()));
+    }
+}
+
+impl Metrics {
+    /// The free and the total bytes of the disk that has less free space; `None` before the first measurement.
+    pub fn fullest_disk(&self) -> Option<(u64, u64)> {
+        let space = |disk: &Disk| (disk.free.load(Ordering::Relaxed), disk.size.load(Ordering::Relaxed));
+        [&self.disks.data, &self.disks.log].map(space).into_iter().filter(|(_, size)| *size > 0).min()
     }
 }
 

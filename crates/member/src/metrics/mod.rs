@@ -7,7 +7,7 @@ pub mod edge;
 mod limits;
 pub(crate) mod line_limit;
 pub(crate) mod peers;
-pub(crate) mod process;
+pub mod process;
 pub(crate) mod refusals;
 mod remote_calls;
 mod replication;

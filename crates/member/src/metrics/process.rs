@@ -1,10 +1,22 @@
 //! The standard Prometheus process metrics. Values that cannot be read are omitted.
 
+use std::time::Duration;
+
 use procfs::process::Process;
 use procfs::{CurrentSI as _, KernelStats, ProcResult};
 use rustix::process::{Resource, getrlimit};
 
 use crate::metrics::{gauge, header, line};
+
+/// The user and system CPU time of this process.
+pub fn cpu_time() -> Duration {
+    Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime)).unwrap_or_default()
+}
+
+/// The resident memory of this process.
+pub fn resident_bytes() -> Option<u64> {
+    Some(Process::myself().ok()?.statm().ok()?.resident * procfs::page_size())
+}
 
 /// Writes the process metrics.
 pub(crate) fn write(out: &mut String) {
@@ -27,9 +39,9 @@ pub(crate) fn write(out: &mut String) {
             gauge(out, "process_virtual_memory_bytes", "Virtual memory size in bytes.", kibibytes * 1024);
         }
     }
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    let time = cpu_time();
     header(out, "process_cpu_seconds_total", "counter", "Total user and system CPU time in seconds.");
-    line(out, format_args!("process_cpu_seconds_total {}.{:02}", time.tv_sec, time.tv_nsec / 10_000_000));
+    line(out, format_args!("process_cpu_seconds_total {}.{:02}", time.as_secs(), time.subsec_millis() / 10));
     if let Ok(seconds) = start_time() {
         gauge(out, "process_start_time_seconds", "Start time of the process, as Unix time.", seconds);
     }

@@ -98,6 +98,7 @@ impl Progress {
 }
 
 /// Serves reads.
+#[derive(Clone)]
 pub struct Reader {
     pub(super) state: Arc<MemberState>,
     pub(super) throttle: Arc<Throttle>,
@@ -106,7 +107,8 @@ pub struct Reader {
     pub(super) feeds: Arc<Feeds>,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) blocking: Arc<BlockingReads>,
-    pub(super) heat: Arc<ThreadHeat>,
+    /// Where its reads are counted.
+    pub heat: Arc<ThreadHeat>,
 }
 
 impl Reader {

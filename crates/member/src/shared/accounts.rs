@@ -26,7 +26,8 @@ type Method = (&'static str, &'static str);
 #[derive(Debug)]
 pub struct Account {
     pub(crate) address: IpAddr,
-    pub(crate) user: Option<Arc<str>>,
+    /// The authenticated user, if there is one.
+    pub user: Option<Arc<str>>,
     queued: AtomicU64,
     activity: Mutex<Sliding<Activity>>,
 }
@@ -122,7 +123,8 @@ impl Accounts {
     pub(super) fn loads(&mut self, now: Instant) -> Vec<ClientLoad> {
         self.maybe_prune(now);
         let mut loads = BTreeMap::<_, (ClientLoad, BTreeMap<Method, f64>)>::new();
-        for (account, _) in self.listed.values() {
+        // Reading keeps an account from becoming idle, so regular reads would otherwise keep all of them forever.
+        for (account, _) in self.listed.values().filter(|(_, used_at)| now < *used_at + 2 * WINDOW) {
             let (load, methods) = loads.entry((account.address, &account.user)).or_default();
             account.add_to(load, methods, now);
         }

@@ -96,11 +96,7 @@ impl Clients {
 
     /// The recent load of each client, and the totals of each address that is connected. `watches` is the number of
     /// watches on each connection.
-    pub(crate) fn loads(
-        &self,
-        now: Instant,
-        watches: &BTreeMap<ConnectionId, usize>,
-    ) -> (Vec<ClientLoad>, Vec<Caller>) {
+    pub fn loads(&self, now: Instant, watches: &BTreeMap<ConnectionId, usize>) -> (Vec<ClientLoad>, Vec<Caller>) {
         let mut callers = BTreeMap::<IpAddr, Caller>::new();
         for connection in self.open.lock().connections.values() {
             let caller = callers.entry(connection.address.ip()).or_default();

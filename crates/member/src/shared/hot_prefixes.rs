@@ -125,7 +125,7 @@ pub struct Heat {
 
 /// What one client thread counts.
 #[derive(Debug)]
-pub(crate) struct ThreadHeat {
+pub struct ThreadHeat {
     hasher: RandomState,
     inner: Mutex<Inner>,
 }
@@ -183,7 +183,7 @@ pub struct HotPrefixes(Mutex<Vec<Arc<ThreadHeat>>>);
 
 impl HotPrefixes {
     /// Creates and registers the sketch of a client thread.
-    pub(crate) fn for_thread(&self) -> Arc<ThreadHeat> {
+    pub fn for_thread(&self) -> Arc<ThreadHeat> {
         let (counted, requests) = (Sliding::new(Instant::now()), RequestSample::default());
         let inner = Inner { counted, requests, largest: Vec::new(), largest_from: 0 };
         let heat = Arc::new(ThreadHeat { hasher: RandomState::new(), inner: Mutex::new(inner) });

@@ -1,6 +1,6 @@
-// The key browser: one page of the keys under a prefix that the user may read.
+// The key browser: one page of the keys and directories under a prefix that the user may read.
 
-import { keyLink, prefixLink, valuePreview } from "../../components/data.js";
+import { keyLink, prefixLink, shortened, valuePreview } from "../../components/data.js";
 import { empty, loaded, notice, staleNotice } from "../../components/feedback.js";
 import { card, pager } from "../../components/layout.js";
 import { table } from "../../components/table.js";
@@ -12,6 +12,7 @@ import { href } from "../../core/route.js";
 import { liveWatch } from "./watch.js";
 
 const RANGES_MAX = 20;
+const SEGMENT_CHARACTERS_MAX = 40;
 
 /**
  * The address of the previous page, by the address of a page of the current search. Keys can be listed only forwards.
@@ -23,13 +24,14 @@ const previousPages = new Map();
 export function keysPage({ params, session, signal }) {
   const prefix = params.get("prefix") ?? "";
   const from = params.get("from") ?? "";
-  const address = href("keys", { prefix, from });
+  const flat = params.get("flat");
+  const address = href("keys", { prefix, flat, from });
   /** @param {Base64} next */
-  const nextAddress = (next) => href("keys", { prefix, from: keyText(next) });
+  const nextAddress = (next) => href("keys", { prefix, flat, from: keyText(next) });
   if (!from) previousPages.clear();
   const keys = load(
     "keys",
-    { prefix: parseKey(prefix), from: parseKey(from) },
+    { prefix: parseKey(prefix), from: parseKey(from), directories: !flat },
     {
       signal,
       onResult: ({ data }) => data?.next && previousPages.set(nextAddress(data.next), address),
@@ -41,21 +43,22 @@ export function keysPage({ params, session, signal }) {
   /** @param {string} wanted */
   function search(wanted) {
     if (wanted === prefix && !from) keys.reload();
-    else location.hash = href("keys", { prefix: wanted });
+    else location.hash = href("keys", { prefix: wanted, flat });
   }
 
   return () => [
     h("div.toolbar", {}, searchForm(prefix, search), h("button", { onclick: keys.reload }, "Refresh"), watch.button()),
     !session.root && permissions(session.readable),
     watch.view(),
+    path(prefix, flat),
     loaded(keys, (page) => [
       staleNotice(page),
       card(
         "Results",
         `${page.count === null ? "Continued" : counted(page.count, "key")} at revision ${page.revision}`,
-        page.pairs.length > 0 ? pairsTable(page.pairs) : noKeys(prefix || from, session),
+        page.pairs.length + page.directories.length > 0 ? entriesTable(page) : noKeys(prefix || from, session),
         pager({
-          First: from && href("keys", { prefix }),
+          First: from && href("keys", { prefix, flat }),
           Previous: previousPages.get(address),
           Next: page.next && nextAddress(page.next),
         }),
@@ -84,14 +87,37 @@ function searchForm(prefix, search) {
   return h("form.search", { role: "search", onsubmit }, input, h("button.primary", {}, "Search"));
 }
 
-/** @param {Pair[]} pairs */
-function pairsTable(pairs) {
-  return table(pairs, (pair) => pair.key, [
-    ["Key", (pair) => [keyLink(pair.key), pair.lease && [" ", h("span.tag", {}, "leased")]], "wide"],
-    ["Value", valuePreview, "wide"],
-    ["Size", (pair) => bytes(pair.value_bytes), "number"],
-    ["Version", (pair) => pair.version, "number"],
-    ["Revision", (pair) => pair.mod_revision, "number"],
+/**
+ * Links to the directories above a prefix, and to the other form of the list.
+ * @type {(prefix: string, flat: string | null) => View}
+ */
+function path(prefix, flat) {
+  const links = [...prefix.matchAll(/(?:^\/)?[^/]*\//g)].map(({ 0: segment, index }) => {
+    const address = href("keys", { prefix: prefix.slice(0, index + segment.length), flat });
+    return [h("span.muted", {}, "›"), h("a.data", { href: address }, shortened(segment, SEGMENT_CHARACTERS_MAX))];
+  });
+  const other = href("keys", { prefix, flat: flat ? null : "1" });
+  return h(
+    "div.toolbar.directories",
+    {},
+    h("a", { href: href("keys", { flat }) }, "All keys"),
+    links,
+    h("a.button", { href: other }, flat ? "Show directories" : "Show a flat list"),
+  );
+}
+
+/** @param {Responses["keys"]} page */
+function entriesTable({ pairs, directories }) {
+  const rows = [...directories.map((key) => ({ key, pair: null })), ...pairs.map((pair) => ({ key: pair.key, pair }))];
+  rows.sort((a, b) => (atob(a.key) < atob(b.key) ? -1 : 1));
+  /** @param {Pair} pair */
+  const name = ({ key, lease }) => [keyLink(key), lease && [" ", h("span.tag", {}, "leased")]];
+  return table(rows, (row) => row.key, [
+    ["Key", ({ key, pair }) => (pair ? name(pair) : h("strong", {}, prefixLink(key))), "wide"],
+    ["Value", ({ pair }) => (pair ? valuePreview(pair) : h("span.tag", {}, "directory")), "wide"],
+    pairs.length > 0 && ["Size", ({ pair }) => pair && bytes(pair.value_bytes), "number"],
+    pairs.length > 0 && ["Version", ({ pair }) => pair?.version, "number"],
+    pairs.length > 0 && ["Revision", ({ pair }) => pair?.mod_revision, "number"],
   ]);
 }
 

@@ -4,7 +4,7 @@ import { card } from "../../components/layout.js";
 import { lag, memberBadge, ROLES } from "../../components/status.js";
 import { memberName } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
-import { bytes, counted } from "../../core/format.js";
+import { bytes, cores, counted } from "../../core/format.js";
 import { legend, MARKS } from "./marks.js";
 
 /** A node with more replicas shows the most notable ones. */
@@ -64,6 +64,10 @@ function nodeTile(overview, node, selected) {
       isSingle ? ["Lag: ", lag(node)] : `Leads ${node.leaders} of ${node.replicas}`,
       node.bytes !== null && ` · ${bytes(node.bytes)}`,
     ),
+    node.disk_bytes !== null && [
+      h("small", {}, `CPU ${cores(node.cpu_cores)} · memory ${bytes(node.memory_bytes)}`),
+      h("small", {}, `Disk: ${bytes(node.disk_free_bytes)} free of ${bytes(node.disk_bytes)}`),
+    ],
     h("div.cells", {}, isSingle ? role : replicaCells(overview, node.id, selected)),
   );
 }

@@ -1,9 +1,10 @@
 // The map: moves in progress, the health and the range of each partition, and the replicas of each node.
 
 import { loaded } from "../../components/feedback.js";
+import { icon } from "../../components/icon.js";
 import { figures } from "../../components/layout.js";
 import { cluster } from "../../core/cluster.js";
-import { redraw } from "../../core/dom.js";
+import { h, redraw } from "../../core/dom.js";
 import { bytes, duration, number } from "../../core/format.js";
 import { href } from "../../core/route.js";
 import { growthCard, movesCard } from "./moves.js";
@@ -29,8 +30,8 @@ export function mapPage({ params }) {
       const selected = isSingle ? undefined : partitions.find(({ number }) => String(number) === chosen);
       return [
         figures({
-          "Reachable nodes": `${nodes.filter((node) => node.reachable).length} of ${nodes.length}`,
-          "Healthy partitions": `${healthy.length} of ${partitions.length}`,
+          "Reachable nodes": fraction(nodes.filter((node) => node.reachable).length, nodes.length),
+          "Healthy partitions": fraction(healthy.length, partitions.length),
           "Replication factor": overview.replication_factor,
           "Replicas to move": moves.length,
           "Automatic splits": auto ? "On" : "Off",
@@ -48,7 +49,13 @@ export function mapPage({ params }) {
         selected && replicasCard(overview, selected),
         nodesCard(overview, selected),
         isSingle && replicasCard(overview, partitions[0]),
-        partitions.some(({ range }) => range) && rangesCard(partitions),
+        partitions.some(({ range }) => range) && rangesCard(overview),
       ];
     });
+}
+
+/** @type {(good: number, all: number) => View} */
+function fraction(good, all) {
+  const text = `${good} of ${all}`;
+  return good < all ? h("span.warning.toned", {}, icon("warning"), text) : text;
 }

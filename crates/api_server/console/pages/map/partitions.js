@@ -1,13 +1,13 @@
 // The grid of all partitions, the replicas of the selected one, and the ranges of keys.
 
 import { shortened } from "../../components/data.js";
-import { card } from "../../components/layout.js";
+import { card, meter } from "../../components/layout.js";
 import { badge, lag, memberBadge } from "../../components/status.js";
 import { table } from "../../components/table.js";
 import { keyText } from "../../core/bytes.js";
 import { memberName } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
-import { bytes, UNKNOWN } from "../../core/format.js";
+import { bytes, number, UNKNOWN } from "../../core/format.js";
 import { legend, MARKS } from "./marks.js";
 
 const BOUND_CHARACTERS_MAX = 80;
@@ -63,10 +63,13 @@ export function replicasCard({ nodes, partitions }, partition) {
   );
 }
 
-/** @param {Partition[]} partitions In key order. */
-export function rangesCard(partitions) {
+/** @param {Overview} overview Its partitions are in key order. */
+export function rangesCard({ partitions, auto }) {
   // Only one partition starts at the lowest key, unless keys are hashed.
   const isHashed = !partitions[1]?.range?.key;
+  const rateMax = Math.max(...partitions.map((row) => row.requests_per_second ?? 0));
+  /** @param {Partition} partition */
+  const load = ({ requests_per_second: rate }) => (rate === null ? UNKNOWN : meter(rate, rateMax, number(rate)));
   return card(
     "Ranges",
     isHashed && "Keys are also hashed, so a partition may hold only a part of its range",
@@ -75,7 +78,9 @@ export function rangesCard(partitions) {
       ...boundColumns(BOUND_CHARACTERS_MAX),
       ["Leader", (row) => (row.leader ? memberName(row.leader) : UNKNOWN)],
       ["Size", (row) => bytes(row.bytes), "number"],
+      ["Requests/s", load, "wide"],
     ]),
+    !auto && h("footer", {}, "Without automatic splits, only leaders count requests, so most reads are missing."),
   );
 }
 

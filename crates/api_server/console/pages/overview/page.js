@@ -1,4 +1,4 @@
-// The overview: availability, fault tolerance and findings first, and then the load and the members.
+// The overview: availability, fault tolerance and findings first, and then the load, the events and the members.
 
 import { loaded, prose } from "../../components/feedback.js";
 import { icon } from "../../components/icon.js";
@@ -7,7 +7,7 @@ import { availability, badge, growthTitle, lag, memberBadge, ROLES } from "../..
 import { table } from "../../components/table.js";
 import { cluster, memberName } from "../../core/cluster.js";
 import { h } from "../../core/dom.js";
-import { bytes, capitalized, counted, duration, number, UNKNOWN } from "../../core/format.js";
+import { bytes, capitalized, cores, counted, duration, number, UNKNOWN } from "../../core/format.js";
 import { load } from "../../core/resource.js";
 import { href } from "../../core/route.js";
 import { loadCharts } from "./load.js";
@@ -16,9 +16,10 @@ const ADVICE_INTERVAL_MS = 60_000;
 const MEMBERS_MAX = 12;
 
 /** @type {Page} */
-export function overviewPage({ session, signal }) {
+export function overviewPage(visit) {
+  const { session, signal } = visit;
   const advice = session.root ? load("advice", {}, { signal, intervalMs: ADVICE_INTERVAL_MS }) : null;
-  const charts = loadCharts();
+  const charts = loadCharts(visit);
   return () =>
     loaded(cluster, (overview) => {
       const findings = [...overview.findings];
@@ -27,11 +28,7 @@ export function overviewPage({ session, signal }) {
       return [
         h("div.verdicts", {}, status(overview), tolerance(overview), attention(overview, findings)),
         findings.length > 0 && card("Findings", null, h("ul.findings", {}, findings.map(finding))),
-        h(
-          "div.charts",
-          {},
-          charts.map((chart) => chart(cluster.samples)),
-        ),
+        charts(),
         members(overview),
         overview.copies.length > 0 && copies(overview),
       ];
@@ -103,20 +100,33 @@ function members({ nodes, partitions, revision, term }) {
     "Members",
     `${counted(partitions.length, "partition")} · term ${term} · revision ${revision}`,
     table(shown, (node) => node.id, [
-      [
-        "Name",
-        (node) => [h("strong", { title: `ID ${node.id}` }, memberName(node.id)), h("small", {}, node.client_urls[0])],
-      ],
+      ["Name", name],
       ["State", memberBadge],
-      ["Role", (node) => (node.role === "leader" ? h("strong", {}, ROLES.leader) : ROLES[node.role])],
-      nodes.some((node) => node.zone) && ["Zone", (node) => node.zone || UNKNOWN],
-      partitions.length > 1 && ["Leads", (node) => `${node.leaders} of ${node.replicas}`, "number"],
+      ["Role", (node) => role(node, partitions.length)],
       ["Lag", lag, "number"],
       ["Requests/s", (node) => number(node.requests_per_second), "number"],
+      ["CPU, memory", (node) => [cores(node.cpu_cores), h("small", {}, bytes(node.memory_bytes))], "number"],
       ["Space", space, "wide"],
     ]),
     isLarge && h("footer", {}, h("a", { href: href("map") }, `See all ${nodes.length} members on the map`)),
   );
+}
+
+/** @param {Member} member */
+function name({ id, zone, client_urls }) {
+  return [
+    h("strong", { title: `ID ${id}` }, memberName(id)),
+    zone !== "" && h("span.muted", {}, ` in ${zone}`),
+    h("small.text", {}, client_urls[0]),
+  ];
+}
+
+/** @type {(member: Member, partitions: number) => View} */
+function role({ role, leaders, replicas }, partitions) {
+  return [
+    role === "leader" ? h("strong", {}, ROLES.leader) : ROLES[role],
+    partitions > 1 && h("small", {}, `Leads ${leaders} of ${replicas}`),
+  ];
 }
 
 /** @param {Overview} overview */
@@ -134,6 +144,9 @@ function copies(overview) {
 }
 
 /** @param {Member} member */
-function space({ bytes: used, quota_bytes: quota }) {
-  return used !== null && quota ? meter(used, quota, `${bytes(used)} of ${bytes(quota)}`) : bytes(used);
+function space({ bytes: used, quota_bytes: quota, disk_free_bytes: free, disk_bytes: size }) {
+  return [
+    used !== null && quota ? meter(used, quota, `${bytes(used)} of ${bytes(quota)}`) : bytes(used),
+    size !== null && h("small", {}, `Disk: ${bytes(free)} free of ${bytes(size)}`),
+  ];
 }
