@@ -140,6 +140,12 @@ fn the_overview_agrees_with_status_and_needs_no_quorum() {
         })
         .await;
         let other = &healthy["nodes"][2];
+        eventually("the sum of all members", || async {
+            let sum = console.call("top", json!({})).await.ok();
+            let is_whole = sum["silent_members"] == 0 && column(&sum["largest"], "/key") == json!([base64("a")]);
+            if is_whole { Ok(()) } else { Err(sum.to_string()) }
+        })
+        .await;
         let top = console.call("top", json!({"member": other["id"]})).await.ok();
         assert_eq!(top["member"], other["id"]);
         assert_eq!(column(&top["largest"], "/key"), json!([base64("a")]));

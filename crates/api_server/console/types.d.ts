@@ -172,6 +172,7 @@ interface Pair {
 }
 
 interface Top {
+  silent_members?: number;
   member: Id;
   reads_per_second: number;
   writes_per_second: number;

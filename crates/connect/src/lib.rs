@@ -19,6 +19,7 @@ pub mod security;
 pub mod server_error;
 mod settings;
 pub mod signals;
+pub mod top;
 pub mod transport;
 
 pub use client::{Client, Session};

@@ -1,9 +1,5 @@
 //! `sinew top`: the load on the cluster, by key prefix and by client.
-//!
-//! Each member reports the requests of its own clients (`sinew.v1.Insight`), so rates are summed. Each member estimates
-//! the sizes of the whole store, so the largest estimate is used.
 
-use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write};
 use std::time::Duration;
 
@@ -137,49 +133,22 @@ impl Report {
     }
 
     fn merged(responses: Vec<TopResponse>, limit: usize) -> Self {
-        let mut report = Self { members: responses.len(), ..Self::default() };
-        let mut prefixes = BTreeMap::<Bytes, Prefix>::new();
-        let (mut largest, mut clients) = (BTreeMap::<Bytes, u64>::new(), BTreeMap::<String, Caller>::new());
-        for response in responses {
-            report.reads += response.reads_per_second;
-            report.writes += response.writes_per_second;
-            report.connections += response.connections;
-            report.users.extend(response.clients);
-            for prefix in response.prefixes {
-                let sum = prefixes.entry(prefix.prefix.clone()).or_default();
-                sum.prefix = prefix.prefix;
-                sum.reads_per_second += prefix.reads_per_second;
-                sum.writes_per_second += prefix.writes_per_second;
-                sum.written_bytes_per_second += prefix.written_bytes_per_second;
-                (sum.keys, sum.bytes) = (sum.keys, sum.bytes).max((prefix.keys, prefix.bytes));
-            }
-            let stored = response.stored.unwrap_or_default();
-            if stored.keys >= report.keys {
-                (report.keys, report.bytes, report.keys_seen) = (stored.keys, stored.bytes, stored.keys_seen);
-            }
-            for found in stored.largest {
-                let known = largest.entry(found.key).or_default();
-                *known = found.bytes.max(*known);
-            }
-            for caller in response.callers {
-                let sum = clients.entry(caller.address.clone()).or_default();
-                sum.address = caller.address;
-                sum.connections += caller.connections;
-                sum.calls_per_second += caller.calls_per_second;
-                sum.watches += caller.watches;
-            }
+        let (members, top) = (responses.len(), connect::top::merge(responses, limit));
+        let stored = top.stored.unwrap_or_default();
+        Self {
+            members,
+            silent: Vec::new(),
+            reads: top.reads_per_second,
+            writes: top.writes_per_second,
+            connections: top.connections,
+            keys: stored.keys,
+            bytes: stored.bytes,
+            keys_seen: stored.keys_seen,
+            prefixes: top.prefixes,
+            largest: stored.largest.into_iter().map(|found| (found.key, found.bytes)).collect(),
+            clients: top.callers,
+            users: top.clients,
         }
-        let heat = |prefix: &Prefix| prefix.reads_per_second + prefix.writes_per_second;
-        report.prefixes = prefixes.into_values().collect();
-        report.prefixes.sort_by(|one, other| heat(other).total_cmp(&heat(one)).then(other.bytes.cmp(&one.bytes)));
-        report.largest = largest.into_iter().collect();
-        report.largest.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-        report.largest.truncate(limit);
-        report.clients = clients.into_values().collect();
-        report.clients.sort_by(|one, other| other.calls_per_second.total_cmp(&one.calls_per_second));
-        report.clients.truncate(limit);
-        report.users = ClientLoad::busiest(report.users, limit);
-        report
     }
 
     fn text(&self) -> String {

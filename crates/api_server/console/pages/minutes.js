@@ -45,7 +45,7 @@ export function pastClients({ signal }) {
       h(
         "select",
         { value: chosen, onchange, "aria-label": "Minute" },
-        h("option", { value: "" }, "Each in its busiest minute"),
+        h("option", { value: "" }, "Averages of each one's busiest minute"),
         options,
       ),
       rows.length === 0

@@ -1,7 +1,7 @@
 // Hot prefixes and clients, as in `sinew top`. Each member measures the requests of its own clients.
 
 import { keyLink, prefixLink } from "../components/data.js";
-import { empty, loaded } from "../components/feedback.js";
+import { empty, loaded, notice } from "../components/feedback.js";
 import { card, figures, meter } from "../components/layout.js";
 import { table } from "../components/table.js";
 import { cluster, memberName } from "../core/cluster.js";
@@ -56,14 +56,17 @@ function memberPage(name, render) {
   /** @param {{ target: HTMLSelectElement }} event */
   const onchange = (event) => location.assign(href(name, { member: event.target.value }));
   return ({ params, session, signal }) => {
-    const member = params.get("member") ?? session.member.id;
-    const top = load("top", { member }, { signal, intervalMs: INTERVAL_MS });
+    const member = params.get("member") ?? "";
+    const top = load("top", member ? { member } : {}, { signal, intervalMs: INTERVAL_MS });
     return () => {
       const options = cluster.data?.nodes.map(({ id }) => h("option", { key: id, value: id }, memberName(id)));
+      options?.unshift(h("option", { key: "all", value: "" }, "all members"));
+      const silent = top.data?.silent_members ?? 0;
       return [
         session.root &&
           options &&
           h("label.toolbar", {}, "Requests received by", h("select", { value: member, onchange }, options)),
+        silent > 0 && notice("info", `The sums lack ${counted(silent, "member")} that did not respond.`),
         loaded(top, render, "This page needs the role `root`."),
       ];
     };

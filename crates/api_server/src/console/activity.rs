@@ -63,23 +63,35 @@ impl Activity {
 
     pub(super) async fn top(&self, TopRequest { member }: TopRequest) -> Result<Value, Error> {
         let request = pb::TopRequest { limit: TOP_ENTRIES, clients_only: false };
-        let Some(member) = member.filter(|member| *member != self.state.me.0) else {
-            return Ok(top(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner()));
+        let Some(member) = member else {
+            let (sum, silent_members) = self.sum(request).await?;
+            let mut described = top(sum);
+            described["silent_members"] = silent_members.into();
+            return Ok(described);
         };
+        if member == self.state.me.0 {
+            return Ok(top(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner()));
+        }
         let unreachable = |reason| Error::unavailable(format!("sinew: cannot reach member {member:x}: {reason}"));
         self.peers.open(NodeId(member)).await.map_err(unreachable)?.call(TOP, request).await.map(top)
     }
 
     /// The busiest clients of all members together.
     pub(super) async fn clients(&self) -> Result<Value, Error> {
-        let request = pb::TopRequest { limit: TOP_ENTRIES, clients_only: true };
+        let (sum, silent_members) = self.sum(pb::TopRequest { limit: TOP_ENTRIES, clients_only: true }).await?;
+        Ok(
+            json!({ "clients": sum.clients.iter().map(client_load).collect::<Value>(), "silent_members": silent_members }),
+        )
+    }
+
+    /// The statistics of all members, and the number of those that have not responded.
+    async fn sum(&self, request: pb::TopRequest) -> Result<(pb::TopResponse, usize), Error> {
         let members: BTreeSet<_> = self.state.member_list.members().iter().map(|member| member.id).collect();
         let others = members.iter().copied().filter(|id| *id != self.state.me).collect();
         let mut responses: Vec<pb::TopResponse> = self.peers.call_each(others, TOP, &request).await;
         responses.push(self.insight.top(Request::new(request)).await.map_err(Error::Foreign)?.into_inner());
         let silent_members = members.len().saturating_sub(responses.len());
-        let loads = pb::ClientLoad::busiest(responses.into_iter().flat_map(|it| it.clients), TOP_ENTRIES as usize);
-        Ok(json!({ "clients": loads.iter().map(client_load).collect::<Value>(), "silent_members": silent_members }))
+        Ok((connect::top::merge(responses, TOP_ENTRIES as usize), silent_members))
     }
 
     pub(super) async fn limits(&self) -> Value {
