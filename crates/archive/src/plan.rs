@@ -86,7 +86,13 @@ impl Archive {
         let refuse = |damage: &[Damage]| {
             let (location, ranges) = (self.location(), survey.describe_ranges());
             let reasons: String = damage.iter().map(|found| format!("; {found}")).collect();
-            Error::Refused(format!("{location} cannot restore {target}{reasons}. {ranges}"))
+            let is_newer = survey.ranges.last().is_some_and(|last| match target {
+                Target::Latest => false,
+                Target::Revision(revision) => revision > last.to.revision,
+                Target::Time(unix_ms) => unix_ms > last.to.unix_ms,
+            });
+            let hint = if is_newer { "\nIf the backup is running, try again after its next flush." } else { "" };
+            Error::Refused(format!("{location} cannot restore {target}{reasons}. {ranges}{hint}"))
         };
         let range = survey.ranges.iter().rfind(|range| target.is_in(range)).ok_or_else(|| refuse(&survey.damage))?;
         let later = &survey.damage[survey.damage.partition_point(|found| found.sequence <= range.last_sequence)..];

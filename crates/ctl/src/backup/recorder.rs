@@ -111,7 +111,7 @@ impl<'a> Recorder<'a> {
             }
             if gap != Gap::Start {
                 self.process.metrics.count_gap();
-                error!(?gap, from = before, to = after, "the archive has a gap: these revisions cannot be restored");
+                error!(?gap, from = before, to = after, "the archive has a gap; this is expected after a restore");
             }
             self.process.polled.take();
         }

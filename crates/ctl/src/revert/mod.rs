@@ -70,7 +70,7 @@ impl RevertArgs {
             return usage("--to-time needs --archive, because only `sinew backup run` records the times of revisions");
         }
         if self.to_revision.is_none() && self.to_time.is_none() && self.snapshot.is_none() {
-            return usage("specify the earlier state with --to-revision, --snapshot, or --archive and --to-time");
+            return usage("specify the earlier state with --to-revision or --snapshot; with --archive, also --to-time");
         }
         match &self.operands[..] {
             _ if self.all => Ok((ALL_KEYS, ALL_KEYS)),

@@ -236,12 +236,21 @@ impl Report {
             }
         }
         lines.extend(self.managed().into_iter().flat_map(Listing::problems));
-        lines.extend(self.cluster_problems());
+        let alarms = self.assessment().alarms().into_iter().map(|alarm| self.advice_for(alarm));
+        lines.extend(self.cluster_problems(alarms));
         lines
     }
 
-    /// The problems that no failed node or partition explains.
-    fn cluster_problems(&self) -> Vec<String> {
+    fn status_of(&self, id: u64) -> Option<&StatusResponse> {
+        self.members.iter().find(|entry| entry.member.id == id)?.status.as_ref().ok()
+    }
+
+    fn advice_for(&self, alarm: alarms::Alarm) -> String {
+        alarm.advice(&self.name(alarm.member()), self.status_of(alarm.member()))
+    }
+
+    /// The problems that no failed node or partition explains, with these lines about alarms.
+    fn cluster_problems(&self, alarms: impl Iterator<Item = String>) -> Vec<String> {
         let mut lines = Vec::new();
         if let (Ok(_), Err(reason)) = (&self.read, &self.placement) {
             lines.push(format!("the holders of the partitions are unknown, so fewer members may be spare: {reason}"));
@@ -249,10 +258,7 @@ impl Report {
         if let (Ok(_), Err(reason)) = (&self.read, &self.import_cursor) {
             lines.push(format!("cannot determine whether the cluster is a standby: {reason}"));
         }
-        lines.extend(self.assessment().alarms().into_iter().map(|alarm| {
-            let entry = self.members.iter().find(|entry| entry.member.id == alarm.member());
-            alarm.advice(&self.name(alarm.member()), entry.and_then(|entry| entry.status.as_ref().ok()))
-        }));
+        lines.extend(alarms);
         lines.extend(self.limits.iter().filter(|it| !it.problem.is_empty()).map(|it| printable(&it.problem)));
         match (&self.read, &self.replication) {
             (_, Ok(replication)) => lines.extend(copies::problems(replication)),

@@ -128,10 +128,25 @@ impl Report {
             let failure = listing.response.growth.as_ref().and_then(growth::failure);
             failure.into_iter().chain(listing.obstacle().filter(|_| !is_explained))
         });
-        let others = self.cluster_problems().into_iter().chain(placement);
+        findings.extend(self.assessment().alarms().into_iter().map(|alarm| self.finding_of(alarm)));
+        let others = self.cluster_problems(std::iter::empty()).into_iter().chain(placement);
         let others = others.chain(errors.map(|(id, error)| format!("{}: {}", self.name(id), printable(error))));
         findings.extend(others.map(|text| Finding { text, remedy: None }));
         findings
+    }
+
+    /// Deleting keys does not help if other files fill the disk, so the member's own share is named.
+    fn finding_of(&self, alarm: alarms::Alarm) -> Finding {
+        match (alarm, self.status_of(alarm.member())) {
+            (alarms::Alarm::NoSpace(id), Some(status)) if !alarms::is_near_quota(status) => {
+                let (name, stored) = (self.name(id), bytes(status.db_size.try_into().unwrap_or(0)));
+                Finding {
+                    text: format!("the disk of {name} is nearly full (alarm NOSPACE); its keys take {stored}"),
+                    remedy: Some("remove other files or enlarge it; if the keys fill it, compact them".to_owned()),
+                }
+            }
+            _ => Finding { text: self.advice_for(alarm), remedy: None },
+        }
     }
 
     /// What to do about nodes that do not respond.

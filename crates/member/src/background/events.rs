@@ -107,7 +107,7 @@ impl EventRecorder {
             count if count + 1 == names.len() => "it was running, but could reach no other node".to_owned(),
             _ => format!("it could not reach {}", abridged(unreachable.iter().filter_map(|id| names.get(id).cloned()))),
         };
-        let text = format!("{name} had no leader for {} s", lasted_ms / 1000);
+        let text = format!("{name} lost its leader, for {} s", lasted_ms / 1000);
         (lasted_ms >= ABSENCE_MS_MIN).then(|| warning(since_ms, "node", &text, &reason))
     }
 

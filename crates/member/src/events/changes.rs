@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId};
-use mvcc::JournalEntry;
+use mvcc::{AlarmKind, JournalEntry};
 use placement::admin::Cluster;
 
 use super::observation::{Facts, Observation, Partition, Stage, size};
@@ -31,7 +31,7 @@ impl Changes<'_> {
     pub(crate) fn entries(&self) -> Vec<JournalEntry> {
         let mut entries = Vec::new();
         if self.before.nodes.is_empty() {
-            let nodes = abridged(self.after.nodes.values().map(|node| node.name.clone()));
+            let nodes = self.names(self.after.nodes.keys());
             entries.push(entry(self.now_ms, "node", "the list of events begins", &format!("the nodes are {nodes}")));
         } else {
             entries.extend(self.of_nodes());
@@ -48,7 +48,9 @@ impl Changes<'_> {
     }
 
     fn names<'n>(&self, ids: impl Iterator<Item = &'n NodeId>) -> String {
-        abridged(ids.map(|id| self.name(*id)))
+        let mut names: Vec<_> = ids.map(|id| self.name(*id)).collect();
+        names.sort();
+        abridged(names.into_iter())
     }
 
     fn of_nodes(&self) -> Vec<JournalEntry> {
@@ -113,7 +115,7 @@ impl Changes<'_> {
             }
             (_, None) => format!("{name} did not respond"),
             (_, Some(report)) if !report.is_healthy => format!("{name} is stopping, or out of space"),
-            (_, Some(_)) => format!("{name} handed over, or was briefly unreachable"),
+            (_, Some(_)) => format!("{name} handed over, as when leaders are spread, or was briefly unreachable"),
         }
     }
 
@@ -197,7 +199,10 @@ impl Changes<'_> {
             None | Some(Stage::Leaving) => Some(format!("{} is being removed", self.name(**id))),
             Some(Stage::Draining | Stage::Drained) => Some(format!("{} is being drained", self.name(**id))),
             Some(Stage::Dead) => Some(format!("{} counts as dead", self.name(**id))),
-            Some(Stage::Joining | Stage::Serving | Stage::Learner) => None,
+            Some(Stage::Joining | Stage::Serving | Stage::Learner) => {
+                let is_full = self.facts.alarms.iter().any(|it| it.member == **id && it.kind == AlarmKind::NoSpace);
+                is_full.then(|| format!("{} is out of space", self.name(**id)))
+            }
         });
         Some(entry(self.now_ms, "move", &text, cause.as_deref().unwrap_or(otherwise)))
     }
@@ -308,10 +313,11 @@ mod tests {
         let merge = check(|facts| facts.partitions = vec![GroupId(3)]);
         assert_eq!(merge, ["9 partitions 1, 2 were merged into partition 3 (an operator requested it)"]);
         let alarm = check(|facts| {
-            facts.alarms = vec![mvcc::Alarm { member: NodeId(4), kind: mvcc::AlarmKind::NoSpace }];
-            facts.cluster.reports.entry(NodeId(4)).or_default().free_bytes = Some(5_000_000);
+            facts.alarms = vec![mvcc::Alarm { member: NodeId(3), kind: AlarmKind::NoSpace }];
+            facts.cluster.topology.rows.insert(GroupId(1), row([1, 2, 4]));
         });
-        assert_eq!(alarm, ["9 n4 raised the alarm NOSPACE (its disk is nearly full, with 5.0 MB free)"]);
+        let moved = "9 partition 1: a replica moved from n3 to n4 (n3 is out of space)";
+        assert_eq!(alarm, [moved, "9 n3 raised the alarm NOSPACE (its disk is nearly full)"]);
         assert_eq!(check(|_| ()), [""; 0]);
     }
 }

@@ -215,12 +215,9 @@ fn leader_of(cluster: &Cluster, group: GroupId) -> Option<NodeId> {
 }
 
 fn space_shortage(report: &Report) -> String {
-    match report.free_bytes {
-        _ if report.quota_bytes > 0 && report.used_bytes >= report.quota_bytes / 100 * QUOTA_USED_PERCENT => {
-            format!("it uses {} of its quota of {}", size(report.used_bytes), size(report.quota_bytes))
-        }
-        Some(free) => format!("its disk is nearly full, with {} free", size(free)),
-        None => String::new(),
+    match report.quota_bytes > 0 && report.used_bytes >= report.quota_bytes / 100 * QUOTA_USED_PERCENT {
+        true => format!("it uses {} of its quota of {}", size(report.used_bytes), size(report.quota_bytes)),
+        false => "its disk is nearly full".to_owned(),
     }
 }
 
