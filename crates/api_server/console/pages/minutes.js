@@ -45,7 +45,7 @@ export function pastClients({ signal }) {
       h(
         "select",
         { value: chosen, onchange, "aria-label": "Minute" },
-        h("option", { value: "" }, "Averages of each one's busiest minute"),
+        h("option", { value: "" }, "Busiest minute, averaged"),
         options,
       ),
       rows.length === 0
