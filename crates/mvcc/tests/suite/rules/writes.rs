@@ -212,10 +212,11 @@ fn texts_and_classes_are_those_clients_match_on() {
             "etcdserver: a rule for the partitions of these keys is being added, try again",
         ),
     ];
-    let (listed, of_imports) = Reject::ALL.split_at(table.len());
+    let (listed, of_standbys) = Reject::ALL.split_at(table.len());
     assert_eq!(table.map(|(reject, _, _)| reject), listed);
-    for reject in of_imports {
-        assert!(format!("{reject:?}").contains("Import") && reject.to_string().starts_with("sinew: "), "{reject:?}");
+    for reject in of_standbys {
+        let is_of_standby = format!("{reject:?}").contains("Import") || *reject == Reject::Fenced;
+        assert!(is_of_standby && reject.to_string().starts_with("sinew: "), "{reject:?}");
         assert!([Class::FailedPrecondition, Class::InvalidArgument].contains(&reject.class()), "{reject:?} is retried");
     }
     for (reject, class, text) in table {
