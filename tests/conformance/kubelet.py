@@ -177,7 +177,8 @@ class Pod(Container):
             return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
 
         for source in self._spec.get("envFrom", []):
-            variables |= {key.name: key.read_text() for key in (DATA / "secrets" / source["secretRef"]["name"]).iterdir()}
+            secret = DATA / "secrets" / source["secretRef"]["name"]
+            variables |= {key.name: key.read_text() for key in secret.iterdir()}
         for variable in self._spec["env"]:
             match variable.get("valueFrom"):
                 case {"fieldRef": {"fieldPath": field}}:
