@@ -109,7 +109,7 @@ impl Past {
     {
         let mut others: Vec<NodeId> = self.state.member_list.members().iter().map(|member| member.id).collect();
         others.retain(|member| *member != self.state.me);
-        let calls = others.iter().map(|&member| {
+        let calls = others.iter().filter(|_| recorder::is_shared(&self.state)).map(|&member| {
             let call = async move { Some((member, self.peers.open(member).await.ok()?.call(method, ()).await.ok()?)) };
             timeout(RESPONSE_TIMEOUT, call)
         });

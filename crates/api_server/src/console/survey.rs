@@ -28,7 +28,7 @@ use super::load::Load;
 use crate::grpc::MaintenanceService;
 use crate::grpc::member_calls::CALLS;
 use crate::grpc::node_list::NodeList;
-use crate::recorder::{RESOURCES, Recorder, Resources};
+use crate::recorder::{RESOURCES, Recorder, Resources, is_shared};
 
 /// How long a member or a quorum may take to respond.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -225,11 +225,8 @@ impl Surveyor {
         let status = status.map_err(|error| error.to_string())?;
         let report = fetch_report(&member, id).await?;
         let calls = member.call(CALLS, ()).await.map_err(|error| error.to_string())?;
-        Ok(Responses {
-            status,
-            report,
-            calls: (Instant::now(), calls),
-            resources: member.call(RESOURCES, ()).await.ok(),
-        })
+        let calls = (Instant::now(), calls);
+        let resources = if is_shared(&self.state) { member.call(RESOURCES, ()).await.ok() } else { None };
+        Ok(Responses { status, report, calls, resources })
     }
 }
