@@ -160,9 +160,17 @@ fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
         cluster.wait_ready().await;
         let client = cluster.client(0);
         client.put("kept", "1").await.expect("a put");
-        // Writes that fail their compare fill only the log.
-        for _ in 0..170 {
-            assert!(!client.txn(create_request("kept", vec![7; LARGE])).await.expect("a transaction").succeeded);
+        // Writes that fail their compare fill only the log. A node keeps the entries from before its start until it has
+        // as many new ones as it retains.
+        for at in 0..250 {
+            if at == 130 {
+                cluster.terminate(0);
+                cluster.wait_exit(0).await;
+                cluster.restart(0);
+                cluster.wait_ready().await;
+            }
+            let response = cluster.client(0).txn(create_request("kept", vec![7; LARGE])).await;
+            assert!(!response.expect("a transaction").succeeded);
         }
         let directory = cluster.nodes[0].data_dir.join("wal");
         let log_mib = || {
@@ -192,7 +200,7 @@ fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
         eventually("large writes again", write).await;
 
         // While the disk stays short, the log also gives up the entries that it has retained.
-        eventually("a log of three small segments", || async {
+        eventually("a log of three segments", || async {
             leave_free(40 << 20);
             if log_mib() < 36 { Ok(()) } else { Err(format!("{} MiB", log_mib())) }
         })

@@ -149,8 +149,6 @@ pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 pub const RESERVED_WRITE_BYTES_MAX: u64 = 1024 + 256;
 /// The total size of such writes until space is available again.
 pub const RESERVED_BYTES: u64 = 64 * 1024 * 1024;
-/// Size of one write-ahead log segment in bytes.
-pub const WAL_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 /// Log bytes kept behind the applied index for followers that fall behind; beyond it they get a snapshot.
 pub const LOG_RETAINED_BYTES: u64 = 64 * 1024 * 1024;
 /// Default interval between a leader's heartbeats.
@@ -162,4 +160,3 @@ pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
 
 const _: () = assert!(APPEND_BYTES_MAX + ENTRY_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 const _: () = assert!(ENTRY_BYTES_MAX < UNCOMMITTED_BYTES_MAX);
-const _: () = assert!((ENTRY_BYTES_MAX as u64) < WAL_SEGMENT_BYTES / 2);

@@ -3,15 +3,14 @@
 //! Not for subcommands that run user commands: those inherit the limits, and old programs fail with a high descriptor
 //! limit.
 
-use base::limits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::Failure;
 
 /// The target is part of each log line, so it does not follow the module path.
 const LOG_TARGET: &str = "sinew::allowance";
-/// The size of a member's largest files, the WAL segments.
-const FILE_BYTES_MIN: u64 = limits::WAL_SEGMENT_BYTES;
+/// The size of a member's largest files: tables, and log segments from releases up to 0.3.
+const FILE_BYTES_MIN: u64 = 64 << 20;
 
 /// The current limit on open files and connections.
 pub fn descriptors() -> u64 {

@@ -5,16 +5,16 @@
 
 use std::cmp::Reverse;
 
-use base::limits::WAL_SEGMENT_BYTES;
+use base::limits::LOG_RETAINED_BYTES;
 use base::{GroupId, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::marginal_cost;
 
 /// How far a move for balance may fill a node.
-pub(super) const BALANCE: Limit = Limit { quota_percent: 70, spare_disk_bytes: 2 * WAL_SEGMENT_BYTES };
+pub(super) const BALANCE: Limit = Limit { quota_percent: 70, spare_disk_bytes: 2 * LOG_RETAINED_BYTES };
 /// How far a replica that must leave its place, or is missing, may fill a node.
-pub(super) const REPAIR: Limit = Limit { quota_percent: 90, spare_disk_bytes: WAL_SEGMENT_BYTES };
+pub(super) const REPAIR: Limit = Limit { quota_percent: 90, spare_disk_bytes: LOG_RETAINED_BYTES };
 /// A copy takes this many times its size on disk while it is written: once as it arrives, and once in the tables.
 const DISK_BYTES_PER_BYTE: u64 = 2;
 /// A node above this part of its quota gives replicas away.

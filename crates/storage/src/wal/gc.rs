@@ -21,12 +21,20 @@ use super::shrink::SPARSE_FACTOR;
 const STEP_ENTRIES: usize = 1024;
 /// With fewer segments than this nothing is rewritten: waiting is cheaper.
 const SEGMENTS_BEFORE_REWRITE: usize = 4;
-/// With more segments than this even a well-filled oldest segment is rewritten, if most of the log is garbage.
-const SEGMENTS_BEFORE_CLEANING: usize = 8;
+/// With more segments than this even a well-filled oldest segment is rewritten, if most of the log is garbage. Fewer
+/// would copy the retained entries of idle groups about as often as a busy group writes that many bytes.
+const SEGMENTS_BEFORE_CLEANING: usize = 16;
 
 impl Wal {
-    /// Releases the oldest segment, or stages some of its live records for rewriting.
+    /// Releases the oldest segments, or stages some of their live records for rewriting. Returns whether it did.
     pub(super) fn collect(&mut self) -> Result<bool, Fault> {
+        let has_worked = self.collect_oldest()?;
+        // A busy log fills several segments between two steps. The loop ends when anything is staged.
+        while has_worked && self.collect_oldest()? {}
+        Ok(has_worked)
+    }
+
+    fn collect_oldest(&mut self) -> Result<bool, Fault> {
         // What is staged may truncate or overwrite what would be staged after it here.
         if !self.staging.is_empty() {
             return Ok(false);

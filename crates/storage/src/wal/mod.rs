@@ -11,7 +11,7 @@
 //! - [`staging`]: staging and placement (group commit). [`writer`]: writing, syncing and segment rotation.
 //! - [`recovery`], [`scan`]: reading the files at startup. [`torn_tail`]: an interrupted write, or corruption.
 //! - [`gc`]: segments that are no longer needed become spares.
-//! - [`preallocation`]: spares become the next segments. [`shrink`]: large segments give way to small ones.
+//! - [`preallocation`]: spares become the next segments. [`shrink`]: disk space is given back while it is short.
 //! - [`index`], [`reader`]: where the entries are, and reading them back.
 //!
 //! After any error the log is poisoned: every later call returns the first fault. In particular a failed sync is never
@@ -39,11 +39,11 @@ use base::{Fault, Lsn};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::disk::{BLOCK_BYTES, Disk};
-use frame::frame_span;
+use frame::{FRAME_BYTES_MAX, frame_span};
 use index::LogIndex;
 use preallocation::Spares;
 use segment::FIRST_FRAME;
-use staging::{Active, Counters, Staging, frame_bytes_max};
+use staging::{Active, Counters, Staging};
 
 pub use preallocation::Space;
 pub use reader::{Loaded, WalReader};
@@ -55,17 +55,13 @@ pub use torn_tail::TornTail;
 const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;
 /// Offsets within a segment are kept in 32 bits.
 const SEGMENT_BYTES_MAX: u64 = 1 << 31;
-/// Segments of the smallest size at the start of a log: the first, the next, and the reserve.
-const SEGMENTS_SMALL: u64 = 3;
-/// So many doublings take the smallest segment beyond the largest.
-const DOUBLED_MAX: u64 = 31;
-/// A new segment above the smallest size takes at most the free disk space divided by this.
-const FREE_BYTES_PER_SEGMENT_BYTE: u64 = 8;
+/// The default is as small as the largest frame allows, because a log has several segments beside its live entries.
+const SEGMENT_BYTES: u64 = FIRST_FRAME + frame_span(FRAME_BYTES_MAX);
 
 /// How a log is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WalOptions {
-    /// Size of new segments in bytes; a multiple of 4096. The first ones are smaller if this is large.
+    /// Size of new segments in bytes; a multiple of 4096. Existing ones may have another.
     pub segment_bytes: u64,
     /// Whether a log that does not exist may be made. Only for a data directory whose creation is not finished: a
     /// node that lost its log has forgotten its promises.
@@ -74,34 +70,7 @@ pub struct WalOptions {
 
 impl Default for WalOptions {
     fn default() -> Self {
-        Self { segment_bytes: base::limits::WAL_SEGMENT_BYTES, may_create: false }
-    }
-}
-
-impl WalOptions {
-    /// The size of segment `number` on a disk with ample space. A new node has three segments before its first write,
-    /// and most nodes hold little data. The first three are therefore as small as the largest frame allows, and each
-    /// later one doubles, up to the full size.
-    fn bytes_of(&self, number: u64) -> u64 {
-        let smallest = FIRST_FRAME + frame_span(frame_bytes_max(self.segment_bytes));
-        let doubled = number.saturating_sub(SEGMENTS_SMALL).min(DOUBLED_MAX);
-        (smallest << doubled).min(self.segment_bytes)
-    }
-
-    /// The size with which segment `number` is created. The log keeps several, which must not fill a small disk.
-    fn bytes_within(&self, number: u64, free_bytes: Option<u64>) -> u64 {
-        let bytes_max = free_bytes.map_or(u64::MAX, |free| free / FREE_BYTES_PER_SEGMENT_BYTE);
-        let mut sizes = (1..=number.min(SEGMENTS_SMALL + DOUBLED_MAX)).rev().map(|number| self.bytes_of(number));
-        sizes.find(|bytes| *bytes <= bytes_max).unwrap_or_else(|| self.bytes_of(1))
-    }
-
-    /// Whether a file of this size may become segment `number`: it must have that segment's size or the full size. If
-    /// the disk has too little space for that size, any segment size is accepted.
-    fn is_size_of(&self, number: u64, bytes: u64, free_bytes: Option<u64>) -> bool {
-        let wanted = self.bytes_of(number);
-        let is_short = free_bytes.is_some_and(|free| free / FREE_BYTES_PER_SEGMENT_BYTE < wanted);
-        let mut sizes = (1..=SEGMENTS_SMALL + DOUBLED_MAX).map(|number| self.bytes_of(number));
-        [wanted, self.segment_bytes].contains(&bytes) || is_short && sizes.any(|size| size == bytes)
+        Self { segment_bytes: SEGMENT_BYTES, may_create: false }
     }
 }
 

@@ -1,8 +1,8 @@
 //! Prepares the next segment before it is needed, from a new file or from one that `gc` has released.
 //!
 //! One prepared segment makes rotation free, and one spare file is the reserve, so that when the disk
-//! fills up the log still has a segment and a half in which to handle that cleanly. If the disk has too little space
-//! for these, a log without a prepared segment gets one of the minimum size: without it no leader can be elected.
+//! fills up the log still has a segment and a half in which to handle that cleanly. A log without a prepared segment
+//! gets one even if that leaves no margin on the disk: without it no leader can be elected.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::free_space::no_space;
 /// Bytes filled with zeros, or rewritten, per step.
 pub(super) const STEP_BYTES: u64 = 1024 * 1024;
 /// Complete files kept for reuse.
-const SPARES_MAX: usize = 3;
+const SPARES_MAX: usize = 4;
 /// On a full disk the log reserves this much space for the records that it rewrites to free old segments.
 const GC_RESERVE_BYTES: u64 = 2 * STEP_BYTES;
 
@@ -43,9 +43,7 @@ pub(super) struct Spare {
     pub(super) name: String,
     file: Arc<dyn File>,
     /// Bytes that are filled.
-    filled: u64,
-    /// Bytes that it will have.
-    pub(super) size: u64,
+    pub(super) filled: u64,
 }
 
 /// Files that wait for their next use.
@@ -55,7 +53,7 @@ pub(crate) struct Spares {
     /// Complete files.
     pub(super) ready: Vec<Spare>,
     /// A file being made.
-    pub(super) filling: Option<Spare>,
+    filling: Option<Spare>,
     /// Released segments, waiting for the flush that records their release.
     pub(super) leaving: Vec<Arc<Segment>>,
     /// How many of them may be reused, because that flush is durable.
@@ -93,7 +91,7 @@ impl Spares {
     }
 
     pub(crate) fn add_ready(&mut self, name: String, file: Arc<dyn File>, filled: u64) {
-        self.ready.push(Spare { name, file, filled, size: filled });
+        self.ready.push(Spare { name, file, filled });
     }
 
     pub(crate) fn ready(&self) -> usize {
@@ -178,17 +176,16 @@ impl Wal {
     }
 
     fn maintain_step(&mut self) -> Result<bool, Fault> {
-        if self.spares.left > 0 {
+        // These write no data, so they share a step with the rest. Otherwise a busy log would leave no step for that.
+        while self.spares.left > 0 {
             self.recycle()?;
-            return Ok(true);
         }
-        if self.spares.next.is_none() && !self.spares.ready.is_empty() {
+        if self.spares.next.is_none() {
             self.prepare_next()?;
-            return Ok(true);
         }
         // Filling a file takes many steps. A log that is written faster than that always has one to fill, and would
         // never release a segment if that had to wait.
-        if self.spares.filling.is_some() && self.spares.full.is_none() && self.collect()? {
+        if self.spares.full.is_none() && self.collect()? {
             return Ok(true);
         }
         // Segments that are about to come free are cheaper than new files. They come free with the next flush, which a
@@ -228,7 +225,7 @@ impl Wal {
                 cause: format!(
                     "{cause}; the log needs {} more bytes. Nothing that was acknowledged is lost: free that much space \
                      and restart the node",
-                    self.options.bytes_of(1)
+                    self.options.segment_bytes
                 ),
             },
             other => other,
@@ -236,7 +233,7 @@ impl Wal {
     }
 
     /// Turns a complete spare file into the next segment: header first, then the name.
-    pub(super) fn prepare_next(&mut self) -> Result<(), Fault> {
+    fn prepare_next(&mut self) -> Result<(), Fault> {
         let Some(spare) = self.spares.ready.pop() else { return Ok(()) };
         let number = self.active.segment.number + 1;
         write_header(&*spare.file, self.identity, number, spare.filled)?;
@@ -249,15 +246,6 @@ impl Wal {
         Ok(())
     }
 
-    /// The size of the next spare file: that of the segment it will become if none is released first.
-    fn spare_bytes(&self, free_bytes: Option<u64>) -> u64 {
-        if self.is_shrinking {
-            return self.options.bytes_of(1);
-        }
-        let ahead = usize::from(self.spares.next.is_some()) + self.spares.ready.len();
-        self.options.bytes_within(self.active.segment.number + 1 + ahead as u64, free_bytes)
-    }
-
     /// Creates a spare file, at most `step` bytes of it now. Zeros are written so that later writes change data only
     /// and `fdatasync` has no metadata to commit: half the latency.
     fn fill_spare(&mut self, step: u64) -> Result<(), Fault> {
@@ -265,12 +253,12 @@ impl Wal {
             Some(spare) => spare,
             None => self.begin_spare()?,
         };
-        let until = spare.filled.saturating_add(step).min(spare.size);
+        let until = spare.filled.saturating_add(step).min(self.options.segment_bytes);
         let filled = spare.file.zero_fill(spare.filled, until).and_then(|()| spare.file.sync_data());
         if filled.is_ok() {
             spare.filled = until;
         }
-        if spare.filled == spare.size {
+        if spare.filled == self.options.segment_bytes {
             self.spares.ready.push(spare);
         } else {
             self.spares.filling = Some(spare);
@@ -280,13 +268,13 @@ impl Wal {
 
     fn begin_spare(&mut self) -> Result<Spare, Fault> {
         let free = self.disk.free_bytes(DIR)?;
-        let size = self.spare_bytes(free);
+        let size = self.options.segment_bytes;
         let needed = with_margin(size);
         let free = free.filter(|free| *free < needed);
         let full = free.map(|free| no_space("create a log segment", Path::new(&self.disk.describe(DIR)), free, needed));
         if let Some(fault) = &full {
             let has_none = self.spares.next.is_none() && self.spares.ready.is_empty();
-            // The size is the smallest one here. File systems take a little for themselves.
+            // File systems take a little for themselves.
             if !has_none || free.is_some_and(|free| free < size + size / 64) {
                 return Err(fault.clone());
             }
@@ -295,10 +283,10 @@ impl Wal {
         self.spares.counter += 1;
         let name = spare_name(self.spares.counter);
         let file = self.disk.create(&name)?;
-        Ok(Spare { name, file, filled: 0, size })
+        Ok(Spare { name, file, filled: 0 })
     }
 
-    pub(super) fn drop_filling(&mut self) -> Result<(), Fault> {
+    fn drop_filling(&mut self) -> Result<(), Fault> {
         match self.spares.filling.take() {
             Some(spare) => self.disk.remove(&spare.name),
             None => Ok(()),
@@ -312,10 +300,9 @@ impl Wal {
         let name = segment_name(segment.number);
         let size = segment.file.size()?;
         let wanted = self.spares.ready.len() < SPARES_MAX;
-        let has_wanted_size = size == self.spare_bytes(self.disk.free_bytes(DIR)?);
         match Arc::into_inner(segment) {
-            // On a full disk a small file is better than none.
-            Some(segment) if wanted && (has_wanted_size || self.spares.full.is_some()) => {
+            // On a full disk a file of another size is better than none.
+            Some(segment) if wanted && (size == self.options.segment_bytes || self.spares.full.is_some()) => {
                 self.spares.counter += 1;
                 let spare = spare_name(self.spares.counter);
                 self.disk.rename(&name, &spare)?;

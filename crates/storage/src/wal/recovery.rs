@@ -142,7 +142,7 @@ pub(super) fn open(
                 ),
             });
         }
-        create_first(&*disk, identity, options.bytes_of(1))?;
+        create_first(&*disk, identity, options.segment_bytes)?;
         numbers.push(1);
         // The draft of an interrupted creation was listed as a spare, and is gone now.
         spares.retain(|number| *number != DRAFT);
@@ -241,26 +241,22 @@ fn sort_files(
     spare_numbers: &[u64],
 ) -> Result<Spares, Fault> {
     let mut spares = Spares::new(spare_numbers.iter().copied().max().unwrap_or(0));
-    let free = disk.free_bytes(DIR)?;
     for (position, (segment, size)) in segments.iter().enumerate() {
         if segment.number < oldest {
             let segment = Segment { file: Arc::clone(&segment.file), ..**segment };
             spares.add_left(segment);
-        } else if position == end.segment + 1 && options.is_size_of(segment.number, *size, free) {
+        } else if position == end.segment + 1 && *size == options.segment_bytes {
             let segment = Segment { file: Arc::clone(&segment.file), ..**segment };
             spares.set_next(segment, *size);
         } else if position > end.segment {
             disk.remove(&segment_name(segment.number))?;
         }
     }
-    // If a next segment exists, the space is better used for recovering from the full disk.
-    let free = free.filter(|_| spares.next_capacity() == 0);
-    let reserve = segments[end.segment].0.number + 1 + u64::from(spares.next_capacity() > 0);
     for number in spare_numbers {
         let name = spare_name(*number);
         let file = disk.open(&name)?;
         let size = file.size()?;
-        if spares.ready() == 0 && options.is_size_of(reserve, size, free) {
+        if spares.ready() == 0 && size == options.segment_bytes {
             file.sync_data()?;
             spares.add_ready(name, file, size);
         } else {

@@ -1,4 +1,5 @@
-//! Gives disk space back while it is short: surplus spares are removed, and large files give way to the smallest ones.
+//! Gives disk space back while it is short: surplus spares are removed, and the large segments of releases up to 0.3
+//! are replaced.
 //!
 //! Invariant: the log keeps a prepared segment, or a spare for it, and so the space that it needs to record deletes and
 //! to free old segments.
@@ -6,15 +7,14 @@
 use base::Fault;
 
 use super::Wal;
-use super::segment::{DIR, FIRST_FRAME, segment_name};
+use super::segment::FIRST_FRAME;
 
 /// Segments are worth rewriting if their size is at least this multiple of their live entries. Rewritten entries take
 /// less than that, so they are not rewritten again.
 pub(super) const SPARSE_FACTOR: u64 = 3;
 
 impl Wal {
-    /// Sets whether disk space is short. While it is, new segments have the smallest size, and [`Wal::maintain`] frees
-    /// old ones sooner.
+    /// Sets whether disk space is short. While it is, [`Wal::maintain`] frees old segments sooner.
     pub const fn set_shrinking(&mut self, is_shrinking: bool) {
         self.is_shrinking = is_shrinking;
     }
@@ -51,15 +51,12 @@ impl Wal {
         Ok((bytes, live))
     }
 
-    /// Removes one spare, or replaces the next or the active segment by a small one. Returns whether it did.
+    /// Removes one spare, or leaves a large active segment. Returns whether it did.
     fn give_up_a_file(&mut self) -> Result<bool, Fault> {
-        let smallest = self.options.bytes_of(1);
-        let Some(next_bytes) = self.spares.next.as_ref().map(|(_, bytes)| *bytes) else { return Ok(false) };
-        if self.spares.filling.as_ref().is_some_and(|spare| spare.size > smallest) {
-            self.drop_filling()?;
-            return Ok(true);
+        if self.spares.next.is_none() {
+            return Ok(false);
         }
-        let large = self.spares.ready.iter().position(|spare| spare.size > smallest);
+        let large = self.spares.ready.iter().position(|spare| spare.filled > self.options.segment_bytes);
         if let Some(position) = large.or((self.spares.ready.len() > 1).then_some(0)) {
             let name = self.spares.ready.remove(position).name;
             self.disk.remove(&name)?;
@@ -68,15 +65,8 @@ impl Wal {
         if self.spares.ready.is_empty() || !self.staging.is_empty() {
             return Ok(false);
         }
-        if next_bytes > smallest {
-            self.spares.next = None;
-            self.disk.remove(&segment_name(self.active.segment.number + 1))?;
-            self.disk.sync_dir(DIR)?;
-            self.prepare_next()?;
-            return Ok(true);
-        }
         // Recovery expects a frame in every segment before the last one.
-        if self.active.size > smallest && self.active.offset > FIRST_FRAME {
+        if self.active.size > self.options.segment_bytes && self.active.offset > FIRST_FRAME {
             let (bytes, live) = self.usage_before(u64::MAX)?;
             if live * SPARSE_FACTOR <= bytes {
                 self.rotate()?;

@@ -108,9 +108,9 @@ fn old_segments_are_reused_and_the_log_stays_small() {
 }
 
 #[test]
-fn a_new_log_is_small_and_its_segments_grow_with_it() {
+fn a_log_takes_little_more_space_than_its_live_entries() {
     let disk = MemDisk::new(1);
-    let options = WalOptions { segment_bytes: 32 << 20, may_create: true };
+    let options = WalOptions { may_create: true, ..WalOptions::default() };
     let open = || Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open").0;
     let files = || disk.list("wal").expect("list");
     let mut wal = open();
@@ -126,10 +126,7 @@ fn a_new_log_is_small_and_its_segments_grow_with_it() {
         write(&mut wal, GROUP, vec![Record::Append(vec![entry(index, 1, (11 << 20) - 200)].into())]);
         run_maintenance(&mut wal);
     }
-    let sizes: Vec<u64> = (1..=6)
-        .map(|number| disk.open(&format!("wal/{number:016x}.log")).and_then(|file| file.size()).expect("segment") >> 20)
-        .collect();
-    assert_eq!(sizes, [11, 11, 11, 22, 32, 32]);
+    assert!(disk.used() < (88 + 23) << 20, "{} bytes for 88 MiB of entries", disk.used());
     drop(wal);
     disk.crash(3);
     let (mut wal, recovered) = Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open");
@@ -172,9 +169,9 @@ fn a_log_reports_a_full_disk_before_it_fails_and_resumes_when_there_is_space() {
 }
 
 #[test]
-fn a_log_without_disk_space_gets_a_small_segment_and_keeps_it_over_a_restart() {
+fn a_log_without_disk_space_gets_one_segment_and_keeps_it_over_a_restart() {
     let disk = MemDisk::new(1);
-    let options = WalOptions { segment_bytes: 32 << 20, may_create: true };
+    let options = WalOptions { may_create: true, ..WalOptions::default() };
     let open = || Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open");
     let (mut wal, _) = open();
     let append = |wal: &mut Wal, index: u64, bytes: u64| {
@@ -184,11 +181,10 @@ fn a_log_without_disk_space_gets_a_small_segment_and_keeps_it_over_a_restart() {
         }
         has_capacity
     };
-    // Its next segment would have the full size.
-    (1..=20).for_each(|index| assert!(append(&mut wal, index, 4 << 20)));
+    (1..=4).for_each(|index| assert!(append(&mut wal, index, 4 << 20)));
     disk.set_capacity(Some(disk.used()));
     let full = |wal: &mut Wal, from: u64, bytes| (from..).find(|index| !append(wal, *index, bytes)).expect("full");
-    let next = full(&mut wal, 21, 4 << 20);
+    let next = full(&mut wal, 5, 4 << 20);
     let next = full(&mut wal, next, 1);
     assert!(!wal.ensure_capacity(100).expect("a full disk is no error here"), "not even an election");
 
@@ -205,6 +201,21 @@ fn a_log_without_disk_space_gets_a_small_segment_and_keeps_it_over_a_restart() {
     let (mut wal, recovered) = open();
     let state = recovered.group(&mut wal, GROUP, mark(next - 1, 1)).expect("recover");
     assert_eq!(state.last, Index(next));
+}
+
+#[test]
+fn maintenance_keeps_up_with_a_log_that_fills_several_segments_between_its_steps() {
+    let disk = MemDisk::new(1);
+    let (mut wal, _) = Wal::open(Arc::new(disk.clone()), IDENTITY, SMALL).expect("create");
+    for index in 1..=300 {
+        let base = Position { index: Index(index), stamp: ballot(1) };
+        let append = Record::Append(vec![entry(index, 1, 20_000)].into());
+        write(&mut wal, GROUP, vec![append, Record::Compact { base, keep_suffix: true }, hard(1, index)]);
+        if index % 3 == 0 {
+            wal.maintain().expect("a step");
+        }
+    }
+    assert!(disk.used() <= 16 * SMALL.segment_bytes, "{:?}", wal.stats());
 }
 
 #[test]

@@ -14,6 +14,11 @@ fn maintain(wal: &mut Wal) {
     assert!(steps < 100, "maintenance does not end");
 }
 
+fn write(wal: &mut Wal, group: GroupId, record: Record) {
+    wal.append(wal.next_lsn(), &[(group, vec![record])]).expect("append");
+    wal.sync().expect("sync");
+}
+
 /// A member refuses writes while its log is full, so no flush comes that would free the released segment.
 #[test]
 fn a_full_log_with_a_released_segment_recovers_without_a_flush_when_the_disk_grows() {
@@ -22,15 +27,12 @@ fn a_full_log_with_a_released_segment_recovers_without_a_flush_when_the_disk_gro
     let mut index = 0;
     while wal.active.segment.number == 1 {
         index += 1;
-        let compaction = Record::Compact { base: position(index, 1), keep_suffix: true };
-        let records = vec![Record::Append(vec![entry(index, 1, 3000)].into()), compaction];
-        wal.append(wal.next_lsn(), &[(GroupId(1), records)]).expect("append");
-        wal.sync().expect("sync");
+        write(&mut wal, GroupId(1), Record::Append(vec![entry(index, 1, 3000)].into()));
     }
-    while wal.spares.next_capacity() == 0 {
-        wal.maintain().expect("maintenance");
-    }
-    disk.set_capacity(Some(disk.used() + SMALL.segment_bytes / 2));
+    // Enough for the next segment, but not for a spare.
+    disk.set_capacity(Some(disk.used() + SMALL.segment_bytes * 3 / 2));
+    maintain(&mut wal);
+    write(&mut wal, GroupId(1), Record::Compact { base: position(index, 1), keep_suffix: true });
     maintain(&mut wal);
     assert!(wal.is_full());
     assert_eq!((wal.spares.ready(), wal.spares.leaving.len()), (0, 1));
@@ -45,20 +47,23 @@ fn a_log_shrinks_without_writes_and_keeps_the_entries_of_an_idle_group() {
     const MIB: u64 = 1 << 20;
     let (idle, busy) = (GroupId(1), GroupId(2));
     let disk = MemDisk::new(0);
-    let options = WalOptions { segment_bytes: 24 * MIB, may_create: true };
-    let open = |disk: &MemDisk| Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open").0;
+    let open_with = |options| Wal::open(Arc::new(disk.clone()), IDENTITY, options).expect("open").0;
+    let open = || open_with(WalOptions::default());
     let write = |wal: &mut Wal, group, record| {
-        wal.append(wal.next_lsn(), &[(group, vec![record])]).expect("append");
-        wal.sync().expect("sync");
+        write(wal, group, record);
         maintain(wal);
     };
-    let mut wal = open(&disk);
+    // Releases up to 0.3 have large segments.
+    let mut wal = open_with(WalOptions { segment_bytes: 24 * MIB, may_create: true });
     let (kept, payload) = (entry(1, 1, 2 << 20), entry(1, 1, 6 << 20));
     write(&mut wal, idle, Record::Append(vec![kept.clone()].into()));
     for index in 1..=7 {
         write(&mut wal, busy, Record::Append(vec![kernel::Entry { index: Index(index), ..payload.clone() }].into()));
     }
     write(&mut wal, busy, Record::Compact { base: position(7, 1), keep_suffix: true });
+    drop(wal);
+    let mut wal = open();
+    maintain(&mut wal);
     assert_eq!(wal.active.size, 24 * MIB);
 
     disk.set_capacity(Some(disk.used()));
@@ -68,11 +73,10 @@ fn a_log_shrinks_without_writes_and_keeps_the_entries_of_an_idle_group() {
     assert!(disk.used() < 34 * MIB && !wal.is_full(), "{} bytes are left", disk.used());
     drop(wal);
     disk.crash(1);
-    let mut wal = open(&disk);
+    let mut wal = open();
     let Ok(Loaded::Entries(found)) = wal.reader().load(idle, Index(1), Index(2), usize::MAX) else { panic!("lost") };
     assert!(found == [kept]);
 
-    // The segments do not grow back on a disk that is too small for them.
     for index in 8..=10 {
         write(&mut wal, busy, Record::Append(vec![kernel::Entry { index: Index(index), ..payload.clone() }].into()));
     }
