@@ -2,7 +2,7 @@
 //!
 //! Invariant: an existing authority is reused and never replaced, so certificates issued earlier stay valid.
 
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -17,18 +17,23 @@ const AUTHORITY_DAYS: i32 = 3650;
 /// Hosts that every member certificate is valid for.
 const THIS_MACHINE: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
+/// The files for the peer port, which has an authority of its own: any certificate from it can act as a member.
+const PEER_CA: &str = "peer-ca";
+const PEER_SERVER: &str = "peer-server";
+
 /// Arguments of `cert`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Writes these files to FOLDER:
-  ca.crt, ca.key           The certificate authority (CA), reused if it exists.
-                           Anyone who can read ca.key can sign certificates.
-  server.crt, server.key   For members, on both client and peer connections.
+  ca.crt, ca.key           The certificate authority (CA) of the client port.
+  server.crt, server.key   For the client port of members.
   client.crt, client.key   For clients. Use --client NAME to add more.
+  peer-ca.*, peer-server.* The same for the peer port, so that no client's
+                           certificate can act as a member.
 
-Run the command again to renew the server and client certificates. Members
-reload the new files without a restart. In production, use your organisation's
-CA instead.
+Anyone who can read the key of a CA can sign certificates. Run the command again
+to renew the other certificates; the CAs are reused. Members reload the new
+files without a restart. In production, use your organisation's CA instead.
 
 Examples:
   sinew cert
@@ -68,15 +73,15 @@ pub(crate) struct Made {
 /// Fails if a file cannot be read or written, or if a name is not valid in a certificate.
 pub(crate) fn run(arguments: &CertArgs, out: &mut dyn Write) -> Result<(), Failure> {
     let folder = &arguments.folder;
-    if let Some(name) =
-        arguments.client.iter().find(|name| name.contains('/') || ["", "ca", "server"].contains(&&***name))
-    {
+    let reserved = ["", "ca", "server", PEER_CA, PEER_SERVER];
+    if let Some(name) = arguments.client.iter().find(|name| name.contains('/') || reserved.contains(&&***name)) {
         return Err(Failure::Usage(format!(
-            "--client: '{name}' is not a valid client name; it must not be empty, 'ca' or 'server', or contain '/'"
+            "--client: '{name}' is not a valid client name; it must not be empty, 'ca' or 'server', or contain '/'; \
+             '{PEER_CA}' and '{PEER_SERVER}' are reserved too"
         )));
     }
     if !arguments.client.is_empty() {
-        let authority = authority(folder).map_err(Failure::Request)?;
+        let authority = authority(folder, "ca").map_err(Failure::Request)?;
         for name in &arguments.client {
             let pair = issue(&authority, folder, name, &[], arguments.days).map_err(Failure::Request)?;
             writeln!(out, "{}\n{}", pair.certificate.display(), pair.key.display())?;
@@ -84,8 +89,13 @@ pub(crate) fn run(arguments: &CertArgs, out: &mut dyn Write) -> Result<(), Failu
         return Ok(());
     }
     let made = make(folder, &arguments.host, arguments.days).map_err(Failure::Request)?;
+    authority(folder, PEER_CA)
+        .and_then(|authority| {
+            issue(&authority, folder, PEER_SERVER, &with_this_machine(&arguments.host), arguments.days)
+        })
+        .map_err(Failure::Request)?;
     let ends = tls::certificate::now() + i64::from(arguments.days) * 24 * 3600;
-    writeln!(out, "{}", instructions(&made, &date(ends)))?;
+    writeln!(out, "{}", instructions(folder, &made, &date(ends), std::io::stdout().is_terminal()))?;
     Ok(())
 }
 
@@ -94,26 +104,30 @@ pub(crate) fn run(arguments: &CertArgs, out: &mut dyn Write) -> Result<(), Failu
 /// # Errors
 /// As [`run`].
 pub(crate) fn make(folder: &Path, hosts: &[String], days: i32) -> Result<Made, String> {
-    let authority = authority(folder)?;
-    let mut all: Vec<String> = THIS_MACHINE.map(str::to_owned).to_vec();
-    all.extend(hosts.iter().filter(|host| !THIS_MACHINE.contains(&host.as_str())).cloned());
+    let authority = authority(folder, "ca")?;
     Ok(Made {
         ca: pair(folder, "ca").certificate,
-        server: issue(&authority, folder, "server", &all, days)?,
+        server: issue(&authority, folder, "server", &with_this_machine(hosts), days)?,
         client: issue(&authority, folder, "client", &[], days)?,
     })
+}
+
+fn with_this_machine(hosts: &[String]) -> Vec<String> {
+    let others = hosts.iter().filter(|host| !THIS_MACHINE.contains(&host.as_str())).cloned();
+    THIS_MACHINE.map(str::to_owned).into_iter().chain(others).collect()
 }
 
 fn pair(folder: &Path, name: &str) -> Pair {
     Pair { certificate: folder.join(format!("{name}.crt")), key: folder.join(format!("{name}.key")) }
 }
 
-fn authority(folder: &Path) -> Result<Authority, String> {
-    let own = pair(folder, "ca");
+fn authority(folder: &Path, name: &str) -> Result<Authority, String> {
+    let own = pair(folder, name);
     if own.certificate.exists() || own.key.exists() {
         return Authority::read(&own);
     }
-    let authority = Authority::new("sinew test authority", AUTHORITY_DAYS)?;
+    let subject = if name == PEER_CA { "sinew test authority for peers" } else { "sinew test authority" };
+    let authority = Authority::new(subject, AUTHORITY_DAYS)?;
     write(&own, &authority.own().certificate, &authority.own().key)?;
     Ok(authority)
 }
@@ -126,18 +140,28 @@ fn issue(authority: &Authority, folder: &Path, name: &str, hosts: &[String], day
     Ok(pair)
 }
 
-fn instructions(made: &Made, ends: &str) -> String {
-    let (ca, server, client) = (made.ca.display(), &made.server, &made.client);
-    let (certificate, key) = (server.certificate.display(), server.key.display());
+/// Scripts parse redirected output, so it keeps the flags of release 0.3, and has the better ones at its end.
+fn instructions(folder: &Path, made: &Made, ends: &str, is_terminal: bool) -> String {
+    let flags = |side: &str, own: &Pair, ca: &Path| {
+        let (certificate, key, ca) = (own.certificate.display(), own.key.display(), ca.display());
+        format!("--{side}cert-file={certificate} --{side}key-file={key} --{side}trusted-ca-file={ca}")
+    };
+    let separate = flags("peer-", &pair(folder, PEER_SERVER), &pair(folder, PEER_CA).certificate);
+    let (peer, advice) = match is_terminal {
+        true => (separate, String::new()),
+        false => (
+            flags("peer-", &made.server, &made.ca),
+            format!(
+                "\n\nSo that no client's certificate can act as a member, use these flags for peers:\n\n  {separate}"
+            ),
+        ),
+    };
     format!(
         "Valid until {ends}. Run the same command again to renew the certificates.\n\n\
-         For each member, with https:// instead of http:// in its URLs:\n\n  \
-         --cert-file={certificate} --key-file={key} --trusted-ca-file={ca} \\\n  \
-         --peer-cert-file={certificate} --peer-key-file={key} --peer-trusted-ca-file={ca}\n\n\
-         For clients:\n\n{}\n\n\
-         With these flags, a client's certificate can also act as a member. Outside of tests, run this\n\
-         command again with another FOLDER, and take the three --peer flags from its output.",
-        for_clients(&made.ca, client)
+         For each member, with https:// instead of http:// in its URLs:\n\n  {} \\\n  {peer}\n\n\
+         For clients:\n\n{}{advice}",
+        flags("", &made.server, &made.ca),
+        for_clients(&made.ca, &made.client)
     )
 }
 
@@ -175,5 +199,17 @@ mod tests {
         assert_eq!(tls::CertificateInfo::read(&alice[0]).expect("valid").common_name, "alice");
         let arguments = CertArgs { client: vec!["ca".into()], ..arguments };
         assert!(matches!(run(&arguments, &mut Vec::new()), Err(Failure::Usage(_))));
+    }
+
+    #[test]
+    fn the_peer_port_has_its_own_authority_and_redirected_output_keeps_its_flags() {
+        let folder = Path::new("c");
+        let made = Made { ca: "c/ca.crt".into(), server: pair(folder, "server"), client: pair(folder, "client") };
+        let trusted = |is_terminal| {
+            let text = instructions(folder, &made, "then", is_terminal);
+            let files = text.split_whitespace().filter_map(|word| word.strip_prefix("--peer-trusted-ca-file="));
+            files.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!([true, false].map(trusted), ["c/peer-ca.crt", "c/ca.crt c/peer-ca.crt"]);
     }
 }

@@ -30,7 +30,7 @@ impl Security {
         for (flag, file) in [("cert-file", "server.crt"), ("key-file", "server.key"), ("trusted-ca-file", "ca.crt")] {
             for side in ["", "peer-"] {
                 let mut argument = OsString::from(format!("--{side}{flag}="));
-                argument.push(self.folder.join(file));
+                argument.push(self.folder.join(format!("{side}{file}")));
                 flags.push(argument);
             }
         }
