@@ -83,7 +83,9 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> Vec<u32> {
     cluster.wait_placement("only the lost partitions have no leader", is_still_lost).await;
     let numbers: Vec<_> = lost.iter().map(u32::to_string).collect();
     let words = ["partition", "recover", "--unsafe", &endpoints].into_iter().chain(numbers.iter().map(String::as_str));
-    assert_eq!(check(0, &words.collect::<Vec<_>>()).matches(" is recovered on ").count(), lost.len());
+    let output = check(0, &words.collect::<Vec<_>>());
+    assert_eq!(output.matches(" is recovered on ").count(), lost.len());
+    assert!(output.contains(&format!(" was {}\n", cluster.nodes[dead[0]].name)), "{output}");
     let kept = cluster.succeeds(cluster.running()[0], &["events"]).await;
     assert!(kept.contains(&format!("! recovery  partition {} was recovered", lost[0])), "{kept}");
     lost

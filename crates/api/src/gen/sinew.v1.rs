@@ -3744,6 +3744,9 @@ pub struct RecoverPartitionResponse {
     /// The other nodes with a replica of the partition. Their replicas are deleted and rebuilt from the survivor.
     #[prost(uint64, repeated, tag = "9")]
     pub discarded: ::prost::alloc::vec::Vec<u64>,
+    /// The names that the nodes of `lost` had, in the same order. An unknown name is the hexadecimal ID.
+    #[prost(string, repeated, tag = "10")]
+    pub lost_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Requests other partitions.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

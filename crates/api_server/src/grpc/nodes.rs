@@ -201,6 +201,8 @@ impl pb::nodes_server::Nodes for NodesService {
         }
         self.editor.catch_up().await?;
         let reports = self.editor.reports().await;
+        // Before the change, after which the names of the lost nodes are forgotten.
+        let names = member::events::NodeNames::load(&self.state)?;
         // The new floor must be above every revision that a watcher may resume from, or it would miss the loss.
         let revision = if dry_run {
             self.state.stores.revision().map_err(Error::from)?
@@ -228,6 +230,7 @@ impl pb::nodes_server::Nodes for NodesService {
             lost: loss.lost.iter().map(|node| node.0).collect(),
             discarded: loss.discarded.iter().map(|node| node.0).collect(),
             revision: revision.0,
+            lost_names: loss.lost.iter().map(|node| names.get(*node)).collect(),
         }))
     }
 

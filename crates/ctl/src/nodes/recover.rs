@@ -2,7 +2,8 @@
 //!
 //! Invariant: what may be lost is printed before anything changes, and nothing changes without `--unsafe`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
 
 use api::sinew::v1::{RecoverPartitionRequest, RecoverPartitionResponse};
 use clap::Args;
@@ -14,6 +15,7 @@ use super::advise;
 use super::listing::Listing;
 use super::wait::{Goal, wait};
 use crate::print::bytes;
+use crate::quote::printable;
 use crate::streams::Streams;
 
 /// Arguments of `partition recover`.
@@ -60,10 +62,15 @@ pub(crate) async fn run(
     }
     // With JSON, standard output has only the results.
     let warnings = if is_json { &mut *streams.err } else { &mut *streams.out };
-    recoveries
-        .iter()
-        .try_for_each(|(partition, it)| write!(warnings, "{}", describe_loss(*partition, it, &listing)))?;
+    let is_terminal = if is_json { std::io::stderr().is_terminal() } else { std::io::stdout().is_terminal() };
+    for (partition, recovery) in &recoveries {
+        write!(warnings, "{}", describe_loss(*partition, recovery, &listing, is_terminal))?;
+    }
     warnings.flush()?;
+    // Scripts parse redirected output, so it has the names at its end.
+    let lost = recoveries.values().flat_map(|it| it.lost.iter().zip(&it.lost_names));
+    let named = lost.filter(|(id, name)| !is_terminal && !is_json && **name != format!("{id:x}"));
+    let footnotes: BTreeSet<_> = named.map(|(id, name)| format!("node {id:x} was {}", printable(name))).collect();
     let acts = accepts_loss && !dry_run;
     for (partition, mut recovery) in recoveries {
         if acts {
@@ -85,6 +92,7 @@ pub(crate) async fn run(
                 "lost": listing.nodes_json(&recovery.lost),
                 "discarded": listing.nodes_json(&recovery.discarded),
                 "revision": acts.then_some(recovery.revision),
+                "lost_names": recovery.lost_names,
             });
             writeln!(streams.out, "{json}")?;
         } else if acts {
@@ -99,15 +107,20 @@ pub(crate) async fn run(
     if dry_run && !is_json {
         writeln!(streams.out, "dry run, nothing was changed")?;
     }
+    footnotes.iter().try_for_each(|line| writeln!(streams.out, "{line}"))?;
     match accepts_loss || dry_run {
         true => Ok(()),
         false => Err(Failure::Usage("nothing was changed; add --unsafe to accept this loss".to_owned())),
     }
 }
 
-fn describe_loss(partition: u32, recovery: &RecoverPartitionResponse, listing: &Listing) -> String {
+fn describe_loss(partition: u32, recovery: &RecoverPartitionResponse, listing: &Listing, is_terminal: bool) -> String {
     let name = listing.name(recovery.node_id);
-    let mut lines = vec![format!("Partition {partition} has lost its replicas on {}.", listing.names(&recovery.lost))];
+    let lost = match is_terminal && !recovery.lost_names.is_empty() {
+        true => printable(&recovery.lost_names.join(", ")),
+        false => listing.names(&recovery.lost),
+    };
+    let mut lines = vec![format!("Partition {partition} has lost its replicas on {lost}.")];
     if listing.partition(partition).is_none() {
         lines.push("It has been split or merged, and holds no keys. Once it is recovered, it can be removed.".into());
         lines.push("Transactions that it took part in may remain partly applied.\n".to_owned());
@@ -116,6 +129,9 @@ fn describe_loss(partition: u32, recovery: &RecoverPartitionResponse, listing: &
     if recovery.has_survivor {
         let (size, index) = (bytes(recovery.bytes), recovery.last_index);
         lines.push(format!("Recovery continues from the replica on {name} ({size}, log index {index})."));
+        if is_terminal {
+            lines.push("If it was current, nothing is lost. Only the lost replicas could confirm that.".to_owned());
+        }
         lines.push("Acknowledged writes that it has not received are LOST, and unacknowledged ones may appear.".into());
     } else {
         lines.push(format!("No replica survives. Recovery starts it empty on {name}: ALL ITS KEYS ARE LOST."));

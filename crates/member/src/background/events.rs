@@ -139,8 +139,7 @@ impl EventRecorder {
     async fn observe(&self, leadership: &mut Leadership) -> Result<(), Error> {
         let facts = self.facts(leadership).await?;
         let journal = Journal::load(&*self.state.stores.cluster())?;
-        // There is none at first. One in the format of a later release begins the list again.
-        let before: Observation = codec::decode(journal.observation, "observation").unwrap_or_default();
+        let before = Observation::of(&journal);
         let after = before.next(&facts);
         if after != before {
             let (earlier, elected_ms) = (leadership.earlier.as_ref(), leadership.elected_ms);

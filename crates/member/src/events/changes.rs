@@ -32,7 +32,8 @@ impl Changes<'_> {
         let mut entries = Vec::new();
         if self.before.nodes.is_empty() {
             let nodes = self.names(self.after.nodes.keys());
-            entries.push(entry(self.now_ms, "node", "the list of events begins", &format!("the nodes are {nodes}")));
+            let reason = format!("the nodes are {nodes}; the cluster was created, restored or upgraded from 0.3");
+            entries.push(entry(self.now_ms, "node", "the list of events begins", &reason));
         } else {
             entries.extend(self.of_nodes());
             entries.extend(self.of_election());

@@ -9,9 +9,10 @@ pub(crate) mod changes;
 pub(crate) mod observation;
 
 use api::sinew::v1::{ClusterEvent, ListEventsRequest, ListEventsResponse};
-use base::ClusterVersion;
+use base::{ClusterVersion, NodeId};
 use mvcc::{Journal, JournalEntry};
 
+use self::observation::Observation;
 use crate::errors::Error;
 use crate::state::MemberState;
 
@@ -29,6 +30,22 @@ pub fn entry(unix_ms: u64, kind: &str, text: &str, reason: &str) -> JournalEntry
 /// An event that needed attention.
 pub fn warning(unix_ms: u64, kind: &str, text: &str, reason: &str) -> JournalEntry {
     JournalEntry { is_warning: true, ..entry(unix_ms, kind, text, reason) }
+}
+
+/// The names of the nodes, including removed ones that still have a voter.
+pub struct NodeNames(Observation);
+
+impl NodeNames {
+    /// Those that this member has applied.
+    pub fn load(state: &MemberState) -> Result<Self, Error> {
+        Ok(Self(Observation::of(&Journal::load(&*state.stores.cluster())?)))
+    }
+
+    /// The name of a node, or else its ID.
+    #[must_use]
+    pub fn get(&self, id: NodeId) -> String {
+        self.0.name(id)
+    }
 }
 
 /// The events that this member has applied.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::sinew::v1::ReplicationStatusResponse;
 use base::{ClusterVersion, GroupId, NodeId, codec};
 use bytesize::ByteSize;
-use mvcc::{Alarm, AlarmKind};
+use mvcc::{Alarm, AlarmKind, Journal};
 use placement::admin::{self, Cluster};
 use placement::{Intent, NodeRecord, Report};
 
@@ -22,6 +22,8 @@ pub(crate) struct Observation {
     /// The leader of group 0, and its term.
     pub(crate) leader: (NodeId, u64),
     pub(crate) nodes: BTreeMap<NodeId, Node>,
+    /// The names of removed nodes that still have a voter, which a recovery of its partition reports.
+    pub(crate) removed: BTreeMap<NodeId, String>,
     /// The live partitions; empty if group 0 holds the keys.
     pub(crate) partitions: BTreeMap<GroupId, Partition>,
     /// Everything else that begins and ends, by an identifier.
@@ -66,7 +68,7 @@ pub(crate) struct Condition {
     pub(crate) end: String,
 }
 
-codec!(struct Observation { leader, nodes, partitions, conditions });
+codec!(struct Observation { leader, nodes, removed, partitions, conditions });
 codec!(struct Node { name, stage, is_silent });
 codec!(enum Stage { 1 => Joining, 2 => Serving, 3 => Learner, 4 => Draining, 5 => Drained, 6 => Leaving, 7 => Dead, });
 codec!(struct Partition { voters, leader, has_majority });
@@ -88,6 +90,11 @@ pub(crate) struct Facts {
 }
 
 impl Observation {
+    /// The stored one. There is none at first, and one in the format of a later release begins the list again.
+    pub(crate) fn of(journal: &Journal) -> Self {
+        codec::decode(journal.observation.clone(), "observation").unwrap_or_default()
+    }
+
     /// The observation after this one.
     pub(crate) fn next(&self, facts: &Facts) -> Self {
         let (cluster, mut next) = (&facts.cluster, Self { leader: facts.leader, ..Self::default() });
@@ -106,6 +113,8 @@ impl Observation {
             let has_majority = voters.is_empty() || 2 * live > voters.len();
             next.partitions.insert(group, Partition { voters, leader, has_majority });
         }
+        let voters = cluster.topology.rows.values().flat_map(|row| row.voters());
+        next.removed = voters.filter(|id| !next.nodes.contains_key(id)).map(|id| (id, self.name(id))).collect();
         next.add_alarms(facts);
         next.add_settings(facts);
         next.add_copies(&facts.replication);
@@ -120,7 +129,8 @@ impl Observation {
 
     /// The name of a node, or else its ID.
     pub(crate) fn name(&self, id: NodeId) -> String {
-        self.nodes.get(&id).map_or_else(|| format!("{:x}", id.0), |node| node.name.clone())
+        let name = self.nodes.get(&id).map(|node| &node.name).or_else(|| self.removed.get(&id));
+        name.cloned().unwrap_or_else(|| format!("{:x}", id.0))
     }
 
     fn add(&mut self, id: String, (kind, is_warning): (&str, bool), [text, reason, end]: [String; 3]) {
