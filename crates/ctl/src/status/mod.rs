@@ -15,7 +15,8 @@ use std::time::Duration;
 use api::etcdserverpb::{Member, StatusResponse};
 use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{
-    AdviseRequest, AdviseResponse, ImportStatusRequest, LimitStatus, ListLimitsRequest, ReplicationStatusResponse,
+    AdviseRequest, AdviseResponse, ClusterEvent, ImportStatusRequest, LimitStatus, ListEventsRequest,
+    ListLimitsRequest, ReplicationStatusResponse,
 };
 use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
 use connect::client::{AttemptError, Kind};
@@ -41,6 +42,8 @@ struct Report {
     limits: Vec<LimitStatus>,
     /// The backups, the lag of a standby, and the fence.
     replication: Result<ReplicationStatusResponse, String>,
+    /// The events of the last hour that needed attention.
+    warnings: Vec<ClusterEvent>,
     /// The duration of a linearizable read, or why it failed.
     read: Result<Duration, String>,
 }
@@ -109,14 +112,15 @@ impl Report {
                 Err(failure) => Err(failure.reason()),
             }
         };
-        let (statuses, read, placement, import_cursor, advice, limits, replication) = tokio::join!(
+        let (statuses, read, placement, import_cursor, advice, limits, replication, warnings) = tokio::join!(
             statuses,
             read,
             Listing::fetch_availability(&client),
             import_cursor(&client),
             advice(&client),
             limits(&client),
-            copies::fetch(&client)
+            copies::fetch(&client),
+            warnings(&client)
         );
         let placement = placement.map_err(Failure::reason);
         let cluster = known.header.map_or(0, |header| header.cluster_id);
@@ -126,7 +130,8 @@ impl Report {
             .zip(statuses)
             .map(|((member, url), status)| MemberStatus::verified(cluster, member, url, status))
             .collect();
-        Ok(Self { cluster, members, placement, import_cursor, advice, limits, replication, read }.reconciled())
+        Ok(Self { cluster, members, placement, import_cursor, advice, limits, replication, warnings, read }
+            .reconciled())
     }
 
     /// Corrects the view of a member that cannot connect to running nodes. Their partitions must not be recovered.
@@ -478,6 +483,13 @@ async fn limits(client: &Client) -> Vec<LimitStatus> {
     client.call(Kind::Read, ListLimitsRequest {}).await.map(|response| response.limits).unwrap_or_default()
 }
 
+/// As with [`advice`], there are none from some servers.
+async fn warnings(client: &Client) -> Vec<ClusterEvent> {
+    let request = ListEventsRequest { after: 0, since_unix_ms: archive::time::now_ms().saturating_sub(3_600_000) };
+    let events = client.call(Kind::Read, request).await.map(|response| response.events).unwrap_or_default();
+    events.into_iter().filter(|event| event.warning).collect()
+}
+
 /// Explains how to authenticate if the request had no user.
 fn with_advice(failure: Failure) -> Failure {
     match failure {
@@ -524,6 +536,7 @@ mod tests {
             advice: None,
             limits: Vec::new(),
             replication: Ok(ReplicationStatusResponse::default()),
+            warnings: Vec::new(),
             read,
         }
     }

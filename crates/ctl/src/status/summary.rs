@@ -44,6 +44,7 @@ impl Report {
         add("Also", findings.map(with_remedy).collect());
         add("Nodes", vec![self.node_counts()]);
         add("Partitions", self.shown_placement().map(partition_counts).into_iter().collect());
+        add("Last hour", self.recent_warnings().into_iter().collect());
         add("In progress", self.progress().into_iter().collect());
         if let Ok(Some(cursor)) = self.import_cursor {
             add("Standby", vec![format!("at revision {cursor}; writes are refused until `sinew migrate --finish`")]);
@@ -140,8 +141,12 @@ impl Report {
         match (alarm, self.status_of(alarm.member())) {
             (alarms::Alarm::NoSpace(id), Some(status)) if !alarms::is_near_quota(status) => {
                 let (name, stored) = (self.name(id), bytes(status.db_size.try_into().unwrap_or(0)));
+                let share = match self.assessment().refuses_writes() {
+                    true => format!("its keys take {stored}"),
+                    false => "it has no replica, so no write is refused".to_owned(),
+                };
                 Finding {
-                    text: format!("the disk of {name} is nearly full (alarm NOSPACE); its keys take {stored}"),
+                    text: format!("the disk of {name} is nearly full (alarm NOSPACE); {share}"),
                     remedy: Some("remove other files or enlarge it; if the keys fill it, compact them".to_owned()),
                 }
             }
@@ -170,6 +175,15 @@ impl Report {
                 format!("start {them}; if {they} lost for good, run `sinew node remove {nodes}`")
             }
         }
+    }
+
+    /// What has needed attention, which may be over and would otherwise go unnoticed.
+    fn recent_warnings(&self) -> Option<String> {
+        let last = printable(&self.warnings.iter().max_by_key(|event| event.unix_ms)?.text);
+        Some(match self.warnings.len() - 1 {
+            0 => format!("{last}; see `sinew events`"),
+            earlier => format!("{last}, and {earlier} before that; see `sinew events`"),
+        })
     }
 
     fn node_counts(&self) -> String {
