@@ -43,7 +43,8 @@ export function loaded({ data, error, reload }, render, permission) {
 /** @param {Id[]} missing The members whose records a response lacks. */
 export function missingNotice(missing) {
   const names = missing.map(memberName).sort().join(", ");
-  return missing.length > 0 && notice("info", `The history of ${names} is missing: no response, or release 0.3.`);
+  const text = `The history of ${names} is missing: no response, or the upgrade from release 0.3 is unfinished.`;
+  return missing.length > 0 && notice("info", text);
 }
 
 /** @param {{ stale: boolean }} response */

@@ -105,22 +105,21 @@ impl Findings<'_> {
         }
     }
 
+    /// A member whose disk has raised the alarm is left to the finding about that.
     fn check_disks(&mut self) {
-        let filling = self.survey.placement.nodes.iter().filter_map(|node| {
-            let resources = self.survey.members.get(&node.id)?.resources?;
+        let (survey, active) = (self.survey, self.assessment.alarms());
+        let has_alarm =
+            |id| active.contains(&alarms::Alarm::NoSpace(id)) && !survey.status(id).is_some_and(alarms::is_near_quota);
+        let filling = survey.placement.nodes.iter().filter(|node| !has_alarm(node.id)).filter_map(|node| {
+            let resources = survey.members.get(&node.id)?.resources?;
             let (free, size) = resources.disk_free_bytes.zip(resources.disk_bytes)?;
             (free < DISK_FREE_BYTES_MIN.min(size / 4))
                 .then(|| format!("{} ({} MiB free)", self.name(node.id), free >> 20))
         });
         let names: Vec<String> = filling.collect();
         if !names.is_empty() {
-            // If it has raised the alarm, it must come before that.
-            let has_alarm = self.assessment.alarms().iter().any(|alarm| matches!(alarm, alarms::Alarm::NoSpace(_)));
-            let severity = if has_alarm { Severity::Critical } else { Severity::Warning };
-            self.add(
-                severity,
-                &format!("The disk is nearly full on {}; free some space, or enlarge it", abridge(&names)),
-            );
+            let text = format!("The disk is nearly full on {}; free some space, or enlarge it", abridge(&names));
+            self.add(Severity::Warning, &text);
         }
     }
 
