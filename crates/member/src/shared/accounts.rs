@@ -182,6 +182,14 @@ mod tests {
     }
 
     #[test]
+    fn regular_reads_do_not_keep_an_unused_account() {
+        let (mut accounts, now) = (Accounts::default(), Instant::now());
+        accounts.open([10, 0, 0, 1].into(), None, now).called(("etcdserverpb.KV", "Put"), now);
+        (1..=6).for_each(|windows| drop(accounts.loads(now + windows * WINDOW)));
+        assert!(accounts.listed.is_empty());
+    }
+
+    #[test]
     fn the_number_of_accounts_is_bounded() {
         let (mut accounts, now) = (Accounts::default(), Instant::now());
         (0..20_000_u32).for_each(|number| drop(accounts.open(number.to_be_bytes().into(), None, now)));
