@@ -72,7 +72,8 @@ fn control(release: &Release, program: &[u8], items: &[Item]) -> Result<String, 
     let kilobytes: usize = items.iter().map(|item| item.bytes.len().div_ceil(1024)).sum();
     Ok(format!(
         "Package: sinew\nVersion: {}\nArchitecture: {}\nMaintainer: {}\nInstalled-Size: {kilobytes}\n\
-         Depends: adduser, libc6 (>= {}), libgcc-s1\nSection: database\nPriority: optional\nDescription: {DESCRIPTION}\n",
+         Depends: adduser, libc6 (>= {}), libgcc-s1\nRecommends: ca-certificates\n\
+         Section: database\nPriority: optional\nDescription: {DESCRIPTION}\n",
         release.version,
         release.architecture.debian(),
         maintainer(),
