@@ -20,8 +20,8 @@ use crate::free_space::no_space;
 
 /// Bytes filled with zeros, or rewritten, per step.
 pub(super) const STEP_BYTES: u64 = 1024 * 1024;
-/// Complete files kept for reuse.
-const SPARES_MAX: usize = 4;
+/// Complete files kept for reuse. Only bursts of large values leave this many, and would otherwise fill new ones.
+const SPARES_MAX: usize = 12;
 /// On a full disk the log reserves this much space for the records that it rewrites to free old segments.
 const GC_RESERVE_BYTES: u64 = 2 * STEP_BYTES;
 
@@ -171,8 +171,11 @@ impl Wal {
         let frame = bytes.min(frame_max);
         let ready = self.spares.ready.iter().map(|spare| spare.filled - FIRST_FRAME);
         let segments = [self.active.size - self.active.offset, self.spares.next_capacity()].into_iter().chain(ready);
-        let rests = segments.filter(|capacity| *capacity >= frame).map(|capacity| capacity - frame);
-        rests.reduce(|one, other| one + other).is_some_and(|rests| bytes <= rests + frame)
+        let rests: Vec<u64> = segments.filter_map(|capacity| capacity.checked_sub(frame)).collect();
+        // Each segment leaves less than a frame empty. That says little if it holds only one frame, but then any two
+        // consecutive segments hold more than one.
+        let guaranteed = (rests.iter().sum::<u64>() + frame).max(rests.len().div_ceil(2) as u64 * frame);
+        !rests.is_empty() && bytes <= guaranteed
     }
 
     fn maintain_step(&mut self) -> Result<bool, Fault> {

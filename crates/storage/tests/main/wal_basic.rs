@@ -204,6 +204,18 @@ fn a_log_without_disk_space_gets_one_segment_and_keeps_it_over_a_restart() {
 }
 
 #[test]
+fn a_batch_of_several_frames_gets_enough_segments_and_no_more() {
+    let disk = MemDisk::new(1);
+    let (mut wal, _) = Wal::open(Arc::new(disk.clone()), IDENTITY, SMALL).expect("create");
+    disk.set_capacity(Some(30 * SMALL.segment_bytes));
+    assert!(wal.ensure_capacity(10 * 15_000).expect("a full disk is no error here"));
+    assert!(!wal.is_full() && disk.used() <= 20 * SMALL.segment_bytes, "{} bytes", disk.used());
+    // Entries of just over half a segment waste the most space.
+    disk.set_capacity(Some(disk.used()));
+    write(&mut wal, GROUP, vec![Record::Append((1..=10).map(|index| entry(index, 1, 14_900)).collect())]);
+}
+
+#[test]
 fn maintenance_keeps_up_with_a_log_that_fills_several_segments_between_its_steps() {
     let disk = MemDisk::new(1);
     let (mut wal, _) = Wal::open(Arc::new(disk.clone()), IDENTITY, SMALL).expect("create");
