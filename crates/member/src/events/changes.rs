@@ -102,13 +102,14 @@ impl Changes<'_> {
         let ((previous, _), (leader, term)) = (self.before.leader, self.after.leader);
         let reason = match previous == leader {
             true => "it had restarted, or lost contact with a majority".to_owned(),
-            false => self.why_replaced(previous),
+            false => self.why_replaced(previous, None),
         };
         let text = format!("{} was elected to lead the cluster, in term {term}", self.name(leader));
         (self.before.leader != self.after.leader).then(|| entry(self.elected_ms, "election", &text, &reason))
     }
 
-    fn why_replaced(&self, leader: NodeId) -> String {
+    /// `intent` is why the cluster wanted another leader, if it did.
+    fn why_replaced(&self, leader: NodeId, intent: Option<&str>) -> String {
         let name = self.name(leader);
         match (self.after.nodes.get(&leader).map(|node| node.stage), self.facts.cluster.reports.get(&leader)) {
             (None | Some(Stage::Draining | Stage::Drained | Stage::Leaving), _) => {
@@ -116,7 +117,9 @@ impl Changes<'_> {
             }
             (_, None) => format!("{name} did not respond"),
             (_, Some(report)) if !report.is_healthy => format!("{name} is stopping, or out of space"),
-            (_, Some(_)) => format!("{name} handed over, as when leaders are spread, or was briefly unreachable"),
+            (_, Some(_)) => {
+                intent.map_or_else(|| format!("{name} handed over, or was briefly unreachable"), Into::into)
+            }
         }
     }
 
@@ -155,7 +158,8 @@ impl Changes<'_> {
         let mut shared = Vec::<(JournalEntry, Vec<GroupId>)>::new();
         for (group, after) in &self.after.partitions {
             let Some(before) = self.before.partitions.get(group) else { continue };
-            let events = [self.of_majority(before, after), self.of_move(before, after), self.of_leader(before, after)];
+            let events =
+                [self.of_majority(before, after), self.of_move(before, after), self.of_leader(*group, before, after)];
             for event in events.into_iter().flatten() {
                 match shared.iter_mut().find(|(known, _)| *known == event) {
                     Some((_, groups)) => groups.push(*group),
@@ -208,13 +212,18 @@ impl Changes<'_> {
         Some(entry(self.now_ms, "move", &text, cause.as_deref().unwrap_or(otherwise)))
     }
 
-    fn of_leader(&self, before: &Partition, after: &Partition) -> Option<JournalEntry> {
+    fn of_leader(&self, group: GroupId, before: &Partition, after: &Partition) -> Option<JournalEntry> {
         let (previous, leader) = before.leader.zip(after.leader).filter(|(previous, leader)| previous != leader)?;
+        let intent = match self.facts.cluster.topology.rows.get(&group) {
+            Some(row) if !row.target.contains(&previous) => Some("the previous leader's replica is moved"),
+            Some(row) if row.leader == leader => Some("it is the preferred leader, which spreads the load"),
+            _ => None,
+        };
         Some(entry(
             self.now_ms,
             "election",
             &format!("{} is the new leader", self.name(leader)),
-            &self.why_replaced(previous),
+            &self.why_replaced(previous, intent),
         ))
     }
 
@@ -300,6 +309,24 @@ mod tests {
             "9 partitions 1, 2: unavailable, without a majority (no response from n1, n2)",
         ];
         assert_eq!(events, expected);
+    }
+
+    #[test]
+    fn a_planned_change_of_leader_is_not_blamed_on_the_network() {
+        let facts = facts();
+        let reason = |previous, leader| {
+            let [before, after] = [previous, leader].map(|id| {
+                let mut observation = Observation::default().next(&facts);
+                observation.partitions.values_mut().for_each(|partition| partition.leader = Some(NodeId(id)));
+                observation
+            });
+            let changes =
+                Changes { before: &before, after: &after, facts: &facts, earlier: None, elected_ms: 0, now_ms: 0 };
+            changes.entries().remove(0).reason
+        };
+        assert_eq!(reason(2, 1), "it is the preferred leader, which spreads the load");
+        assert_eq!(reason(4, 2), "the previous leader's replica is moved");
+        assert_eq!(reason(1, 2), "n1 handed over, or was briefly unreachable");
     }
 
     #[test]
