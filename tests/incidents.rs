@@ -37,7 +37,7 @@ fn events_explain_a_failure_outlast_a_restart_and_use_no_revision() {
         cluster.restart(leader);
         follower.prints(&format!("n{leader} responds again")).await;
         drop(follower);
-        until(&cluster, other, "status --summary", 0, "\nLast hour       n").await;
+        until(&cluster, other, "status --summary", 0, "(node); see `sinew events --since 1h`\n").await;
 
         (0..3).for_each(|at| cluster.kill(at));
         (0..3).for_each(|at| cluster.restart(at));

@@ -289,7 +289,7 @@ interface Responses {
   events: { events: ClusterEvent[]; count: number; next: number | null; incomplete: string };
   minutes: { minutes: Minute[]; missing: Id[] };
   slow: { calls: SlowCall[]; threshold_ms: number; missing: Id[] };
-  advice: { finding: string; command: string };
+  advice: { finding: string; command: string; caveat: string };
   keys: {
     pairs: Pair[];
     directories: Base64[];

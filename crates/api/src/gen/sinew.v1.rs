@@ -3843,7 +3843,7 @@ pub struct PlannedSplit {
 /// Requests advice.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdviseRequest {}
-/// Both fields are empty if more partitions would not help.
+/// All fields are empty if more partitions would not help.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdviseResponse {
     /// What is wrong, as a sentence for the operator.
@@ -3852,6 +3852,9 @@ pub struct AdviseResponse {
     /// The command that helps; empty if the finding says what does.
     #[prost(string, tag = "2")]
     pub command: ::prost::alloc::string::String,
+    /// What to rule out before following the advice; often empty.
+    #[prost(string, tag = "3")]
+    pub caveat: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod nodes_client {

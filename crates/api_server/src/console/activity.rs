@@ -56,9 +56,8 @@ impl Activity {
     }
 
     pub(super) async fn advice(&self) -> Value {
-        let advice = self.advisor.advise().await;
-        let (finding, command) = advice.map(|it| (it.finding.to_string(), it.remedy.to_string())).unwrap_or_default();
-        json!({ "finding": finding, "command": command })
+        let advice = self.advisor.response().await;
+        json!({ "finding": advice.finding, "command": advice.command, "caveat": advice.caveat })
     }
 
     pub(super) async fn top(&self, TopRequest { member }: TopRequest) -> Result<Value, Error> {

@@ -126,7 +126,16 @@ impl Findings<'_> {
     fn check_space(&mut self) {
         let (survey, active) = (self.survey, self.assessment.alarms());
         for alarm in &active {
-            self.add(Severity::Critical, &alarm.advice(&self.name(alarm.member()), survey.status(alarm.member())));
+            let name = self.name(alarm.member());
+            let text = match (alarm, survey.status(alarm.member())) {
+                (alarms::Alarm::NoSpace(_), Some(status)) if !alarms::is_near_quota(status) => format!(
+                    "The disk of {name} is nearly full (alarm NOSPACE), and its keys take {} MiB; {}",
+                    status.db_size >> 20,
+                    alarms::DISK_REMEDY
+                ),
+                (_, status) => alarm.advice(&name, status),
+            };
+            self.add(Severity::Critical, &text);
         }
         let nodes = survey.placement.nodes.iter().filter(|node| !active.contains(&alarms::Alarm::NoSpace(node.id)));
         let filling = nodes.filter(|node| survey.status(node.id).is_some_and(alarms::is_near_quota));

@@ -11,7 +11,7 @@ use member::errors::Error;
 use member::request::{Inspector, Peers, Reports, RequestPath, TopologyEditor};
 use member::shared::hot_prefixes::HotPrefixes;
 use member::state::MemberState;
-use placement::admin::{Advice, Workload};
+use placement::admin::{Advice, Finding, Workload};
 use tracing::debug;
 
 /// The call with which a member fetches the load of another.
@@ -39,7 +39,16 @@ impl Advisor {
         }
     }
 
-    pub(crate) async fn advise(&self) -> Option<Advice> {
+    pub(crate) async fn response(&self) -> pb::AdviseResponse {
+        let Some(Advice { finding, remedy }) = self.advise().await else { return pb::AdviseResponse::default() };
+        let caveat = match finding {
+            Finding::Busy(..) | Finding::HotKey(_) => "if `sinew top` shows one client as the cause, see `sinew limit`",
+            _ => "",
+        };
+        pb::AdviseResponse { finding: finding.to_string(), command: remedy.to_string(), caveat: caveat.to_owned() }
+    }
+
+    async fn advise(&self) -> Option<Advice> {
         let routing = self.state.stores.routing.get();
         let can_grow = self.state.member_list.cluster_version() >= base::ClusterVersion::SPLITS
             && !self.state.stores.is_importing();

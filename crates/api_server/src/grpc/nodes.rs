@@ -255,9 +255,7 @@ impl pb::nodes_server::Nodes for NodesService {
     }
 
     async fn advise(&self, _: Request<pb::AdviseRequest>) -> Result<Response<pb::AdviseResponse>, Status> {
-        let advice = self.advisor.advise().await;
-        let (finding, command) = advice.map(|it| (it.finding.to_string(), it.remedy.to_string())).unwrap_or_default();
-        Ok(Response::new(pb::AdviseResponse { finding, command }))
+        Ok(Response::new(self.advisor.response().await))
     }
 }
 

@@ -7,6 +7,9 @@ use api::etcdserverpb::StatusResponse;
 /// If a member uses this percentage of its quota, NOSPACE is attributed to the quota and not to the disk.
 const QUOTA_USED_PERCENT: i64 = 80;
 
+/// What to do about a full disk. Deleting keys does not help if other files fill it.
+pub const DISK_REMEDY: &str = "remove other files or enlarge it; if the keys fill it, compact them";
+
 /// An alarm of a member, as the status of each member lists it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Alarm {

@@ -2,6 +2,8 @@
 //!
 //! Invariant: it has at most [`LINES_MAX`] lines, however many nodes and problems there are. Its wording may change.
 
+use std::collections::BTreeSet;
+
 use api::sinew::v1::node::State;
 use api::sinew::v1::partition_placement::Health;
 use connect::assessment::{Availability, LAG_ENTRIES_MAX, alarms, lost_partition_remedy};
@@ -57,7 +59,8 @@ impl Report {
             true => printable(&advice.finding),
             false => printable(&format!("{}; run `{}`", advice.finding, advice.command)),
         });
-        add("Advice", advice.collect());
+        let caveat = self.advice.iter().filter(|it| !it.caveat.is_empty()).map(|it| printable(&it.caveat));
+        add("Advice", advice.chain(caveat).collect());
         let (term, revision) = (self.assessment().term(), self.assessment().revision());
         add("Cluster", vec![format!("{:x}, term {term}, revision {revision}", self.cluster)]);
         lines.push(String::new());
@@ -127,7 +130,8 @@ impl Report {
         });
         let placement = self.managed().into_iter().flat_map(|listing| {
             let failure = listing.response.growth.as_ref().and_then(growth::failure);
-            failure.into_iter().chain(listing.obstacle().filter(|_| !is_explained))
+            let has_alarm = !self.assessment().alarms().is_empty();
+            failure.into_iter().chain(listing.obstacle().filter(|_| !is_explained && !has_alarm))
         });
         findings.extend(self.assessment().alarms().into_iter().map(|alarm| self.finding_of(alarm)));
         let others = self.cluster_problems(std::iter::empty()).into_iter().chain(placement);
@@ -147,7 +151,7 @@ impl Report {
                 };
                 Finding {
                     text: format!("the disk of {name} is nearly full (alarm NOSPACE); {share}"),
-                    remedy: Some("remove other files or enlarge it; if the keys fill it, compact them".to_owned()),
+                    remedy: Some(alarms::DISK_REMEDY.to_owned()),
                 }
             }
             _ => Finding { text: self.advice_for(alarm), remedy: None },
@@ -179,11 +183,13 @@ impl Report {
 
     /// What has needed attention, which may be over and would otherwise go unnoticed.
     fn recent_warnings(&self) -> Option<String> {
-        let last = printable(&self.warnings.iter().max_by_key(|event| event.unix_ms)?.text);
-        Some(match self.warnings.len() - 1 {
-            0 => format!("{last}; see `sinew events`"),
-            earlier => format!("{last}, and {earlier} before that; see `sinew events`"),
-        })
+        let kinds: BTreeSet<_> = self.warnings.iter().map(|event| printable(&event.kind)).collect();
+        let count = match self.warnings.len() {
+            0 => return None,
+            1 => "1 warning".to_owned(),
+            count => format!("{count} warnings"),
+        };
+        Some(format!("{count} ({}); see `sinew events --since 1h`", abridged(kinds.into_iter())))
     }
 
     fn node_counts(&self) -> String {

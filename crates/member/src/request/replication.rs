@@ -136,7 +136,8 @@ fn describe(stored: Replication, standby_since: Option<u64>, now_ms: u64) -> pb:
 
 fn problem(archive: &str, revision: Revision, unix_ms: u64) -> String {
     let time = clock::utc(unix_ms / 1000);
-    let backup_advice = "check `sinew backup run` and its log; if it is retired, run `sinew backup forget`";
+    let backup_advice =
+        "start `sinew backup run`, or read its log if it is running; if it is retired, run `sinew backup forget`";
     match (archive.is_empty(), revision.0 > 0) {
         (true, true) => format!("this standby lacks the source's changes since {time}: check `sinew migrate`"),
         (true, false) => "nothing copies changes into this standby: run `sinew migrate --from SOURCE`".to_owned(),

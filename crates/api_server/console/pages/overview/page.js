@@ -23,8 +23,9 @@ export function overviewPage(visit) {
   return () =>
     loaded(cluster, (overview) => {
       const findings = [...overview.findings];
-      const { finding: text, command } = advice?.data ?? {};
-      if (text) findings.push({ severity: "info", text: command ? `${text}: \`${command}\`` : text });
+      const { finding: text, command, caveat } = advice?.data ?? {};
+      const sentence = command ? `${text}: \`${command}\`` : text;
+      if (text) findings.push({ severity: "info", text: [sentence, caveat].filter(Boolean).join("; ") });
       return [
         h("div.verdicts", {}, status(overview), tolerance(overview), attention(overview, findings)),
         findings.length > 0 && card("Findings", null, h("ul.findings", {}, findings.map(finding))),
