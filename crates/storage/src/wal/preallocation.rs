@@ -171,11 +171,11 @@ impl Wal {
         let frame = bytes.min(frame_max);
         let ready = self.spares.ready.iter().map(|spare| spare.filled - FIRST_FRAME);
         let segments = [self.active.size - self.active.offset, self.spares.next_capacity()].into_iter().chain(ready);
-        let rests: Vec<u64> = segments.filter_map(|capacity| capacity.checked_sub(frame)).collect();
+        let rests = segments.filter_map(|capacity| capacity.checked_sub(frame));
+        let (count, rest) = rests.fold((0_u64, 0), |(count, sum), rest| (count + 1, sum + rest));
         // Each segment leaves less than a frame empty. That says little if it holds only one frame, but then any two
         // consecutive segments hold more than one.
-        let guaranteed = (rests.iter().sum::<u64>() + frame).max(rests.len().div_ceil(2) as u64 * frame);
-        !rests.is_empty() && bytes <= guaranteed
+        count > 0 && bytes <= (rest + frame).max(count.div_ceil(2) * frame)
     }
 
     fn maintain_step(&mut self) -> Result<bool, Fault> {
