@@ -9,7 +9,7 @@ use clap::Args;
 use connect::assessment::Hazard;
 use connect::flags::go_duration;
 use connect::server_error::ServerError;
-use connect::{Failure, Format, Settings};
+use connect::{Client, Failure, Format, Settings};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Report;
@@ -52,9 +52,9 @@ pub struct StatusArgs {
 /// # Errors
 /// No member responds, the cluster is not available for both reads and writes, or the wait has failed.
 pub(crate) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let text = match (settings.style.format, arguments.summary) {
+    let is_summary = arguments.summary || settings.style.format == Format::Simple && std::io::stdout().is_terminal();
+    let text = match (settings.style.format, is_summary) {
         (Format::Simple | Format::Table, true) => Report::summary,
-        (Format::Simple, false) if std::io::stdout().is_terminal() => Report::summary,
         (Format::Simple | Format::Table, false) => Report::text,
         (Format::Json, false) => Report::json,
         (Format::Json, true) => return Err(Failure::Usage("--summary cannot be combined with -w json".to_owned())),
@@ -62,10 +62,12 @@ pub(crate) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &m
             return Err(Failure::Usage("status supports only -w simple, table or json".to_owned()));
         }
     };
-    let report = match arguments.wait {
-        true => wait(arguments.timeout, settings, streams.err).await?,
-        false => Report::current(settings).await?,
+    let warnings = async { if is_summary { super::warnings(&Client::new(settings)).await } else { Vec::new() } };
+    let (report, warnings) = match arguments.wait {
+        true => (wait(arguments.timeout, settings, streams.err).await?, warnings.await),
+        false => tokio::try_join!(Report::current(settings), async { Ok(warnings.await) })?,
     };
+    let report = Report { warnings, ..report };
     streams.out.write_all(text(&report).as_bytes())?;
     streams.out.flush()?;
     if arguments.wait || report.is_available() { Ok(()) } else { Err(Failure::Silent) }
