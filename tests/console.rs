@@ -3,6 +3,7 @@
 use api::authpb::permission::Type;
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
+use base::ClusterVersion;
 use serde_json::{Value, json};
 use tls::{Certificate, Settings, Tls};
 use tokio::net::TcpStream;
@@ -13,6 +14,7 @@ use crate::cluster::{Cluster, free_port, is_reference};
 use crate::edge_support::Edge;
 use crate::json_client::{Http, Reply, base64};
 use crate::tls::{CLIENT_URLS, Certificates, with_tls};
+use crate::upgrade::wait_for_format;
 use crate::{eventually, run};
 
 /// The pages of one member.
@@ -129,6 +131,8 @@ fn the_overview_agrees_with_status_and_needs_no_quorum() {
     }
     run(async {
         let mut cluster = Cluster::start(3).await;
+        // Until then, the console does not fetch the resources of other members.
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
         let console = Console::at(cluster.nodes[0].endpoint());
         let healthy = console.overview_when(|now| now["failures_tolerated"] == 1 && now["findings"] == json!([])).await;
         assert_eq!(healthy["availability"], "available");

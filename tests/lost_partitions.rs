@@ -8,10 +8,12 @@ use api::sinew::v1::node::Role;
 use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::partitions_client::PartitionsClient;
 use api::sinew::v1::{ListNodesResponse, LocateRequest};
+use base::ClusterVersion;
 
 use crate::client::{Client, prefix_request, put_op, revision};
 use crate::cluster::{Cluster, is_reference};
 use crate::snapshot::{restore_words, sinew};
+use crate::upgrade::wait_for_format;
 use crate::watch::{Stream, prefix};
 use crate::{eventually, http, run};
 
@@ -119,6 +121,7 @@ fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
     }
     run(async {
         let mut cluster = Cluster::start_with(5, &["--partitions", "8", "--replication-factor", "3"]).await;
+        wait_for_format(&cluster, ClusterVersion::EVENTS).await;
         let has_learners = |listed: &ListNodesResponse| listed.nodes.iter().any(|node| node.role() == Role::NonVoter);
         cluster.wait_placement("group 0 has learners", has_learners).await;
         let listed = cluster.settled().await;
@@ -308,6 +311,7 @@ fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("all.snap").display().to_string();
         let mut cluster = Cluster::start_with(4, &["--partitions", "8", "--replication-factor", "3"]).await;
+        wait_for_format(&cluster, ClusterVersion::EVENTS).await;
         cluster.settled().await;
         let directories: Vec<_> = directories(&cluster.client(0)).await.into_values().collect();
         let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
