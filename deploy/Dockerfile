@@ -1,4 +1,4 @@
-# Build in the root of the repository: docker build -f deploy/Dockerfile -t sinew:0.4.0 .
+# Build in the root of the repository: docker build -f deploy/Dockerfile -t sinew:0.5.0 .
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
