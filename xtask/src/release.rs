@@ -11,7 +11,8 @@ use std::process::{Command, Stdio};
 use crate::{cargo, output_of, say, target};
 
 /// The releases with their commits, oldest first, as in docs/upgrading.md.
-pub const RELEASES: [(&str, &str); 3] = [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8")];
+pub const RELEASES: [(&str, &str); 4] =
+    [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8"), ("0.4", "7500e64d")];
 
 /// The number of the latest release.
 pub const PREVIOUS: &str = RELEASES[RELEASES.len() - 1].0;

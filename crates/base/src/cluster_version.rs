@@ -16,9 +16,11 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// The version that release 0.2 supports. Frozen.
     pub const SECOND: Self = Self(2);
-    /// The version that release 0.3 supports. Frozen: a new command, row, message or apply-time rule needs a higher
-    /// version.
+    /// The version that release 0.3 supports. Frozen.
     pub const THIRD: Self = Self(3);
+    /// The version that release 0.4 supports. Frozen: a new command, row, message or apply-time rule needs a higher
+    /// version.
+    pub const FOURTH: Self = Self(4);
     /// Small writes use a reserve while a member's quota is exhausted.
     pub const RESERVED_SPACE: Self = Self(2);
     /// Hashes of the store cover its history.
@@ -74,7 +76,7 @@ impl ClusterVersion {
     /// Group 0 stores a journal of events.
     pub const EVENTS: Self = Self(4);
     /// The highest version that this binary supports.
-    pub const LATEST: Self = Self(4);
+    pub const LATEST: Self = Self(5);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.
     pub const PREVIOUS: Self = Self(Self::LATEST.0 - 1);
 

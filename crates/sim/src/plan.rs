@@ -103,14 +103,15 @@ fn draw_thresholds(prng: &mut Prng) -> Thresholds {
 /// peers before the previous release, but it must raise a restarted cluster from their versions.
 fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     let prng = &mut stream(config.seed, 7);
-    let releases: &[ClusterVersion] = if config.is_managed() || config.imports {
-        &[ClusterVersion::THIRD]
+    let oldest = if config.is_managed() || config.imports {
+        ClusterVersion::THIRD
     } else if config.is_partitioned() {
-        &[ClusterVersion::SECOND, ClusterVersion::THIRD]
+        ClusterVersion::SECOND
     } else {
-        &[ClusterVersion::FIRST, ClusterVersion::SECOND, ClusterVersion::THIRD]
+        ClusterVersion::FIRST
     };
-    percent(prng, 25).then(|| *pick(prng, releases))
+    let releases: Vec<_> = (oldest.0..=ClusterVersion::PREVIOUS.0).map(ClusterVersion).collect();
+    percent(prng, 25).then(|| *pick(prng, &releases))
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {

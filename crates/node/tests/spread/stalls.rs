@@ -64,7 +64,7 @@ fn recover(cluster: &mut Cluster) {
 
 #[test]
 fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
-    // The previous release cannot apply an end without locks.
+    // Release 0.3 cannot apply an end without locks.
     for (version, left) in [(ClusterVersion::LATEST, &["free"][..]), (ClusterVersion::THIRD, &["free", "leased"])] {
         let cluster = &mut cluster(version);
         attach(cluster, LEASE, "leased", &[2, 3]);
@@ -86,7 +86,7 @@ fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
 
 #[test]
 fn an_open_joint_end_delays_only_writes_to_the_keys_of_its_leases() {
-    // The previous release cannot apply the seal.
+    // Release 0.3 cannot apply the seal.
     for (version, is_narrow) in [(ClusterVersion::LATEST, true), (ClusterVersion::THIRD, false)] {
         let cluster = &mut cluster(version);
         attach(cluster, LEASE, "leased", &[1, 2]);

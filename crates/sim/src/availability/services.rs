@@ -86,7 +86,7 @@ impl Services {
         let put = Intent::Put { key: 0, padding: 0 };
         let mut clients = Clients::default();
         clients.repeat(NodeId(1), FAULT_US - MARGIN_US, FAULT_US, vec![put]);
-        // The previous release ends no lease in a partition with a stalled transaction.
+        // Below this version, no lease ends in a partition with a stalled transaction.
         Scenario::with(config, ClusterVersion::UNLOCKED_LEASE_ENDS, FAULT_US..FAULT_US, clients.operations).map(Self)
     }
 
