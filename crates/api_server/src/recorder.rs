@@ -38,11 +38,6 @@ const OTHER_METHODS: &str = "others";
 const USER_CHARACTERS_MAX: usize = 100;
 const KEYS_CHARACTERS_MAX: usize = 512;
 
-/// Whether the cluster version allows the calls for another member's records.
-pub(crate) fn is_shared(state: &MemberState) -> bool {
-    state.member_list.cluster_version() >= base::ClusterVersion::EVENTS
-}
-
 /// What a member uses of its machine.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct Resources {

@@ -43,7 +43,7 @@ export function loaded({ data, error, reload }, render, permission) {
 /** @param {Id[]} missing The members whose records a response lacks. */
 export function missingNotice(missing) {
   const names = missing.map(memberName).sort().join(", ");
-  const text = `The history of ${names} is missing: no response, or the upgrade from release 0.3 is unfinished.`;
+  const text = `The history of ${names} is missing: no response.`;
   return missing.length > 0 && notice("info", text);
 }
 

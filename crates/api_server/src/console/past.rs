@@ -1,7 +1,6 @@
 //! What has happened: the events, and the records of all members (see [`crate::recorder`]), added up on request.
 //!
-//! Invariant: a member that does not respond, or lacks the method as in release 0.3, is listed as missing. It never
-//! counts as zero.
+//! Invariant: a member that does not respond is listed as missing. It never counts as zero.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -109,7 +108,7 @@ impl Past {
     {
         let mut others: Vec<NodeId> = self.state.member_list.members().iter().map(|member| member.id).collect();
         others.retain(|member| *member != self.state.me);
-        let calls = others.iter().filter(|_| recorder::is_shared(&self.state)).map(|&member| {
+        let calls = others.iter().map(|&member| {
             let call = async move { Some((member, self.peers.open(member).await.ok()?.call(method, ()).await.ok()?)) };
             timeout(RESPONSE_TIMEOUT, call)
         });

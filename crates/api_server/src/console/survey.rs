@@ -28,7 +28,7 @@ use super::load::Load;
 use crate::grpc::MaintenanceService;
 use crate::grpc::member_calls::CALLS;
 use crate::grpc::node_list::NodeList;
-use crate::recorder::{RESOURCES, Recorder, Resources, is_shared};
+use crate::recorder::{RESOURCES, Recorder, Resources};
 
 /// How long a member or a quorum may take to respond.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -116,7 +116,7 @@ struct Responses {
     status: StatusResponse,
     report: Report,
     calls: (Instant, KvCalls),
-    /// Release 0.3 does not report them.
+    /// Absent if only this call failed.
     resources: Option<Resources>,
 }
 
@@ -226,7 +226,7 @@ impl Surveyor {
         let report = fetch_report(&member, id).await?;
         let calls = member.call(CALLS, ()).await.map_err(|error| error.to_string())?;
         let calls = (Instant::now(), calls);
-        let resources = if is_shared(&self.state) { member.call(RESOURCES, ()).await.ok() } else { None };
+        let resources = member.call(RESOURCES, ()).await.ok();
         Ok(Responses { status, report, calls, resources })
     }
 }

@@ -6,10 +6,8 @@ use api::etcdserverpb as pb;
 use base::{NodeId, Revision};
 use member::access::caller::FromMember;
 use member::errors::Error;
-use member::peer::legacy;
 use member::request::{
-    Authenticator, Authorizer, ListedMember, Members, NodeClient, OnLearner, OtherMember, RequestPath,
-    run_to_completion,
+    Authorizer, ListedMember, Members, NodeClient, OnLearner, OtherMember, RequestPath, run_to_completion,
 };
 use member::state::MemberState;
 use mvcc::Need;
@@ -24,7 +22,6 @@ const PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
 #[derive(Clone)]
 pub(crate) struct ClusterService {
     state: Arc<MemberState>,
-    authenticator: Arc<Authenticator>,
     authorizer: Arc<Authorizer>,
     members: Arc<Members>,
     node: Arc<NodeClient>,
@@ -34,7 +31,6 @@ impl ClusterService {
     pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             state: Arc::clone(&path.state),
-            authenticator: Arc::clone(&path.authenticator),
             authorizer: Arc::clone(&path.authorizer),
             members: Arc::clone(&path.members),
             node: Arc::clone(&path.node),
@@ -43,13 +39,13 @@ impl ClusterService {
 
     async fn executor<M>(&self, request: &Request<M>, removed: Option<NodeId>) -> Result<Option<OtherMember>, Error> {
         let is_from_member = request.extensions().get::<FromMember>().is_some();
-        self.members.executor(is_from_member || request.metadata().contains_key(legacy::FORWARDED), removed).await
+        self.members.executor(is_from_member, removed).await
     }
 
     /// Forwards a membership change to the leader.
     async fn forward<M, R>(
         &self,
-        mut leader: OtherMember,
+        leader: OtherMember,
         method: &'static str,
         request: Request<M>,
     ) -> Result<Response<R>, Status>
@@ -64,9 +60,6 @@ impl ClusterService {
             self.node.read_point(OnLearner::Reject).await?;
             let context = self.authorizer.context(&request);
             self.authorizer.check(&context, &[Need::Root])?;
-            if let Some(client_port) = &mut leader.client_port {
-                client_port.token = self.authenticator.token_for_members(&context).await?;
-            }
         }
         Ok(Response::new(leader.call(method, request.into_inner()).await?))
     }

@@ -7,7 +7,6 @@ use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
 use member::access::caller::FromMember;
 use member::errors::{self, Error};
-use member::peer::legacy;
 use member::request::{Authorizer, Partitioned, Peers, RequestPath, run_to_completion};
 use member::state::MemberState;
 use member::store::StoreError;
@@ -96,7 +95,7 @@ impl pb::partitions_server::Partitions for PartitionsService {
         let described =
             self.state.stores.routing.partitions().into_iter().map(|group| self.describe(group, leader(group)));
         let mut partitions = described.collect::<Result<Vec<_>, _>>()?;
-        if request.extensions().get::<FromMember>().is_none() && !request.metadata().contains_key(legacy::FORWARDED) {
+        if request.extensions().get::<FromMember>().is_none() {
             self.query_others(&mut partitions).await;
         }
         let routing = self.state.stores.routing.get();

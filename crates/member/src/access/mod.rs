@@ -86,8 +86,7 @@ impl Access {
             return Ok(caller.certificate.as_ref().map(identity));
         };
         let known = match &self.kind {
-            // Simple tokens are valid even when clients use JWTs: see `peer::legacy::FORWARDED`.
-            TokenKind::Jwt(keys) if !SimpleTokens::is_one(token) => {
+            TokenKind::Jwt(keys) => {
                 let signed = keys.current().verify(token);
                 // Some calls only require a user, and would not notice that this one was deleted.
                 if signed.as_ref().is_some_and(|who| who.revision < auth.revision() && auth.user(&who.user).is_none()) {
@@ -95,7 +94,7 @@ impl Access {
                 }
                 signed.map(|signed| auth.at_current_revision(signed))
             }
-            TokenKind::Jwt(_) | TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
+            TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
         };
         let identity = known.ok_or(Denial::InvalidToken)?;
         caller.authenticated.get_or_init(|| identity.clone());
@@ -114,14 +113,12 @@ impl Access {
     /// Issues a token for a user whose password was verified at this auth revision.
     pub(crate) fn sign(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
         match &self.kind {
-            TokenKind::Simple => self.sign_simple(auth, identity),
+            TokenKind::Simple => self
+                .simple
+                .sign(auth, identity)
+                .ok_or_else(|| Error::internal("no key is available for signing tokens")),
             TokenKind::Jwt(keys) => keys.current().sign(identity),
             TokenKind::None => Err(errors::authentication_failed()),
         }
-    }
-
-    /// Issues a token that every member accepts, whichever kind clients receive.
-    pub(crate) fn sign_simple(&self, auth: &Auth, identity: &Identity) -> Result<String, Error> {
-        self.simple.sign(auth, identity).ok_or_else(|| Error::internal("no key is available for signing tokens"))
     }
 }

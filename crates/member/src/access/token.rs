@@ -73,11 +73,6 @@ impl SimpleTokens {
         Self { ttl, uses: Mutex::default() }
     }
 
-    /// Whether `token` has the two parts of a simple token; a JWT has three.
-    pub(super) fn is_one(token: &str) -> bool {
-        token.split('.').count() == 2
-    }
-
     fn key(auth: &Auth) -> Option<hmac::Key> {
         auth.secret().map(|secret| hmac::Key::new(hmac::HMAC_SHA256, &secret.0))
     }
@@ -166,7 +161,6 @@ mod tests {
         let before = auth(vec![]);
         let [one, other] = [(); 2].map(|()| SimpleTokens::new(Duration::from_secs(60)));
         let token = one.sign(&before, &alice(&before)).expect("a token");
-        assert!(SimpleTokens::is_one(&token));
         assert_eq!(other.verify(&before, &token), Some(alice(&before)));
         let name = || "alice".to_owned();
         let grown = auth(vec![AuthChange::RoleAdd(name())]);

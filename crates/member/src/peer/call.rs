@@ -24,7 +24,7 @@ use crate::peer::call_handshake::{self, CONNECT};
 use crate::peer::context::Shared;
 use crate::peer::preflight::{self, CHECK_FOUNDER, DESCRIBE};
 use crate::peer::referral::{self, REFER};
-use crate::peer::{legacy, socket, transport};
+use crate::peer::{socket, transport};
 use crate::shared::certificates::Certificates;
 
 /// The prefix of every request: "SINEWC" and the format version.
@@ -169,7 +169,7 @@ pub(super) async fn serve(
         }
         CHECK_FOUNDER => preflight::check_founder(shared, request.message),
         REFER => referral::receive(shared, request.message).await,
-        _ => return legacy::serve(shared, stream, input, request).await,
+        _ => Err(Status::unimplemented("sinew: this method is not served as a single call")),
     };
     socket::send_frame(&mut stream, |out| encode_response(&response, out)).await
 }

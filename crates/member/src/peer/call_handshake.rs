@@ -14,25 +14,17 @@ use tls::Socket;
 use crate::peer::call::{self, Request};
 use crate::peer::context::{self, Shared};
 use crate::peer::hello::{Hello, Welcome};
-use crate::peer::remote::handover::{Detached, Dialled};
-use crate::peer::{introduction, legacy, socket, transport, vetting};
+use crate::peer::remote::handover::Detached;
+use crate::peer::{introduction, socket, transport, vetting};
 
 /// The call after which a connection carries HTTP/2.
 pub(super) const CONNECT: &str = "/sinew.v1.Members/Connect";
+/// Begins the handshake without starts, which a member of release 0.4 attempts below cluster version 4. It sends
+/// [`CONNECT`] once that connection is closed.
+pub(super) const OBSOLETE_MAGIC: &[u8] = b"SINEWR";
 
 /// Opens a call connection to the member `to` at this URL.
-pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Dialled, String> {
-    if !legacy::is_used(&shared.member_list) {
-        return connect(shared, to, url).await;
-    }
-    match legacy::dial(shared, to, url).await {
-        // The other member may be the first to learn of cluster version 4.
-        Err(reason) => connect(shared, to, url).await.map_err(|second| format!("{reason}; {second}")),
-        dialled => dialled,
-    }
-}
-
-async fn connect(shared: &Shared, to: NodeId, url: &str) -> Result<Dialled, String> {
+pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Detached, String> {
     let message = encode(&shared.latest_starts.borrow(), |out| context::hello(shared, to).encode(out));
     let request = Request { cluster: shared.member_list.cluster(), method: CONNECT.to_owned(), message };
     let exchange = socket::exchange(&shared.certificates, url, |out| request.encode(out)).await;
@@ -44,7 +36,7 @@ async fn connect(shared: &Shared, to: NodeId, url: &str) -> Result<Dialled, Stri
     };
     transport::check_welcome(shared, to, url, welcome).await?;
     vetting::check_starts(shared, to, starts).await.map_err(|refusal| format!("{url}: {}", refusal.reason()))?;
-    Ok(Dialled { socket: Detached::new(stream), legacy: None })
+    Ok(Detached::new(stream))
 }
 
 /// Responds to [`CONNECT`], and returns the member that is accepted.

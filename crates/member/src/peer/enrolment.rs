@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use api::sinew::v1::{AdmitRequest, AdmitResponse};
 use base::{ClusterId, ClusterVersion, NodeId};
 use bytes::Bytes;
-use prost::Message as _;
+use prost::Message;
 use tonic::Code;
 use tracing::warn;
 
@@ -94,8 +94,8 @@ fn request_admission(
     let (mut failures, mut suspect_since) = (BTreeMap::new(), None);
     while Instant::now() < deadline {
         for url in &urls {
-            let checked = describe(certificates, url)
-                .and_then(|cluster| cluster.map_or(Ok(()), |cluster| check(config, &cluster)).map_err(Failure::Final));
+            let checked =
+                describe(certificates, url).and_then(|cluster| check(config, &cluster).map_err(Failure::Final));
             let (reason, is_final) = match checked.and_then(|()| attempt(certificates, url, &request)) {
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Transient(reason)) => (reason, false),
@@ -121,21 +121,14 @@ fn request_admission(
     ))
 }
 
-/// Fetches the description of the cluster, and compares the clocks. Returns `None` for a member of an older release,
-/// which rejects the missing cluster ID.
-fn describe(certificates: &Certificates, url: &str) -> Result<Option<Description>, Failure> {
+/// Fetches the description of the cluster, and compares the clocks.
+fn describe(certificates: &Certificates, url: &str) -> Result<Description, Failure> {
     let request = Request { cluster: ClusterId(0), method: DESCRIBE.to_owned(), message: Bytes::new() };
     let sent_unix_ms = unix_ms();
     let body = join::exchange(certificates, url, DECISION_TIMEOUT, |out| request.encode(out));
-    match call::decode_response(body.map_err(Failure::Transient)?).map_err(malformed)? {
-        Ok(message) => {
-            let description = Description::decode(message).map_err(malformed)?;
-            description.check_clock(sent_unix_ms..=unix_ms()).map_err(Failure::Suspect)?;
-            Ok(Some(description))
-        }
-        Err(status) if status.code() == Code::FailedPrecondition => Ok(None),
-        Err(status) => Err(Failure::Transient(status.message().to_owned())),
-    }
+    let description: Description = decode(body.map_err(Failure::Transient)?)?;
+    description.check_clock(sent_unix_ms..=unix_ms()).map_err(Failure::Suspect)?;
+    Ok(description)
 }
 
 fn attempt(certificates: &Certificates, url: &str, request: &AdmitRequest) -> Result<Joined, Failure> {
@@ -162,15 +155,20 @@ fn admit_call(request: &AdmitRequest) -> Request {
 
 /// Decodes the response to a request for admission.
 fn decision(body: Bytes) -> Result<AdmitResponse, Failure> {
+    match decode(body)? {
+        AdmitResponse { member_id: 0, refusal, .. } => Err(Failure::Final(refusal)),
+        admitted => Ok(admitted),
+    }
+}
+
+/// Decodes the response to a call without a cluster ID.
+fn decode<M: Message + Default>(body: Bytes) -> Result<M, Failure> {
     match call::decode_response(body).map_err(malformed)? {
-        Ok(message) => match AdmitResponse::decode(message).map_err(malformed)? {
-            AdmitResponse { member_id: 0, refusal, .. } => Err(Failure::Final(refusal)),
-            admitted => Ok(admitted),
-        },
-        // A release without this call rejects the missing cluster ID. No other response has this code.
-        Err(status) if status.code() == Code::FailedPrecondition => Err(Failure::Final(String::from(
-            "that member runs a release without --join: upgrade all members first, or use `sinew member add`",
-        ))),
+        Ok(message) => M::decode(message).map_err(malformed),
+        // A release without the call rejects the missing cluster ID. No other response has this code.
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            Err(Failure::Final(String::from("that member runs a release before 0.4: upgrade all members first")))
+        }
         Err(status) if status.code() == Code::NotFound => Err(Failure::Suspect(status.message().to_owned())),
         Err(status) => Err(Failure::Transient(status.message().to_owned())),
     }

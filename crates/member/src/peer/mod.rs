@@ -14,7 +14,6 @@ pub(crate) mod hello;
 pub(crate) mod inbox;
 pub(crate) mod introduction;
 pub mod join;
-pub mod legacy;
 pub(crate) mod link_meter;
 mod outgoing;
 pub mod preflight;

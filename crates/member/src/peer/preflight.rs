@@ -1,7 +1,7 @@
 //! The calls with which a node without data checks its settings, before it changes a cluster or its own directory.
 //! See docs/formats/join.md.
 //!
-//! Invariant: these calls change nothing. A member of release 0.3 lacks them, and the node then starts unchecked.
+//! Invariant: these calls change nothing.
 
 use std::ops::RangeInclusive;
 use std::path::Path;

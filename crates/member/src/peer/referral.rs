@@ -58,7 +58,7 @@ pub(super) fn send(shared: &Rc<Shared>, to: NodeId, url: &str) {
     let request = Request { cluster: shared.member_list.cluster(), method: REFER.to_owned(), message };
     let (shared, url) = (Rc::clone(shared), url.to_owned());
     tokio::task::spawn_local(async move {
-        // Release 0.3 lacks the call. The next handshake sends another referral.
+        // The next handshake sends another referral.
         if let Err(reason) = call::single::<()>(&shared.certificates, &url, &request).await {
             debug!(%url, %reason, "a peer did not accept the list of known members");
         }

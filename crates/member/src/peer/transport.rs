@@ -35,7 +35,7 @@ use crate::peer::remote::handover::{Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
 use crate::peer::socket::{self, DialError, PEERS, read_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
-use crate::peer::{call_handshake, legacy, referral, support_window, survey};
+use crate::peer::{call_handshake, referral, support_window, survey};
 use crate::shared::listening::Acceptor;
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
@@ -231,28 +231,15 @@ where
 }
 
 async fn dial_for_messages(shared: &Rc<Shared>, to: NodeId, url: &str) -> Result<Socket, DialError> {
-    let (stream, welcome) = send_hello(shared, to, url, &[]).await?;
+    let exchange = socket::exchange(&shared.certificates, url, |out| context::hello(shared, to).encode(out));
+    let (stream, body) = exchange.await.map_err(|error| DialError { reason: format!("{url}: {error}"), ..error })?;
+    let welcome = Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))?;
     let is_refused = matches!(welcome, Welcome::Refused(_));
     let checked = check_welcome(shared, to, url, welcome).await;
     if is_refused || checked.is_ok() {
         referral::send(shared, to, url);
     }
     Ok(checked.map(|()| stream)?)
-}
-
-/// Connects, and sends a hello that follows `prefix`.
-pub(super) async fn send_hello(
-    shared: &Shared,
-    to: NodeId,
-    url: &str,
-    prefix: &[u8],
-) -> Result<(Socket, Welcome), DialError> {
-    let exchange = socket::exchange(&shared.certificates, url, |out| {
-        out.extend_from_slice(prefix);
-        context::hello(shared, to).encode(out);
-    });
-    let (stream, body) = exchange.await.map_err(|error| DialError { reason: format!("{url}: {error}"), ..error })?;
-    Ok((stream, Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))?))
 }
 
 /// Checks that the member `to` has accepted this node, and still has its data.
@@ -385,9 +372,8 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
         return survey::respond_as_member(shared, stream, first).await;
     } else if Request::is(&first) {
         call::serve(shared, stream, address, input, first).await
-    } else if first.starts_with(legacy::MAGIC) {
-        let from = legacy::accept(shared, &mut stream, address, first.slice(legacy::MAGIC.len()..)).await;
-        from.and_then(|from| hand_over(shared, from, stream, &input))
+    } else if first.starts_with(call_handshake::OBSOLETE_MAGIC) {
+        Err(String::from("an obsolete handshake"))
     } else {
         return serve_messages(shared, stream, address, input, first).await;
     };

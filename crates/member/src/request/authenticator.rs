@@ -42,12 +42,6 @@ impl Authenticator {
         self.state.access.sign(&auth, &identity)
     }
 
-    /// The caller's token for a [`ClientPort`](crate::peer::legacy::ClientPort); `None` if it has no identity.
-    pub async fn token_for_members(&self, context: &Context) -> Result<Option<String>, Error> {
-        let Some(identity) = self.authorizer.identity(context)? else { return Ok(None) };
-        self.state.access.sign_simple(&*self.with_secret().await?, &identity).map(Some)
-    }
-
     /// Hashes a password for storage.
     pub async fn hash_password(&self, password: String) -> Result<Secret, Error> {
         self.state.access.passwords.hash(password).await

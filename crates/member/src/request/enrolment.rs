@@ -17,7 +17,7 @@ use super::{Context, TopologyEditor, Writer, members};
 use crate::access::join_token;
 use crate::clock::{random, unix_ms};
 use crate::errors::Error;
-use crate::peer::{legacy, survey};
+use crate::peer::survey;
 use crate::shared::peer_url;
 use crate::state::MemberState;
 
@@ -143,9 +143,6 @@ impl Enrolment {
 
     /// Connects to the node as every member will. It could otherwise hold replicas that serve no remote call.
     async fn verify_address(&self, request: &AdmitRequest, urls: &[String]) -> Result<(), NotAdmitted> {
-        if legacy::joins_without_listening(ClusterVersion(request.cluster_version)) {
-            return Ok(());
-        }
         survey::verify_address(&self.state.certificates, urls, request.incarnation).await.map_err(|reason| {
             NotAdmitted::Unreachable(format!(
                 "member {} cannot connect to the joining node at {} ({reason}): check --initial-advertise-peer-urls, \

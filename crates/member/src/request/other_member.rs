@@ -14,9 +14,7 @@ use tokio::time::timeout;
 
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT};
-use crate::peer::legacy::ClientPort;
 use crate::peer::remote::Connections;
-use crate::shared::member_list::MemberList;
 
 /// The method that returns a member's wall-clock time.
 pub const CLOCK: &str = "/sinew.v1.Members/Clock";
@@ -25,8 +23,6 @@ pub const CLOCK: &str = "/sinew.v1.Members/Clock";
 pub struct OtherMember {
     connections: Arc<Connections>,
     id: NodeId,
-    /// If present, calls use this instead.
-    pub client_port: Option<ClientPort>,
 }
 
 impl OtherMember {
@@ -36,9 +32,6 @@ impl OtherMember {
         M: Message + 'static,
         R: Message + Default + 'static,
     {
-        if let Some(client_port) = &self.client_port {
-            return client_port.call(method, message).await;
-        }
         call::decode_message(self.connections.call_method(self.id, method, message.encode_to_vec().into()).await?)
     }
 }
@@ -47,7 +40,6 @@ impl OtherMember {
 #[derive(Clone)]
 pub struct Peers {
     pub(super) connections: Arc<Connections>,
-    pub(super) member_list: Arc<MemberList>,
 }
 
 impl Peers {
@@ -63,13 +55,6 @@ impl Peers {
         let probe = timeout(CONNECT_TIMEOUT, member.call::<(), ()>(CLOCK, ())).await;
         probe.map_err(|_| format!("no response within {CONNECT_TIMEOUT:?}"))?.map_err(|error| error.to_string())?;
         Ok(member)
-    }
-
-    /// Like [`Self::connect`], for a client's membership change, which may also be forwarded to a [`ClientPort`].
-    pub(crate) async fn connect_to_forward(&self, id: NodeId) -> Result<OtherMember, String> {
-        let Err(reason) = self.open(id).await else { return self.connect(id).await };
-        let client_port = ClientPort::connect(&self.member_list, id).await.ok_or(reason)?;
-        Ok(OtherMember { client_port: Some(client_port), ..self.member(id) })
     }
 
     /// Calls several members concurrently. A member that fails or times out is left out of the responses.
@@ -88,6 +73,6 @@ impl Peers {
     }
 
     fn member(&self, id: NodeId) -> OtherMember {
-        OtherMember { connections: Arc::clone(&self.connections), id, client_port: None }
+        OtherMember { connections: Arc::clone(&self.connections), id }
     }
 }

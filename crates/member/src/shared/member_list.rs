@@ -180,12 +180,19 @@ impl MemberList {
         ClusterVersion(self.cluster_version.load(Ordering::Acquire))
     }
 
-    /// Refuses a node that supports only the cluster versions up to `supported`, if the cluster has a later one.
+    /// Refuses a node that supports only the cluster versions up to `supported`, if the cluster has a later one or
+    /// if its release is too old to be a peer.
     pub(crate) fn check_version_of_joiner(&self, supported: ClusterVersion) -> Result<(), String> {
         match self.cluster_version() {
             cluster_version if supported < cluster_version => Err(format!(
                 "the cluster version is {cluster_version}, but the joining node supports cluster versions only up to \
                  {supported}: start it with the release that the members run"
+            )),
+            _ if supported < ClusterVersion::PREVIOUS => Err(format!(
+                "the joining node runs Sinew {}, which cannot be a peer of {}: start it with the release that the \
+                 members run",
+                supported.release(),
+                ClusterVersion::LATEST.release()
             )),
             _ => Ok(()),
         }

@@ -91,7 +91,6 @@ const INTERNAL: &[Key] = &[
     ],
     ["sinew-via", "the ID of an edge", "Added by each edge that a request passes through, to detect loops"],
     ["sinew-follower", "`true`", "Marks the requests with which an edge updates its copy"],
-    ["sinew-passed-on", "`1`", "Marks a request that a member has forwarded, so that it is not forwarded again"],
 ];
 
 /// Literals that only resemble keys: the names of a thread and of a role.

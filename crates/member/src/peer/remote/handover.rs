@@ -11,8 +11,6 @@ use base::NodeId;
 use tls::{Coalesced, Socket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::peer::legacy;
-
 /// The maximum number of inbound call connections, and of outbound ones that wait to be opened. Each member
 /// opens one, and may replace it before the old one is closed here.
 const CONNECTIONS_MAX: usize = 2 * placement::admin::NODES_MAX;
@@ -40,14 +38,7 @@ impl Detached {
 /// A request to the node thread to open a call connection.
 pub struct Dial {
     pub(crate) to: NodeId,
-    pub(crate) result: oneshot::Sender<Result<Dialled, String>>,
-}
-
-/// A call connection that this member has opened.
-pub(crate) struct Dialled {
-    pub(crate) socket: Detached,
-    /// Present if the member runs release 0.3.
-    pub(crate) legacy: Option<Arc<legacy::Peer>>,
+    pub(crate) result: oneshot::Sender<Result<Detached, String>>,
 }
 
 /// A call connection that another member has opened.

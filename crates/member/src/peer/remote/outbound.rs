@@ -25,14 +25,13 @@ use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 use tracing::debug;
 
 use super::caller_stream::{CallerStream, Queue, Queued};
-use super::handover::{Dial, Dialled};
+use super::handover::Dial;
 use super::stream::{
     self, CONNECTION_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX,
 };
 use super::{method_stream, record};
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT};
-use crate::peer::legacy;
 
 /// How long calls wait for a new connection before they go to another holder.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
@@ -74,11 +73,7 @@ enum State {
 }
 
 /// An open connection.
-#[derive(Clone)]
-struct Handle {
-    sender: Arc<SendRequest<Bytes>>,
-    legacy: Option<Arc<legacy::Peer>>,
-}
+type Handle = Arc<SendRequest<Bytes>>;
 
 impl Connections {
     /// A call fails if its member leaves a ping unanswered for `ping_timeout`. One to a holder fails in any case after
@@ -118,10 +113,7 @@ impl Connections {
         Box::pin(async move {
             let link = self.link(to);
             let _permit = link.method_permits.try_acquire().map_err(|_| Error::Foreign(call::overloaded()))?;
-            let Handle { sender, legacy } = self.handle(to, &link).await.map_err(Error::unavailable)?;
-            if let Some(peer) = legacy {
-                return peer.call(method, message).await;
-            }
+            let sender = self.handle(to, &link).await.map_err(Error::unavailable)?;
             let response = method_stream::send(&sender, method, &message).map_err(|error| {
                 link.close(Arc::as_ptr(&sender), State::Closed(Instant::now()));
                 Error::unavailable(format!("sinew: member {:x} accepts no more calls: {error}", to.0))
@@ -164,7 +156,7 @@ impl Connections {
     }
 
     /// The handle of an open connection. Starts to connect if there is none.
-    async fn sender(&self, to: NodeId, link: &Arc<Link>) -> Option<Arc<SendRequest<Bytes>>> {
+    async fn sender(&self, to: NodeId, link: &Arc<Link>) -> Option<Handle> {
         if let Some(sender) = link.sender() {
             return Some(sender);
         }
@@ -177,9 +169,8 @@ impl Connections {
 
     /// Like [`Self::sender`], but waits for a new attempt even after a failure: no other member can take the call.
     async fn handle(&self, to: NodeId, link: &Arc<Link>) -> Result<Handle, String> {
-        link.close_if_outdated();
         let failed_at = match &*link.state.borrow() {
-            State::Open(handle) => return Ok(handle.clone()),
+            State::Open(handle) => return Ok(Arc::clone(handle)),
             State::Failed(at, _) => Some(*at),
             State::Closed(_) | State::Connecting(_) => None,
         };
@@ -190,7 +181,7 @@ impl Connections {
         let mut state = link.state.subscribe();
         drop(timeout(CONNECT_TIMEOUT, state.wait_for(|state| !matches!(state, State::Connecting(_)))).await);
         match &*link.state.borrow() {
-            State::Open(handle) => Ok(handle.clone()),
+            State::Open(handle) => Ok(Arc::clone(handle)),
             State::Failed(_, reason) => Err(reason.clone()),
             State::Closed(_) => Err(String::from("closed by the peer")),
             State::Connecting(_) => Err(format!("no connection within {CONNECT_TIMEOUT:?}")),
@@ -231,7 +222,7 @@ impl Connections {
 
 impl Link {
     /// Queues a call on the shared stream if that accepts it, and otherwise on a new one.
-    fn send(&self, to: NodeId, sender: &Arc<SendRequest<Bytes>>, call: Queued) -> Result<(), CallFailure> {
+    fn send(&self, to: NodeId, sender: &Handle, call: Queued) -> Result<(), CallFailure> {
         if !may_share_stream(&call.0) {
             return self.open_stream(to, sender, call).map(drop);
         }
@@ -246,7 +237,7 @@ impl Link {
         Ok(())
     }
 
-    fn open_stream(&self, to: NodeId, sender: &Arc<SendRequest<Bytes>>, first: Queued) -> Result<Queue, CallFailure> {
+    fn open_stream(&self, to: NodeId, sender: &Handle, first: Queued) -> Result<Queue, CallFailure> {
         let (stream, mut queue) = CallerStream::open(SendRequest::clone(sender)).map_err(|error| {
             // The peer is shutting down, or the connection has used up its stream IDs.
             debug!(id = %format_args!("{:x}", to.0), %error, "a call connection accepts no more calls");
@@ -260,25 +251,17 @@ impl Link {
         Ok(queue)
     }
 
-    fn sender(&self) -> Option<Arc<SendRequest<Bytes>>> {
+    fn sender(&self) -> Option<Handle> {
         match &*self.state.borrow() {
-            State::Open(handle) => Some(Arc::clone(&handle.sender)),
+            State::Open(handle) => Some(Arc::clone(handle)),
             State::Closed(_) | State::Connecting(_) | State::Failed(..) => None,
         }
-    }
-
-    fn close_if_outdated(&self) {
-        let outdated = match &*self.state.borrow() {
-            State::Open(Handle { sender, legacy: Some(peer) }) if peer.is_outdated() => Arc::as_ptr(sender),
-            State::Open(_) | State::Closed(_) | State::Connecting(_) | State::Failed(..) => return,
-        };
-        self.close(outdated, State::Closed(Instant::now()));
     }
 
     /// Stops using the connection with this handle, unless a newer one has replaced it.
     fn close(&self, handle: *const SendRequest<Bytes>, next: State) {
         self.state.send_if_modified(|state| {
-            let is_current = matches!(state, State::Open(open) if Arc::as_ptr(&open.sender) == handle);
+            let is_current = matches!(state, State::Open(open) if Arc::as_ptr(open) == handle);
             if is_current {
                 *state = next;
             }
@@ -308,7 +291,7 @@ async fn run(to: NodeId, link: Arc<Link>, dials: mpsc::Sender<Dial>, ping_timeou
         }
     };
     // A weak handle lets the connection close after its last call, once the link has stopped using it.
-    let handle = Arc::downgrade(&open.sender);
+    let handle = Arc::downgrade(&open);
     link.state.send_replace(State::Open(open));
     let pings = connection.ping_pong();
     let next = tokio::select! {
@@ -327,7 +310,7 @@ async fn run(to: NodeId, link: Arc<Link>, dials: mpsc::Sender<Dial>, ping_timeou
 async fn connect(to: NodeId, dials: &mpsc::Sender<Dial>) -> Result<(Handle, Connection<Coalesced<Socket>>), String> {
     let (result, dialled) = oneshot::channel();
     dials.try_send(Dial { to, result }).map_err(|error| error.to_string())?;
-    let Dialled { socket, legacy } = dialled.await.map_err(|_| "this member is stopping")??;
+    let socket = dialled.await.map_err(|_| "this member is stopping")??;
     let socket = socket.attach().map_err(|error| error.to_string())?;
     let handshake = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -342,5 +325,5 @@ async fn connect(to: NodeId, dials: &mpsc::Sender<Dial>) -> Result<(Handle, Conn
         .max_local_error_reset_streams(None)
         .handshake(socket);
     let (sender, connection) = handshake.await.map_err(|error| error.to_string())?;
-    Ok((Handle { sender: Arc::new(sender), legacy }, connection))
+    Ok((Arc::new(sender), connection))
 }

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::caller_stream::CallerStream;
-use super::handover::{self, Detached, Dialled, NodeSide};
+use super::handover::{self, Detached, NodeSide};
 use super::record::{self, CALLS_MAX, Recipient};
 use super::stream::STREAMS_MAX;
 use super::{Connections, Handler, Listener, method_stream, stream};
@@ -109,7 +109,7 @@ impl Pair {
         let (outbound, inbound) = sockets().await;
         self.connections.start_connecting(NodeId(2));
         let dial = self.node.dials.recv().await.unwrap();
-        assert!(dial.result.send(Ok(Dialled { socket: Detached::new(outbound), legacy: None })).is_ok());
+        assert!(dial.result.send(Ok(Detached::new(outbound))).is_ok());
         while !self.connections.is_open(NodeId(2)) {
             tokio::task::yield_now().await;
         }
@@ -376,7 +376,7 @@ async fn a_method_without_a_connection_is_not_applied_and_the_next_call_connects
     let accept = async {
         let (dial, (outbound, inbound)) = (dials.recv().await.unwrap(), sockets().await);
         pair.node.distributor.hand_over(NodeId(1), inbound).unwrap();
-        drop(dial.result.send(Ok(Dialled { socket: Detached::new(outbound), legacy: None })));
+        drop(dial.result.send(Ok(Detached::new(outbound))));
     };
     assert_eq!(tokio::join!(pair.echo_method(), accept).0, "m");
 }

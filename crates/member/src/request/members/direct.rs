@@ -150,7 +150,7 @@ impl Direct {
         if leader == self.state.me {
             return Ok(None);
         }
-        self.peers.connect_to_forward(leader).await.map(Some).map_err(|reason| {
+        self.peers.connect(leader).await.map(Some).map_err(|reason| {
             Error::unavailable(format!(
                 "only the leader, member {:x}, can change the membership, and it cannot be reached ({reason}): send \
                  the request to it directly",

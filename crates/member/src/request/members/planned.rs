@@ -51,7 +51,7 @@ impl Controller for Planned {
         let leader = self.state.node_status.look(|status| status.leader);
         others.sort_by_key(|id| Some(*id) != leader);
         for id in others {
-            if let Ok(other) = self.editor.peers.connect_to_forward(id).await {
+            if let Ok(other) = self.editor.peers.connect(id).await {
                 return Ok(Some(other));
             }
         }
