@@ -21,7 +21,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // It applies the entries of transactions over several groups.
     ("mvcc", &["base", "txn", "fuzz"]),
     ("placement", &["base", "fuzz"]),
-    ("watch_hub", &["base", "mvcc", "placement"]),
+    ("watch_hub", &["base", "mvcc"]),
     ("node", &["base", "kernel", "mvcc", "placement", "txn", "fuzz", "watch_hub"]),
     ("jobs", &["base", "mvcc"]),
     ("explore", &["base", "kernel", "mvcc", "node", "placement", "txn"]),
