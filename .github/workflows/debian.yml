@@ -1,0 +1,58 @@
+# Runs a command in the environment that .ci/run and xtask assume: as root on Debian 12, whose packages they name.
+name: Run on Debian
+
+on:
+  workflow_call:
+    inputs:
+      command:
+        type: string
+        required: true
+      timeout-minutes:
+        type: number
+        required: true
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.timeout-minutes }}
+    container:
+      image: rust:1.95-bookworm
+      # The chaos tests mount file systems and create network namespaces. The init process reaps orphaned servers.
+      options: --privileged --init
+      volumes:
+        - /usr/local/lib/android:/unused/android
+    env:
+      CARGO_INCREMENTAL: "0"
+      DEBIAN_FRONTEND: noninteractive
+    defaults:
+      run:
+        shell: bash
+    steps:
+      # A hosted runner guarantees only 14 GB for the image, the builds and the data of the tests.
+      - name: Free disk space
+        run: rm -rf /unused/android/*
+      - uses: actions/checkout@v6
+        with:
+          # Earlier releases are built from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Trust the checkout, whose directory belongs to the runner's user
+        run: git config --global --add safe.directory '*'
+      - name: Install tools
+        run: |
+          rustup component add clippy rustfmt
+          apt-get -qq update
+          apt-get -qq install --no-install-recommends iproute2 procps python3-venv strace
+      # Debian 12 has Node.js 18.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          micromamba-version: 2.9.0-0
+          init-shell: none
+      - name: Run the command
+        run: ${{ inputs.command }}

@@ -1,0 +1,30 @@
+name: Weekly
+
+on:
+  schedule:
+    - cron: "23 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  soak:
+    # Each part in xtask/src/soak.rs has its own job, because a hosted job may run for at most six hours.
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [clusters, kernel, searches, defects, releases, install]
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: cargo xtask soak --only ${{ matrix.part }}
+      timeout-minutes: 360
+
+  # This is not part of CI, where a new advisory would fail unrelated changes.
+  advisories:
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: |
+        micromamba create --yes --quiet --override-channels --channel conda-forge --prefix /opt/deny cargo-deny=0.19.0
+        /opt/deny/bin/cargo-deny --locked --workspace check advisories
+      timeout-minutes: 30
