@@ -1,5 +1,8 @@
 //! Lints the scripts of the conformance tests and of CI: Python with ruff and mypy, and shell with ShellCheck. Also
-//! lints the examples, and the Go and Rust programs that are outside the workspace.
+//! lints the examples, and the Go and Rust programs that are outside the workspace. `repository` lints the
+//! dependencies and the workflows.
+
+mod repository;
 
 use std::path::Path;
 use std::process::Command;
@@ -32,7 +35,9 @@ pub(super) fn run(root: &Path, work: &Path) -> Result<(), String> {
     run_command(tool("ruff").args(["format", "--diff"]).args(ruff).arg(&example))?;
     let cache = work.join(PYTHON).join("mypy");
     run_command(tool("mypy").arg("--cache-dir").arg(cache).args(["--no-error-summary", "."]).arg(&example))?;
-    run_command(Command::new(work.join(SHELLCHECK).join("usr/bin/shellcheck")).args(SHELL_SCRIPTS).current_dir(root))?;
+    let shellcheck = work.join(SHELLCHECK).join("usr/bin/shellcheck");
+    run_command(Command::new(&shellcheck).args(SHELL_SCRIPTS).current_dir(root))?;
+    repository::run(root, work, &shellcheck)?;
     lint_go(root, work)?;
     lint_rust(root, work)
 }
