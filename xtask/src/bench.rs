@@ -8,6 +8,7 @@ mod backup;
 mod cases;
 mod edge;
 mod elastic;
+mod etcd_version;
 mod failover;
 mod figures;
 mod floods;
@@ -142,7 +143,7 @@ impl Comparison {
     }
 }
 
-/// Describes the machine and the programs, and thereby checks that the programs start.
+/// Prints the versions of the programs, which checks that they start. Returns them with a description of the machine.
 fn describe_run(options: &Options, has_etcd_cases: bool) -> Result<Value, String> {
     let version = |program: &Path, advice: &str| -> Result<String, String> {
         let output = output_of(Command::new(program).arg("--version")).map_err(|cause| format!("{cause}; {advice}"))?;
@@ -153,6 +154,11 @@ fn describe_run(options: &Options, has_etcd_cases: bool) -> Result<Value, String
         Some(other) => Some(version(other, "--against takes a Sinew binary")?),
         None => has_etcd_cases.then(|| version(&options.etcd, "install etcd, or pass --etcd")).transpose()?,
     };
+    let compared = reference.as_ref().map(|reference| format!(", compared with {reference}")).unwrap_or_default();
+    print(&format!("{sinew}{compared}\n\n"))?;
+    if let Some(warning) = reference.as_deref().filter(|_| options.against.is_none()).and_then(etcd_version::warning) {
+        say(&warning);
+    }
     let unreadable = |cause| format!("reading /proc: {cause}");
     let (cpu, memory) = (CpuInfo::current().map_err(unreadable)?, Meminfo::current().map_err(unreadable)?);
     let machine = json!({"cpu": cpu.model_name(0), "cores": cpu.num_cores(), "memory_mib": memory.mem_total >> 20});

@@ -288,8 +288,7 @@ impl Client {
 fn supports_cached_lists(etcd: &Deployment) -> Result<bool, String> {
     let status = etcd.status()?;
     let text = status.first().and_then(|member| member["Status"]["version"].as_str()).ok_or("etcd has no version")?;
-    let version: Vec<u32> = text.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
-    Ok(matches!(version[..], [3, 4, (31..)] | [3, 5, (13..)] | [3, (6..), _]))
+    Ok(matches!(super::etcd_version::parse(text), Some([3, 4, (31..)] | [3, 5, (13..)] | [3, (6..), _])))
 }
 
 fn resource_version(response: &str) -> Result<String, String> {

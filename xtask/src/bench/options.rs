@@ -9,7 +9,7 @@ const USAGE: &str = "usage: cargo xtask bench [SCENARIO] [FLAGS]
 Without a scenario, it compares pairs of clusters:
   --only NAME,...      measure only these tables or cases
   --binary FILE        the Sinew binary, which also generates the load (default: target/dist/sinew)
-  --etcd FILE          the etcd binary (default: etcd on the PATH)
+  --etcd FILE          the etcd binary, 3.5.30 or later (default: etcd on the PATH)
   --against FILE       compare each case with the same case on this Sinew binary
   --library-load FILE  a build of the load generator on etcd-client (default: build it, which needs protoc)
   --duration SECONDS   the length of a round (default: 3 for the table `targets`, 2 for `library`, otherwise 1)
@@ -18,7 +18,7 @@ Without a scenario, it compares pairs of clusters:
 A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
   --data PERCENT       moves, growth, large-store, kubernetes: write only this share of the data (default: 100)
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
-  --etcd FILE          counts, failover, kubernetes: the etcd binary (default: etcd on the PATH)
+  --etcd FILE          counts, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
   --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)

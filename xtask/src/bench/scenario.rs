@@ -24,27 +24,27 @@ pub(super) struct Scenario {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
     measure: fn(&Run) -> Result<(), String>,
+    uses_etcd: bool,
 }
 
-#[rustfmt::skip]
 pub(super) const SCENARIOS: &[Scenario] = &[
-    Scenario { name: "scale-out", about: "puts per second of nodes with CPU quotas", measure: scale_out::throughput },
-    Scenario { name: "work-per-node", about: "the busiest node's work per put", measure: scale_out::work_per_node },
-    Scenario { name: "ranges", about: "requests to ordered and to hashed partitions", measure: ranges::costs },
-    Scenario { name: "auto", about: "puts per second in one directory that splits", measure: ranges::throughput },
-    Scenario { name: "kubernetes", about: "CPU time per call of an API server", measure: kubernetes::costs },
-    Scenario { name: "counts", about: "CPU time of a count over large values", measure: ranges::large_counts },
-    Scenario { name: "failover", about: "the pause of writes after the leader is killed", measure: failover::pauses },
-    Scenario { name: "expiry", about: "leases in two partitions that expire together", measure: leases::expiry },
-    Scenario { name: "many-nodes", about: "messages and flushes of up to 30 nodes", measure: scale_out::many_nodes },
-    Scenario { name: "floods", about: "a small client's latency beside a greedy one", measure: floods::latencies },
-    Scenario { name: "limits", about: "the cost and the accuracy of rates and quotas", measure: limits::measure },
-    Scenario { name: "backup", about: "the lag and the cost of a backup and a standby", measure: backup::measure },
-    Scenario { name: "moves", about: "latency while a node joins", measure: elastic::moves },
-    Scenario { name: "large-store", about: "more data than any node holds", measure: elastic::large_store },
-    Scenario { name: "growth", about: "the pauses of writers while partitions split", measure: elastic::growth },
-    Scenario { name: "edge", about: "CPU time with and without an edge", measure: edge::cost },
-    Scenario { name: "console", about: "CPU time with each page of the console open", measure: console_cost },
+    Scenario::new("scale-out", "puts per second of nodes with CPU quotas", scale_out::throughput),
+    Scenario::new("work-per-node", "the busiest node's work per put", scale_out::work_per_node),
+    Scenario::new("ranges", "requests to ordered and to hashed partitions", ranges::costs),
+    Scenario::new("auto", "puts per second in one directory that splits", ranges::throughput),
+    Scenario::new("kubernetes", "CPU time per call of an API server", kubernetes::costs).with_etcd(),
+    Scenario::new("counts", "CPU time of a count over large values", ranges::large_counts).with_etcd(),
+    Scenario::new("failover", "the pause of writes after the leader is killed", failover::pauses).with_etcd(),
+    Scenario::new("expiry", "leases in two partitions that expire together", leases::expiry),
+    Scenario::new("many-nodes", "messages and flushes of up to 30 nodes", scale_out::many_nodes),
+    Scenario::new("floods", "a small client's latency beside a greedy one", floods::latencies).with_etcd(),
+    Scenario::new("limits", "the cost and the accuracy of rates and quotas", limits::measure),
+    Scenario::new("backup", "the lag and the cost of a backup and a standby", backup::measure),
+    Scenario::new("moves", "latency while a node joins", elastic::moves),
+    Scenario::new("large-store", "more data than any node holds", elastic::large_store),
+    Scenario::new("growth", "the pauses of writers while partitions split", elastic::growth),
+    Scenario::new("edge", "CPU time with and without an edge", edge::cost),
+    Scenario::new("console", "CPU time with each page of the console open", console_cost),
 ];
 
 /// One run of a scenario.
@@ -56,8 +56,16 @@ pub(super) struct Run<'a> {
 }
 
 impl Scenario {
+    const fn new(name: &'static str, about: &'static str, measure: fn(&Run) -> Result<(), String>) -> Self {
+        Self { name, about, measure, uses_etcd: false }
+    }
+
+    const fn with_etcd(self) -> Self {
+        Self { uses_etcd: true, ..self }
+    }
+
     pub(super) fn run(&self, root: &Path, options: &Options) -> Result<(), String> {
-        super::describe_run(options, false)?;
+        super::describe_run(options, self.uses_etcd)?;
         let run = Run { root, options, data: target(root).join("bench").join(self.name) };
         clear(&run.data)?;
         (self.measure)(&run).map_err(|cause| format!("{cause}\nthe logs are in {}", run.data.display()))?;
