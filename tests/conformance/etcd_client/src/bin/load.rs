@@ -63,14 +63,13 @@ async fn main() -> Result<(), Failure> {
 /// Sends one request at a time until `deadline`, and returns their latencies.
 async fn drive(mut client: KvClient, workload: Workload, deadline: Instant) -> Result<Vec<Duration>, Failure> {
     let random = RandomState::new();
-    let value: Vec<u8> = (0..VALUE_BYTES).map(|at| random.hash_one(at) as u8).collect();
     let mut latencies = Vec::new();
     while Instant::now() < deadline {
         let key = format!("bench/{:026}", random.hash_one(latencies.len()) % KEYS);
         let sent = Instant::now();
         match workload {
             Workload::Put => {
-                client.put(key, value.clone(), None).await?;
+                client.put(key, random_value(), None).await?;
             }
             Workload::Get => {
                 client.get(key, None).await?.kvs().first().ok_or("a key is missing: run sinew bench --prefill")?;
@@ -79,4 +78,10 @@ async fn drive(mut client: KvClient, workload: Workload, deadline: Instant) -> R
         latencies.push(sent.elapsed());
     }
     Ok(latencies)
+}
+
+/// Each put has a new value. Repeated values would favour Sinew, which compresses its tables, while etcd does not.
+fn random_value() -> Vec<u8> {
+    let random = RandomState::new();
+    (0..VALUE_BYTES / size_of::<u64>()).flat_map(|at| random.hash_one(at).to_le_bytes()).collect()
 }
