@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use xtask::{bench, charts, codegen, conformance, dist, release, root, say, soak, tidy, verify};
 
 const USAGE: &str = "usage: cargo xtask TASK
-  verify              check formatting, lints, tidy and generated code, then run the tests; changes no files
+  verify              check formatting, lints, rustdoc, tidy and generated code, then run the tests; changes no files
   fix                 regenerate code, apply automatic lint fixes, and format
   tidy                check the repository rules
   codegen [--check]   generate code from proto/, or only check that it is up to date

@@ -4,13 +4,16 @@ use std::path::Path;
 
 use crate::{codegen, say, tidy};
 
-/// Checks formatting, lints, repository rules and generated code, then runs the tests. Stops at the first failure.
+/// Checks formatting, lints, rustdoc, repository rules and generated code, then runs the tests. Stops at the first
+/// failure.
 ///
 /// # Errors
 /// Which step failed.
 pub fn verify(root: &Path) -> Result<(), String> {
     cargo(root, &["fmt", "--all", "--check"])?;
     cargo(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
+    let document = ["doc", "--workspace", "--no-deps", "--document-private-items"];
+    crate::cargo(root, &document, &[("RUSTDOCFLAGS", "-D warnings")])?;
     step("tidy", || tidy::run(root))?;
     step("generated code is up to date", || codegen::run(true))?;
     cargo(root, &["test", "--workspace"])
