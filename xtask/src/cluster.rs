@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// could otherwise take a port between its selection and its use.
 const PORTS: Range<u16> = 10_000..12_000;
 /// The environment variable that replaces [`PORTS`], as in `20000..21000`.
-const PORTS_VARIABLE: &str = "XTASK_PORTS";
+pub(crate) const PORTS_VARIABLE: &str = "XTASK_PORTS";
 
 /// A child process; dropping it kills the process.
 pub struct Process(Child);
@@ -262,7 +262,8 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>, String> {
     if ports.len() == count { Ok(ports) } else { Err(format!("fewer than {count} of the ports {range:?} are free")) }
 }
 
-fn port_range() -> Result<Range<u16>, String> {
+/// The ports that this process may use.
+pub(crate) fn port_range() -> Result<Range<u16>, String> {
     let Some(text) = std::env::var_os(PORTS_VARIABLE) else { return Ok(PORTS) };
     let text = text.to_string_lossy();
     let range = text.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));

@@ -15,6 +15,7 @@ mod helm;
 mod jobs;
 mod limits;
 mod lint;
+mod parallel;
 mod s3;
 mod scenarios;
 mod security;
@@ -24,7 +25,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, clear};
 use crate::{say, target};
 use compare::{KnownDifferences, without_revisions};
 use security::Security;
@@ -98,55 +99,70 @@ const GO_ROOT: &str = "usr/lib/go-1.19";
 /// # Errors
 /// The name is unknown, a client cannot be installed, a cluster does not start, or a script fails.
 pub fn run(root: &Path, only: Option<&str>) -> Result<(), String> {
-    let chosen: Vec<&Client> = CLIENTS.iter().filter(|client| only.is_none_or(|name| name == client.name)).collect();
-    let known: Vec<&str> = CLIENTS.iter().map(|client| client.name).chain(CHECKS.iter().map(|check| check.0)).collect();
+    let known: Vec<&str> = CHECKS.iter().map(|check| check.0).chain(CLIENTS.iter().map(|client| client.name)).collect();
     if let Some(name) = only.filter(|name| !known.contains(name)) {
         return Err(format!("unknown client {name}: choose one of {}", known.join(", ")));
     }
     let work = target(root).join("conformance");
     let binary = build(root)?;
-    for (_, check) in CHECKS.iter().filter(|check| only.is_none_or(|name| name == check.0)) {
+    let Some(name) = only else {
+        let xtask = std::env::current_exe().map_err(|cause| format!("the path of this program: {cause}"))?;
+        return parallel::run(&known, &work.join("logs"), |name| {
+            let mut command = Command::new(&xtask);
+            command.args(["conformance", "--only", name]).env("SINEW_TEST_BINARY", &binary);
+            command
+        });
+    };
+    let scratch = scratch(&work);
+    clear(&scratch)?;
+    if let Some((_, check)) = CHECKS.iter().find(|check| check.0 == name) {
         check(root, &work, &binary)?;
     }
-    if chosen.is_empty() {
-        return Ok(());
+    if let Some((client, protocols)) = CLIENTS.iter().zip(PROTOCOLS.iter().cycle()).find(|it| it.0.name == name) {
+        compare_with_etcd(client, protocols, root, &work, &binary)?;
     }
-    install(REFERENCE, &work, install_etcd)?;
-    for client in &chosen {
-        install(client.folder, &work, client.install)?;
-    }
+    fs::remove_dir_all(&scratch).map_err(|cause| format!("removing {}: {cause}", scratch.display()))
+}
+
+/// The directory for the data of this process's servers. It is kept if the check fails.
+fn scratch(work: &Path) -> PathBuf {
+    work.join("data").join(std::process::id().to_string())
+}
+
+/// Runs the script of a client against etcd, and against Sinew under each protocol.
+fn compare_with_etcd(
+    client: &Client,
+    protocols: &[&str],
+    root: &Path,
+    work: &Path,
+    binary: &Path,
+) -> Result<(), String> {
+    install(REFERENCE, work, install_etcd)?;
+    install(client.folder, work, client.install)?;
     let scripts = root.join("tests/conformance");
     let listed = scripts.join("differences.txt");
     let listed = fs::read_to_string(&listed).map_err(|cause| format!("reading {}: {cause}", listed.display()))?;
     let mut known = KnownDifferences::parse(&listed)?;
     let reference = etcd_program(&work.join(REFERENCE), "etcd")?;
-    let mut differences = String::new();
-    if chosen.iter().any(|client| client.name == TOOL) {
-        differences.push_str(&compare_tools(&work, &scripts, &reference, &binary, &mut known)?);
+    let (mut names, mut differences) = (vec![client.name], String::new());
+    if client.name == TOOL {
+        names.push(OWN_TOOL);
+        differences = compare_tools(work, &scripts, &reference, binary, &mut known)?;
     }
-    for (client, protocols) in CLIENTS.iter().zip(PROTOCOLS.iter().cycle()) {
-        if !chosen.iter().any(|chosen| chosen.name == client.name) {
-            continue;
-        }
-        let expected = run_script(client, &work, &scripts, &reference, None)?;
-        for &protocol in protocols {
-            let found = run_script(client, &work, &scripts, &binary, Some(protocol))?;
-            let compared = match protocol {
-                PARTITIONED => known.compare(client.name, &without_revisions(&expected), &without_revisions(&found)),
-                _ => known.compare(client.name, &expected, &found),
-            };
-            match compared {
-                Ok(lines) => say(&format!("    {lines} lines match etcd")),
-                Err(diff) => differences.push_str(&format!("--- etcd, {0}\n+++ {protocol}, {0}\n{diff}", client.name)),
-            }
+    let expected = run_script(client, work, &scripts, &reference, None)?;
+    for &protocol in protocols {
+        let found = run_script(client, work, &scripts, binary, Some(protocol))?;
+        let compared = match protocol {
+            PARTITIONED => known.compare(client.name, &without_revisions(&expected), &without_revisions(&found)),
+            _ => known.compare(client.name, &expected, &found),
+        };
+        match compared {
+            Ok(lines) => say(&format!("    {lines} lines match etcd")),
+            Err(diff) => differences.push_str(&format!("--- etcd, {0}\n+++ {protocol}, {0}\n{diff}", client.name)),
         }
     }
     if !differences.is_empty() {
         return Err(format!("{differences}responses differ from etcd's"));
-    }
-    let mut names: Vec<&str> = chosen.iter().map(|client| client.name).collect();
-    if names.contains(&TOOL) {
-        names.push(OWN_TOOL);
     }
     known.check_all_occurred(&names)
 }
@@ -158,8 +174,14 @@ fn install(name: &str, work: &Path, put: impl Fn(&Path) -> Result<(), String>) -
     if ready.exists() {
         return Ok(());
     }
-    say(&format!("==> installing {name} below {}", folder.display()));
     fs::create_dir_all(&folder).map_err(|cause| format!("creating {}: {cause}", folder.display()))?;
+    // Concurrent checks install one at a time: they share installations, and apt fails if another holds its lock.
+    let lock = fs::File::open(work).and_then(|directory| directory.lock().map(|()| directory));
+    let _lock = lock.map_err(|cause| format!("locking {}: {cause}", work.display()))?;
+    if ready.exists() {
+        return Ok(());
+    }
+    say(&format!("==> installing {name} below {}", folder.display()));
     put(&folder).map_err(|cause| format!("{name} cannot be installed: {cause}"))?;
     fs::write(&ready, "").map_err(|cause| format!("writing {}: {cause}", ready.display()))
 }
@@ -217,10 +239,10 @@ fn run_script(
     let transcript = work.join(format!("{}.{}.answers", client.name, protocol.unwrap_or("etcd")));
     fs::write(&transcript, "").map_err(|cause| format!("writing {}: {cause}", transcript.display()))?;
     let security = match protocol {
-        Some(SECURED) => Some(Security::make(binary, &work.join("certificates"))?),
+        Some(SECURED) => Some(Security::make(binary, &scratch(work).join("certificates"))?),
         _ => None,
     };
-    let cluster = start_cluster(binary, &work.join("cluster"), protocol, flags, security.as_ref())?;
+    let cluster = start_cluster(binary, &scratch(work).join("cluster"), protocol, flags, security.as_ref())?;
     let mut command = (client.drive)(&work.join(client.folder), scripts);
     command.envs(security.iter().flat_map(Security::environment));
     command.arg(cluster.endpoints()).env("ANSWERS", &transcript).env("UNUSED_PORTS", cluster.unused_ports());
@@ -256,7 +278,7 @@ fn compare_tools(
         say(&format!("==> {OWN_TOOL}: {} on etcd", tool.display()));
         let transcript = work.join(format!("{OWN_TOOL}.{}.answers", printed.len()));
         fs::write(&transcript, "").map_err(|cause| format!("writing {}: {cause}", transcript.display()))?;
-        let cluster = start_cluster(reference, &work.join("cluster"), None, &[], None)?;
+        let cluster = start_cluster(reference, &scratch(work).join("cluster"), None, &[], None)?;
         let mut command = Command::new("bash");
         command.arg(scripts.join("etcdctl.sh")).arg(cluster.endpoints()).env("UNUSED_PORTS", cluster.unused_ports());
         command.env("ETCDCTL", tool).env("ANSWERS", &transcript).env("WORDS_DIFFER", "yes");

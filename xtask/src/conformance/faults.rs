@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::{PARTITIONED, go, install, install_clientv3, run_command, start_cluster};
+use super::{PARTITIONED, go, install, install_clientv3, run_command, scratch, start_cluster};
 use crate::say;
 
 /// Its name on the command line.
@@ -18,7 +18,7 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     let program = root.join(PROGRAM);
     for protocol in ["raft", PARTITIONED] {
         say(&format!("==> clientv3 {protocol} under faults"));
-        let cluster = start_cluster(binary, &work.join("cluster"), Some(protocol), &[], None)?;
+        let cluster = start_cluster(binary, &scratch(work).join("cluster"), Some(protocol), &[], None)?;
         run_command(go(&folder).arg("run").arg(&program).args([cluster.endpoints(), cluster.process_ids()]))
             .map_err(|cause| format!("clientv3 failed under faults: {cause}\n{}", cluster.logs()))?;
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::{
     RUST_CLIENT, drive_python, etcd_client_cargo, go, install, install_clientv3, install_etcd_client, install_etcd3,
-    run_command, start_cluster,
+    run_command, scratch, start_cluster,
 };
 use crate::{output_of, say};
 
@@ -30,7 +30,7 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
         check_excerpts(&page, language, &read(path)?).map_err(|cause| format!("{PAGE} and {path}: {cause}"))?;
     }
     let programs = build(root, work)?;
-    let cluster = start_cluster(binary, &work.join("cluster"), Some("raft"), &[], None)?;
+    let cluster = start_cluster(binary, &scratch(work).join("cluster"), Some("raft"), &[], None)?;
     let endpoints = cluster.endpoints();
     // With several endpoints, a watch could reach a member that has not applied the compaction yet.
     let endpoint = endpoints.split(',').next().unwrap_or_default();

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{PYTHON, drive_python, install, install_conda, install_requirements, run_command};
+use super::{PYTHON, drive_python, install, install_conda, install_requirements, run_command, scratch};
 use crate::cluster::{clear, free_ports, joined};
 use crate::say;
 
@@ -20,7 +20,7 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     install(PYTHON, work, install_requirements)?;
     let helm = find_helm(work)?;
     say("==> the Helm chart and the Compose file");
-    let data = work.join("pods");
+    let data = scratch(work).join("pods");
     clear(&data)?;
     let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/helm_chart.py"));
     command.env("SINEW", binary).env("HELM", helm).env("DATA", &data);

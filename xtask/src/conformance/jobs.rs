@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::{install, install_python, run_command, start_cluster};
+use super::{install, install_python, run_command, scratch, start_cluster};
 use crate::say;
 
 /// What it is called on the command line.
@@ -37,7 +37,7 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     run_command(generate.args(files.map(|file| format!("{file}.proto"))))?;
 
     say("==> jobs, with workers in Python");
-    let cluster = start_cluster(binary, &work.join("cluster"), Some("raft"), &[], None)?;
+    let cluster = start_cluster(binary, &scratch(work).join("cluster"), Some("raft"), &[], None)?;
     let endpoints = cluster.endpoints();
     let tasks = folder.join("tasks.txt");
     let lines: String = (0..TASKS).map(|at| format!("{}\n", "word ".repeat(at % 7 + 1))).collect();

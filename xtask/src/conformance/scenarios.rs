@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::{
     PARTITIONED, PYTHON, REFERENCE, drive_python, etcd_program, install, install_etcd, install_requirements,
-    missing_packages, run_command, start_cluster, unpack,
+    missing_packages, run_command, scratch, start_cluster, unpack,
 };
 use crate::cluster::{clear, free_ports, joined};
 use crate::say;
@@ -40,7 +40,7 @@ pub(super) fn patroni(root: &Path, work: &Path, binary: &Path) -> Result<(), Str
         run_command(pip.arg(folder.join("packages")).arg("-r").arg(root.join("tests/conformance/patroni.txt")))
     })?;
     say(&format!("==> Patroni with PostgreSQL, {PARTITIONED} with 16 partitions"));
-    let cluster = start_cluster(binary, &work.join("cluster"), Some(PARTITIONED), &["--bcrypt-cost=4"], None)?;
+    let cluster = start_cluster(binary, &scratch(work).join("cluster"), Some(PARTITIONED), &["--bcrypt-cost=4"], None)?;
     let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/patroni_failover.py"));
     command.arg(work.join(PATRONI)).arg(SYSTEM_PYTHON);
     command.args([cluster.endpoints(), cluster.process_ids(), joined(&free_ports(PATRONI_PORTS)?)]);
@@ -53,7 +53,7 @@ pub(super) fn haproxy(root: &Path, work: &Path, binary: &Path) -> Result<(), Str
     install(HAPROXY, work, |folder| unpack_with_libraries(folder, &[HAPROXY]))?;
     install(REFERENCE, work, install_etcd)?;
     say("==> HAProxy in front of three members and an edge");
-    let data = work.join("cluster");
+    let data = scratch(work).join("cluster");
     let cluster = start_cluster(binary, &data, Some("raft"), &[], None)?;
     let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/haproxy_routes.py"));
     command.arg(work.join(HAPROXY)).arg(root.join("deploy/haproxy/haproxy.cfg")).arg(binary);
@@ -77,7 +77,7 @@ fn migration(title: &str, script: &Path, work: &Path, binary: &Path) -> Result<(
     install(PYTHON, work, install_requirements)?;
     install(REFERENCE, work, install_etcd)?;
     say(&format!("==> {title}"));
-    let data = work.join("cluster");
+    let data = scratch(work).join("cluster");
     clear(&data)?;
     let mut command = drive_python(&work.join(PYTHON), script);
     command.env("SINEW", binary).env("REFERENCE", etcd_program(&work.join(REFERENCE), "etcd")?);
