@@ -63,8 +63,7 @@ pub fn build(root: &Path, release: &str) -> Result<PathBuf, String> {
 /// # Errors
 /// A build or a test fails.
 pub fn test_upgrades(root: &Path, all: bool) -> Result<(), String> {
-    let (count, filters): (_, &[_]) =
-        if all { (RELEASES.len(), &["upgrade::", "older_releases::"]) } else { (1, &["upgrade::"]) };
+    let (count, filters): (_, &[_]) = if all { (RELEASES.len(), &["upgrade::"]) } else { (1, &["upgrade::rolling::"]) };
     for (release, _) in RELEASES.iter().rev().take(count) {
         build(root, release)?;
     }

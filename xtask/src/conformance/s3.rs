@@ -15,6 +15,6 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     let server = install_conda(NAME, work, PACKAGE)?.join("minio");
     say("==> backups to MinIO");
     let mut tests = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    tests.args(["test", "--test", "black_box", "--", "--ignored", "archive_faults::"]).current_dir(root);
+    tests.args(["test", "--test", "black_box", "--", "--ignored", "backup::archive_crashes::"]).current_dir(root);
     run_command(tests.env("SINEW_TEST_BINARY", binary).env("SINEW_TEST_MINIO", server))
 }

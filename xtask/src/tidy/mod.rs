@@ -2,7 +2,7 @@
 //!
 //! Each rule is one file, with a `check` function over prepared input and a test with a planted violation. A rule
 //! reports every violation with its file and line; none writes files or uses the network. The check also runs as a test
-//! (`tests/main.rs`), so plain `cargo test` covers it.
+//! (`tests/repository/tidy.rs`), so plain `cargo test` covers it.
 
 pub mod attest;
 pub mod contents;

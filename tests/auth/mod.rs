@@ -1,0 +1,10 @@
+//! Users, roles, tokens and TLS.
+
+mod credentials;
+mod leases;
+mod matrix;
+mod refused_certificates;
+mod tls;
+mod tls_in_service;
+mod tokens;
+mod users;

@@ -1,0 +1,265 @@
+//! `sinew backup` on a bad day: gaps, wrong clusters, damaged objects, failing stores and invalid arguments.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
+use crate::support::cli::run_to_end;
+use crate::support::client::{compact, put};
+use crate::support::cluster::Cluster;
+use crate::support::environment::{binary, is_reference};
+use crate::support::ports::free_port;
+use crate::support::scenario::{eventually, run};
+
+#[test]
+fn an_outage_of_the_archive_loses_nothing_until_a_compaction_leaves_a_gap() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
+        let (client, backup) = (cluster.client(0), archive.start(&cluster, ""));
+        backup.prints(RESTORABLE).await;
+        // Without the directory, the library would create it again.
+        let [changes, aside] = ["changes", "aside"].map(|name| Path::new(&archive.url).join(name));
+        archive.reaches(put(&client, "k", "before").await).await;
+        backup.signal(Signal::STOP);
+        fs::rename(&changes, &aside).and_then(|()| fs::write(&changes, "")).expect("a file in place of the directory");
+        backup.signal(Signal::CONT);
+        let during = put(&client, "k", "during").await;
+        backup.prints("cannot store changes").await;
+        backup.signal(Signal::STOP);
+        fs::remove_file(&changes).and_then(|()| fs::rename(&aside, &changes)).expect("the directory");
+        backup.signal(Signal::CONT);
+        stop(backup).await;
+        assert_eq!(archive.compare(&cluster, during).await, Ok(()));
+
+        let lost = put(&client, "k", "lost").await;
+        put(&client, "k", "compacted").await;
+        compact(&client, put(&client, "k", "kept").await).await;
+        let backup = archive.start(&cluster, "");
+        backup.prints("the archive has a gap").await;
+        backup.prints(RESTORABLE).await;
+        let after = put(&client, "k", "after").await;
+        stop(backup).await;
+        archive.check(0, "backup verify ARCHIVE", "Gap: after revision").await;
+        assert_eq!(archive.compare(&cluster, after).await, Ok(()));
+        for target in [format!("revision={lost}"), "revision=4000000000".into(), "time=1h".into(), "time=0s".into()] {
+            let refusal = archive.check(1, &format!("backup extract ARCHIVE x --to-{target}"), "Restorable are:").await;
+            assert_eq!(refusal.matches(", revisions ").count(), 2, "{refusal}");
+        }
+    });
+}
+
+#[test]
+fn a_process_that_was_paused_for_longer_than_the_retention_continues_at_the_end() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
+        let (client, paused) = (cluster.client(0), archive.start(&cluster, "--retention=1s"));
+        paused.prints(RESTORABLE).await;
+        paused.signal(Signal::STOP);
+        let (stored, other) =
+            (archive.objects("changes").len(), archive.start(&cluster, "--retention=1s --snapshot-every=1s"));
+        eventually("the next segments of the paused process are deleted", || async {
+            put(&client, "k", "meanwhile").await;
+            let first = archive.objects("changes").first().and_then(|it| it.file_stem()?.to_str()?.parse().ok());
+            if first > Some(stored + 3) { Ok(()) } else { Err(format!("{first:?}")) }
+        })
+        .await;
+        stop(other).await;
+        let first = archive.objects("changes").swap_remove(0);
+        paused.signal(Signal::CONT);
+        let last = put(&client, "k", "afterwards").await;
+        stop(paused).await;
+        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+        // A request that was already on its way may have stored one segment.
+        assert!(archive.objects("changes").iter().filter(|path| **path < first).count() <= 1);
+    });
+}
+
+#[test]
+fn another_or_a_reinstalled_cluster_is_refused_until_it_adopts_the_archive() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (archive, mut cluster) = (TestArchive::in_directory(), Cluster::start_with(1, &["--partitions=1"]).await);
+        let fill = async |cluster: &Cluster, value: &str| {
+            for _ in 0..3 {
+                put(&cluster.client(0), "k", value).await;
+            }
+        };
+        fill(&cluster, "original").await;
+        // The last put, which would identify the cluster, is deleted.
+        let backup = archive.start(&cluster, "");
+        backup.prints(RESTORABLE).await;
+        archive.reaches(put(&cluster.client(0), "lock", "").await).await;
+        cluster.succeeds(0, &["del", "lock"]).await;
+        stop(backup).await;
+        let objects = || [archive.objects("changes"), archive.objects("snapshots")].concat();
+        let (before, other) = (objects(), Cluster::start(1).await);
+        let line = |cluster| format!("backup run ARCHIVE --retention=1ms {}", endpoints(cluster));
+        archive.check(2, &line(&other), "it is of cluster").await;
+
+        cluster.kill(0);
+        fs::remove_dir_all(&cluster.nodes[0].data_dir).expect("a data directory");
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        archive.check(2, &line(&cluster), "it reaches revision 6, and this cluster only 1").await;
+        fill(&cluster, "reinstalled").await;
+        fill(&cluster, "reinstalled").await;
+        archive.check(2, &line(&cluster), "a key of this cluster differs").await;
+        assert_eq!(objects(), before);
+
+        stop(archive.start(&other, "--adopt")).await;
+        stop(archive.start(&other, "")).await;
+        archive.check(0, "backup list ARCHIVE", "adopted the archive").await;
+        archive.check(0, "backup extract ARCHIVE new.snap", "Extracted 0 keys").await;
+        archive.check(0, "backup extract ARCHIVE old.snap --to-revision=4", "Extracted 1 key").await;
+    });
+}
+
+#[test]
+fn damage_is_named_with_the_last_restorable_point_and_never_skipped() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (archive, cluster) = (TestArchive::in_directory(), Cluster::start_with(1, &["--partitions=1"]).await);
+        let (client, backup) = (cluster.client(0), archive.start(&cluster, ""));
+        backup.prints(RESTORABLE).await;
+        for number in 0..4 {
+            archive.reaches(put(&client, &format!("key/{number}"), vec![7; 300_000]).await).await;
+        }
+        stop(backup).await;
+        let has_key = |path: &&std::path::PathBuf| path.metadata().expect("a segment").len() > 600;
+        let segment = archive.objects("changes").iter().filter(has_key).nth(1).expect("that of revision 3").clone();
+        let (whole, name) =
+            (fs::read(&segment).expect("a segment"), segment.strip_prefix(&archive.url).expect("a name"));
+        let altered = [&whole[..100], &[whole[100] ^ 1], &whole[101..]].concat();
+        for damaged in [None, Some(&whole[..whole.len() - 1]), Some(&altered[..])] {
+            damaged.map_or_else(|| fs::remove_file(&segment), |bytes| fs::write(&segment, bytes)).expect("a change");
+            let name = name.display().to_string();
+            let report = archive.check(1, "backup verify ARCHIVE -w json", &name).await;
+            assert!(report.contains(r#""to":{"revision":2,"#), "{report}");
+            for target in ["", " --to-revision=5"] {
+                let refusal = archive.check(1, &format!("backup extract ARCHIVE x{target}"), &name).await;
+                assert!(
+                    refusal.contains("revisions 1 to 2") || refusal.contains("before it is revision 2"),
+                    "{refusal}"
+                );
+            }
+            assert_eq!(archive.compare(&cluster, 2).await, Ok(()));
+        }
+
+        // A full disk leaves nothing behind.
+        fs::write(&segment, whole).expect("a segment");
+        let mut limited = Command::new("sh");
+        limited.args(["-c", r#"trap '' XFSZ; ulimit -f 100; exec "$0" backup extract "$1" x"#]).arg(binary());
+        limited.arg(&archive.url).current_dir(archive.folder.path());
+        let ended = run_to_end(limited);
+        assert!(ended.status.code() == Some(1) && ended.output.contains("too large"), "{}", ended.output);
+        assert_eq!(fs::read_dir(archive.folder.path()).expect("a directory").count(), 1);
+
+        // A running backup replaces a lost segment by a snapshot, and continues after a damaged one with a gap.
+        fs::remove_file(&segment).expect("a segment");
+        stop(archive.start(&cluster, "")).await;
+        assert_eq!(archive.compare(&cluster, 5).await, Ok(()));
+        fs::write(archive.objects("changes").last().expect("a segment"), "").expect("a change");
+        stop(archive.start(&cluster, "")).await;
+        archive.check(0, "backup extract ARCHIVE latest.snap", "Extracted 4 keys").await;
+    });
+}
+
+#[test]
+fn a_damaged_snapshot_is_replaced_by_an_earlier_one() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
+        let backup = archive.start(&cluster, "--snapshot-every=1s");
+        backup.prints(RESTORABLE).await;
+        put(&cluster.client(0), "k", "v").await;
+        let is_second =
+            || async { Some(()).filter(|()| archive.objects("snapshots").len() > 1).ok_or_else(String::new) };
+        eventually("a second snapshot", is_second).await;
+        stop(backup).await;
+        let snapshots = archive.objects("snapshots");
+        snapshots[1..].iter().for_each(|path| fs::write(path, "SINEWSN2").expect("a change"));
+        archive.check(1, "backup verify ARCHIVE", ".snap is damaged").await;
+        let output = archive.check(0, "backup extract ARCHIVE a.snap", "Extracted 1 key").await;
+        assert!(output.contains("Warning: snapshots/"), "{output}");
+        fs::write(&snapshots[0], "").expect("a change");
+        archive.check(1, "backup extract ARCHIVE b.snap", "every snapshot").await;
+    });
+}
+
+#[test]
+fn invalid_arguments_are_usage_errors_that_repeat_no_secret() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        // The variables would keep the library on loopback if a check failed.
+        let archive = TestArchive { url: "archive".to_owned(), ..TestArchive::in_bucket(free_port(), "s") };
+        for (line, expected) in [
+            ("backup extract ARCHIVE x --to-time=2027-01-31T09:58:00", "expected a time with an offset"),
+            ("backup extract ARCHIVE x --to-time=1m --to-revision=2", "cannot be used with"),
+            ("backup list gs://bucket", "s3://BUCKET/PREFIX or a directory"),
+            ("backup list s3://id:hunter2@bucket/a", "takes no credentials"),
+            ("migrate --from s3://id:hunter2@bucket/a", "takes no credentials"),
+            ("migrate --from ./ARCHIVE --finish", "--finish --force"),
+            ("backup run ARCHIVE/absent", "is not a directory"),
+            ("backup run ARCHIVE --flush-every=2m", "between 100ms and 1m"),
+            ("backup run ARCHIVE --listen-metrics-urls=2382", "is not like http://"),
+        ] {
+            assert!(!archive.check(2, line, expected).await.contains("hunter2"), "{line}");
+        }
+        archive.check(0, "backup list ARCHIVE", "Nothing is restorable.").await;
+        archive.check(1, "backup verify ARCHIVE", "can restore nothing").await;
+    });
+}
+
+/// A server on loopback that has no objects, and responds to every write with this status and body.
+fn mock_bucket(status: &'static str, body: &'static str) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    std::thread::spawn(move || -> std::io::Result<()> {
+        loop {
+            let mut connection = BufReader::new(listener.accept()?.0);
+            let head: Vec<_> =
+                (&mut connection).lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            connection.read_exact(&mut vec![0; length.unwrap_or(0)])?;
+            let is_write = head.first().is_some_and(|line| line.starts_with("PUT"));
+            let (status, body) = if is_write { (status, body) } else { ("200 OK", "<ListBucketResult/>") };
+            let headers = format!("ETag: \"1\"\r\nConnection: close\r\nContent-Length: {}", body.len());
+            write!(connection.get_mut(), "HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}")?;
+        }
+    });
+    port
+}
+
+#[test]
+fn a_store_that_ignores_the_condition_or_refuses_writes_fails_the_start() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let line = format!("backup run ARCHIVE {}", endpoints(&cluster));
+        TestArchive::in_bucket(mock_bucket("200 OK", ""), "hunter2").check(2, &line, "ignores If-None-Match").await;
+        let denial = "<Error><Code>AccessDenied</Code><Message>not hunter2</Message><Token>hunter3</Token></Error>";
+        let archive = TestArchive::in_bucket(mock_bucket("403 Forbidden", denial), "hunter2");
+        assert!(!archive.check(1, &line, "AccessDenied").await.contains("hunter"));
+    });
+}

@@ -1,0 +1,8 @@
+//! The command line, the configuration, the demo and the checking tools.
+
+mod check;
+mod demo;
+mod settings;
+mod sim;
+mod subcommands;
+mod unix_sockets;

@@ -1,0 +1,180 @@
+//! etcd-style configuration: a configuration file, quoted environment variables, port 0, and external log rotation.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::support::certificates::Certificates;
+use crate::support::cli::run_to_end;
+use crate::support::client::Client;
+use crate::support::cluster::serve;
+use crate::support::environment::is_reference;
+use crate::support::http::get;
+use crate::support::scenario::{eventually, run};
+
+/// A member that logs to a file in JSON; it is killed when the test ends.
+struct Running {
+    process: Child,
+    log: PathBuf,
+}
+
+impl Running {
+    fn start(mut command: Command, log: PathBuf) -> Self {
+        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the program starts");
+        Self { process, log }
+    }
+
+    /// The first line of the log with this message.
+    async fn says(&self, message: &str) -> Value {
+        eventually(message, || async {
+            let text = std::fs::read_to_string(&self.log).map_err(|error| error.to_string())?;
+            let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            lines.into_iter().find(|line| line["msg"] == message).ok_or(text.clone())
+        })
+        .await
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Already gone is what we want.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// The one address in a field of a log line.
+fn address(line: &Value, field: &str) -> SocketAddr {
+    let text = line["fields"][field].as_str().unwrap_or_else(|| panic!("no {field} in {line}"));
+    text.trim_matches(['[', ']']).parse().unwrap_or_else(|error| panic!("{text}: {error}"))
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("a path in UTF-8")
+}
+
+#[test]
+fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let path = |name: &str| folder.path().join(name);
+        let settings = format!(
+            "name: one\r\ndata-dir: {}\r\nlisten-client-urls: http://127.0.0.1:0\r\nadvertise-client-urls: \
+             http://127.0.0.1:0\r\nlisten-peer-urls: http://127.0.0.1:0\r\nlisten-metrics-urls: \
+             http://127.0.0.1:0\r\nlog-format: json\r\nlog-outputs: [{}]\r\nsnapshot-count: 10000\r\n",
+            text(&path("data")),
+            text(&path("log")),
+        );
+        std::fs::write(path("etcd.yml"), settings).expect("a file");
+        let mut command = serve();
+        command.args(["--config-file", text(&path("etcd.yml"))]);
+        let member = Running::start(command, path("log"));
+
+        let ports = member.says("serving").await;
+        let clients = address(&ports, "clients");
+        let client = Client::new(&clients.to_string());
+        eventually("a put", || async { client.put("a", "1").await.map_err(|status| status.to_string()) }).await;
+        let members = client.members().await.expect("the members").members;
+        assert_eq!(members[0].client_urls, [format!("http://{clients}")]);
+
+        let probes = address(&ports, "health_and_metrics").port();
+        for path in ["/health", "/livez", "/readyz", "/metrics"] {
+            let response = tokio::task::spawn_blocking(move || get(probes, path)).await.expect("a thread");
+            let (code, body) = response.expect("an answer");
+            assert_eq!(code, 200, "{path}: {body}");
+        }
+
+        std::fs::rename(path("log"), path("log.1")).expect("the log is moved away");
+        kill_process(Pid::from_child(&member.process), Signal::HUP).expect("a signal");
+        member.says("reopened the log file").await;
+        client.put("a", "2").await.expect("the member goes on");
+    });
+}
+
+#[test]
+fn a_configuration_file_with_a_merge_key_requires_client_certificates() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let (certificates, foreign) = (Certificates::new(), Certificates::new());
+        let file = |name: &str| text(&certificates.file(name)).to_owned();
+        let start = |security: &str| {
+            let settings = format!(
+                "name: 01\ndata-dir: {}\nlisten-client-urls: https://127.0.0.1:0\nadvertise-client-urls: \
+                 https://127.0.0.1:0\nlisten-peer-urls: http://127.0.0.1:0\nlog-format: json\nlog-outputs: [{}]\n\
+                 common: &tls {{client-cert-auth: true, trusted-ca-file: {}}}\n\
+                 client-transport-security: {{{security}, cert-file: {}, key-file: {}}}\n",
+                file("data"),
+                file("log"),
+                file("ca.crt"),
+                file("server.crt"),
+                file("server.key"),
+            );
+            std::fs::write(file("etcd.yml"), settings).expect("a file");
+            let mut command = serve();
+            command.args(["--config-file", &file("etcd.yml")]);
+            command
+        };
+        let member = Running::start(start("<<: *tls"), certificates.file("log"));
+        let clients = address(&member.says("serving").await, "clients").to_string();
+        let members = async |name: &str| {
+            let client = certificates.client_as(name, &clients).await?;
+            client.members().await.map_err(|status| status.to_string())
+        };
+        let listed = eventually("the members", || members("client")).await.members;
+        for extension in ["crt", "key"] {
+            std::fs::copy(foreign.file(&format!("client.{extension}")), file(&format!("foreign.{extension}")))
+                .expect("a copy");
+        }
+        assert!(members("foreign").await.is_err(), "the port accepts any client");
+        assert_eq!(listed[0].name, "01");
+        drop(member);
+
+        let ended = run_to_end(start("client-cert-auht: true"));
+        assert!(!ended.status.success() && ended.output.contains("client-cert-auht"), "{}", ended.output);
+    });
+}
+
+#[test]
+fn variables_may_have_quotes_and_the_log_stays_on_its_own_disk() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let path = |name: &str| folder.path().join(name);
+        let start = |log: &str, flags: &[&str]| {
+            let mut command = serve();
+            command.args(["--data-dir", text(&path("data")), "--log-format=json", "--debug=false"]).args(flags);
+            command
+                .env("ETCD_LISTEN_CLIENT_URLS", "\"http://127.0.0.1:0\"")
+                .env("ETCD_LISTEN_PEER_URLS", "http://127.0.0.1:0\r");
+            command.env("ETCD_LOG_LEVEL", "INFO").env("ETCD_ENABLE_V2", "true");
+            command.env("ETCD_QUOTA_BACKEND_BYTES", "0x100000000").env("ETCD_LOG_OUTPUTS", path(log));
+            command
+        };
+        let fast = path("fast/wal");
+        for (log, flags) in [("first", &["--wal-dir", text(&fast)][..]), ("second", &[])] {
+            let member = Running::start(start(log, flags), path(log));
+            let client = Client::new(&address(&member.says("serving").await, "clients").to_string());
+            if log == "first" {
+                eventually("a put", || async { client.put("a", "1").await.map_err(|status| status.to_string()) }).await;
+            }
+            let found =
+                eventually("a get", || async { client.get("a").await.map_err(|status| status.to_string()) }).await;
+            assert_eq!(found.count, 1);
+        }
+        assert!(std::fs::read_dir(&fast).expect("a directory").count() > 0);
+
+        std::fs::rename(path("fast"), path("unmounted")).expect("the disk is gone");
+        let ended = run_to_end(start("third", &[]));
+        assert!(!ended.status.success() && ended.output.contains("mount the disk"), "{}", ended.output);
+    });
+}

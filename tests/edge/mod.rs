@@ -1,0 +1,4 @@
+//! Edges, which serve a copy of the keys.
+
+mod authentication;
+mod serving;

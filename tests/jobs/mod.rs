@@ -1,0 +1,5 @@
+//! Jobs with real workers.
+
+mod commands;
+mod edge_cases;
+mod workers;

@@ -1,0 +1,8 @@
+//! Moving data between clusters: etcd's files, imports and standbys.
+
+mod etcd_export;
+mod etcd_restore;
+mod import;
+mod migrate;
+mod standby;
+mod verify;

@@ -1,0 +1,119 @@
+//! Locks, elections and jobs through a member that holds no partition: only other members can wake its requests.
+
+use std::time::Duration;
+
+use api::etcdserverpb::maintenance_client::MaintenanceClient;
+use api::etcdserverpb::{CompactionRequest, MoveLeaderRequest, PutRequest};
+use api::v3electionpb::LeaderRequest;
+use api::v3electionpb::election_client::ElectionClient;
+use tonic::Status;
+
+use crate::support::cli::{Ended, run_to_end};
+use crate::support::client::{put_request, revision};
+use crate::support::cluster::Cluster;
+use crate::support::contention::{Candidate, Contended, available, observed, wait_for_count};
+use crate::support::environment::is_reference;
+use crate::support::files::{file, path};
+use crate::support::jobs::job;
+use crate::support::metrics::metrics;
+use crate::support::scenario::{eventually, run};
+
+#[test]
+fn locks_and_elections_are_handed_over_on_a_member_without_replicas() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let mut cluster = Cluster::start_with(4, &["--partitions=2", "--replication-factor=3"]).await;
+        let killed = cluster.set_drained(3, true).await.leaders[1];
+        let (holder, waiter) = (cluster.client((killed + 1) % 3), cluster.client(3));
+        let first = available("a lease", || holder.grant(600)).await;
+        let second = available("a lease", || waiter.grant(600)).await;
+
+        // These directories are in both partitions.
+        let mut locks = Vec::new();
+        for number in 0..8 {
+            locks.push(Contended::new(format!("lock{number}"), (&holder, first), (&waiter, second)).await);
+        }
+        locks.remove(0).unlock(&holder).await;
+
+        // The holder's key is moved to a lease that is never renewed.
+        let expiring = locks.remove(0);
+        available("a short lease", || async {
+            let lease = holder.grant(2).await?;
+            let put = PutRequest { lease, ..put_request(&expiring.key, "") };
+            holder.put_request(put).await.map_err(|status| Status::unavailable(status.to_string()))
+        })
+        .await;
+        expiring.wait_for_handover().await;
+
+        // The observer starts after the leader's last write has been compacted.
+        let (one, two) = (Candidate(holder.clone(), first), Candidate(waiter.clone(), second));
+        let leader = one.campaign("one").await;
+        available("a compaction", || async {
+            holder.put("later", "").await?;
+            let revision = revision(holder.put("later", "").await?.header.as_ref());
+            holder.kv().compact(CompactionRequest { revision, physical: false }).await
+        })
+        .await;
+        let observe = ElectionClient::new(waiter.channel()).observe(LeaderRequest { name: "election".into() }).await;
+        let mut observer = observe.expect("a stream").into_inner();
+        assert_eq!(observed(&mut observer, "one").await, ["one"]);
+        let successor = tokio::spawn(async move { two.campaign("two").await });
+
+        cluster.kill(killed);
+        for lock in locks {
+            lock.unlock(&holder).await;
+        }
+        let mut expected: Vec<_> = (0..20).map(|number| number.to_string()).collect();
+        for value in &expected {
+            one.proclaim(&leader, value).await;
+        }
+        assert!(!successor.is_finished(), "there are two leaders");
+        one.resign(&leader).await;
+        expected.push("two".to_owned());
+        assert_eq!(observed(&mut observer, "two").await, expected);
+        assert!(successor.await.expect("no panic").rev > leader.rev);
+    });
+}
+
+#[test]
+fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
+    if is_reference() {
+        return;
+    }
+    run(async {
+        let cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1"]).await;
+        let at = cluster.holders().await.empty[0];
+        let target_id = cluster.client(at).id().await;
+        eventually("the member without replicas leads", || async {
+            let leader = cluster.client(cluster.leader().await);
+            let moved = MaintenanceClient::new(leader.channel()).move_leader(MoveLeaderRequest { target_id }).await;
+            if cluster.leader().await == at { Ok(()) } else { Err(format!("{moved:?}")) }
+        })
+        .await;
+        let reads = || async { metrics(&cluster, at).await.values("sinew_remote_calls_total", "service=\"read\"") };
+        eventually("the reaper finds no job, and stops reading", || async {
+            let before = reads().await.iter().sum::<f64>();
+            tokio::time::sleep(Duration::from_millis(1100)).await;
+            let after = reads().await.iter().sum::<f64>();
+            if before > 0.0 && after <= before { Ok(()) } else { Err(format!("{before} reads, then {after}")) }
+        })
+        .await;
+
+        let done = |words: &[&str]| {
+            let mut command = job(&cluster, words);
+            command.env("SINEW_ENDPOINTS", cluster.nodes[at].endpoint());
+            let Ended { status, output } = run_to_end(command);
+            assert!(status.success(), "{words:?}: {output}");
+            output
+        };
+        let tasks: String = (0..20).map(|number| format!("{number}\n")).collect();
+        done(&["submit", "numbers", "--lanes=4", "-f", path(&file(&tasks))]);
+        // The worker exits when the reaper has ended the job.
+        done(&["work", "numbers", "--parallel=4", "--", "cat"]);
+        assert!(done(&["verify", "numbers"]).contains("each of 20 tasks is accounted for exactly once"));
+        done(&["remove", "numbers"]);
+        wait_for_count(&cluster.client(at), "sinew-jobs/", 0).await;
+    });
+}

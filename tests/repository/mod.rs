@@ -1,0 +1,5 @@
+//! The repository's rules, manual and packages.
+
+mod packaging;
+mod readme;
+mod tidy;

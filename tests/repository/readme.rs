@@ -1,0 +1,118 @@
+//! Runs the example commands of the README, the first steps and the operator pages exactly as they are written.
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::environment::{binary, is_reference};
+use crate::support::ports::free_ports;
+
+/// The line that puts `sinew` where the others look for it.
+const INSTALL: &str = "cargo install --locked --path crates/sinew";
+/// The first command, and the same without the build.
+const RUN: &str = "cargo run -- demo";
+const DEMO: &str = "sinew demo";
+
+/// A line after a `$`, with what belongs to it, and what the page says that it prints.
+struct Typed {
+    words: String,
+    printed: String,
+}
+
+#[test]
+fn the_commands_of_the_first_pages_work_in_order() {
+    if is_reference() {
+        return;
+    }
+    let mut lines = typed("README.md");
+    let install = lines.iter().position(|line| line.words.starts_with(INSTALL)).expect("how to install it");
+    assert!(lines[0].words.starts_with(RUN), "the README does not start with {RUN}");
+    let is_cargo = |line: &Typed| line.words.starts_with("cargo ");
+    assert!(lines[..install].iter().all(is_cargo), "`sinew` is typed before it is installed");
+    assert!(xtask::root().join("crates/sinew/Cargo.toml").exists(), "what {INSTALL} installs");
+    lines.drain(..=install);
+    assert!(!lines.is_empty(), "nothing is done with the demonstration");
+    lines.extend(typed("docs/first-steps.md"));
+    lines.extend(typed("docs/troubleshooting.md"));
+    lines.extend(typed("docs/backup.md"));
+
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    // What `cargo install` leaves behind: the program under its name, in a folder of the path.
+    symlink(binary(), folder.path().join("sinew")).expect("a link");
+    let demo = Demo::start(folder.path());
+    for line in lines {
+        let output =
+            in_shell(folder.path(), &line.words).env("ETCDCTL_ENDPOINTS", &demo.endpoints).output().expect("a shell");
+        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "{}\n{out}{err}", line.words);
+        assert!(line.printed.is_empty() || out.trim_end() == line.printed.trim_end(), "{}\n{out}{err}", line.words);
+    }
+}
+
+#[test]
+fn the_manual_states_what_users_of_etcd_and_of_earlier_releases_do_not_expect() {
+    for (page, statement) in [
+        ("README.md", "v2 API"),
+        ("docs/compatibility.md", "v2 API"),
+        ("docs/compatibility.md", "may still raise the revision"),
+        ("docs/compatibility.md", "`Barrier` recipe"),
+        ("docs/tls.md", "sinew serve --listen-peer-urls https://10.0.0.1:2380 --initial-advertise-peer-urls https://"),
+        ("CHANGELOG.md", "`sinew status` has new wording, and exits with code 1"),
+    ] {
+        let text = std::fs::read_to_string(xtask::root().join(page)).expect("a page");
+        let unwrapped = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(unwrapped.contains(statement), "{page} does not say: {statement}");
+    }
+}
+
+/// The lines after a `$` in the examples of a page; a text for standard input belongs to its command.
+fn typed(page: &str) -> Vec<Typed> {
+    let text = std::fs::read_to_string(xtask::root().join(page)).expect("a page");
+    let examples = text.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let commands = examples.flat_map(|example| example.split("$ ").skip(1));
+    let commands = commands.map(|command| {
+        let end = command.find("\nEND\n").map_or_else(|| command.find('\n'), |at| Some(at + "\nEND".len()));
+        let (words, printed) = command.split_at(end.unwrap_or(command.len()));
+        Typed { words: words.to_owned(), printed: printed.trim_start_matches('\n').to_owned() }
+    });
+    commands.collect()
+}
+
+fn in_shell(path: &Path, words: &str) -> Command {
+    let others = std::env::var("PATH").unwrap_or_default();
+    let mut command = Command::new("sh");
+    command
+        .current_dir(path)
+        .args(["-c", words])
+        .env("PATH", format!("{}:{others}", path.display()))
+        .stdin(Stdio::null());
+    command
+}
+
+/// The first terminal.
+struct Demo {
+    process: Child,
+    endpoints: String,
+}
+
+impl Demo {
+    fn start(path: &Path) -> Self {
+        // Ports of its own, since others may run on this machine; `exec`, so that Ctrl-C reaches it.
+        let words = format!("exec {DEMO} --base-port {}", free_ports(6));
+        let mut process = in_shell(path, &words).stdout(Stdio::piped()).spawn().expect("a shell");
+        let said = BufReader::new(process.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+        let endpoints = said.into_iter().find_map(|line| Some(line.split_once("ETCDCTL_ENDPOINTS=")?.1.to_owned()));
+        Self { process, endpoints: endpoints.expect("the demonstration says where it listens") }
+    }
+}
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        // Its data goes with it, however this ended.
+        let _ = kill_process(Pid::from_child(&self.process), Signal::INT);
+        let _ = self.process.wait();
+    }
+}

@@ -1,0 +1,156 @@
+//! Runs `sinew check cluster` alongside a scenario to generate load, record every response and return a verdict.
+//!
+//! The load runs until the scenario finishes, so the result does not depend on the speed of the machine.
+
+use std::fs;
+use std::process::{Child, Command, Stdio};
+
+use ::check::history::{Lock, Operation, Outcome, Request, Response};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::support::environment::binary;
+use crate::support::scenario::{TIMEOUT, eventually};
+
+/// Longer than any scenario; it is ended by Ctrl-C.
+const DURATION: &str = "10m";
+/// A request to an unresponsive node must not hold its client until the scenario is over.
+const FAULT_TIMEOUT: &str = "2s";
+/// The errors that the load provokes, by letting its leases expire and its locks pass to others.
+const PROVOKED_ERRORS: [&str; 2] = ["lease not found", "fence"];
+/// A request for a lock that waits longer may outlive its lease, which the load records as an unknown outcome.
+const LOCK_WAIT_NS_MAX: u64 = 1_000_000_000;
+/// Acknowledged writes that make a verdict worth something.
+const WRITES_MIN: usize = 50;
+
+/// A running load with its judge.
+pub(crate) struct Judge {
+    process: Option<Child>,
+    /// Holds `words`, what it says meanwhile, and `history`, every answer, line by line.
+    files: tempfile::TempDir,
+}
+
+impl Judge {
+    /// Starts the load against `endpoints`, and waits until it runs.
+    pub(crate) async fn start(endpoints: &[String], seed: u64) -> Self {
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &["--clients=6"]).await
+    }
+
+    /// The same with mostly transactions over several keys.
+    pub(crate) async fn of_transactions(endpoints: &[String], seed: u64) -> Self {
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &["--clients=6", "--transactions"]).await
+    }
+
+    /// The same with so many clients for each endpoint that their transactions run in batches.
+    pub(crate) async fn of_batches(endpoints: &[String], seed: u64) -> Self {
+        let clients = format!("--clients={}", 7 * endpoints.len());
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &[&clients, "--transactions"]).await
+    }
+
+    /// The same for a scenario without faults, in which no request is abandoned for being slow.
+    pub(crate) async fn of_planned_changes(endpoints: &[String], seed: u64) -> Self {
+        Self::start_with(endpoints, seed, "30s", &["--clients=6", "--transactions"]).await
+    }
+
+    async fn start_with(endpoints: &[String], seed: u64, timeout: &str, flags: &[&str]) -> Self {
+        let mut command = Command::new(binary());
+        command.args(["check", "cluster", "--duration", DURATION, "--rate", "200", "-w", "json"]);
+        command.args(["--command-timeout", timeout, "--dial-timeout", "1s", "--seed", &seed.to_string()]);
+        command.args(flags).args(["--endpoints", &endpoints.join(",")]);
+        let files = tempfile::tempdir().expect("a temporary directory");
+        command.arg("--record").arg(files.path().join("history"));
+        let errors = fs::File::create(files.path().join("words")).expect("a temporary file");
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(errors);
+        let judge = Self { process: Some(command.spawn().expect("the program starts")), files };
+        eventually("the load runs", || async {
+            let words = judge.words();
+            if words.contains("The load is running") { Ok(()) } else { Err(words) }
+        })
+        .await;
+        judge
+    }
+
+    fn words(&self) -> String {
+        fs::read_to_string(self.files.path().join("words")).unwrap_or_default()
+    }
+
+    fn operations(&self) -> Vec<Operation> {
+        let history = fs::read_to_string(self.files.path().join("history")).unwrap_or_default();
+        // The first line is the header, and the last one may be incomplete.
+        history.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    }
+
+    /// Whether the history so far has enough writes, and something to judge for every property.
+    fn has_enough(&self) -> Result<(), String> {
+        let (mut writes, mut locks, mut events) = (0, 0, 0);
+        for operation in self.operations() {
+            let Some(response) = operation.response() else { continue };
+            writes += usize::from(operation.request.may_write());
+            match (&operation.request, response) {
+                // A lock has a lease, too.
+                (Request::Lock(Lock::Acquire { .. }), Response::Lock { .. }) => locks += 1,
+                (_, Response::Watch { batches }) => events += batches.iter().flat_map(|batch| &batch.events).count(),
+                _ => {}
+            }
+            if writes > WRITES_MIN && locks > 0 && events > 0 {
+                return Ok(());
+            }
+        }
+        Err(format!("{writes} writes, {locks} locks, {events} events: {}", self.words()))
+    }
+
+    /// Ends the load once it has done enough. Fails the test unless a correct store could have given all answers.
+    pub(crate) async fn verdict(mut self) -> Value {
+        self.finish().await
+    }
+
+    /// Like [`Judge::verdict`], and also fails the test if a request had an unknown outcome or an unprovoked error.
+    pub(crate) async fn verdict_without_errors(mut self) {
+        self.finish().await;
+        let mut errors = self.operations();
+        errors.retain(|operation| match &operation.outcome {
+            Outcome::Done { .. } => false,
+            Outcome::Failed { reason } => !PROVOKED_ERRORS.iter().any(|provoked| reason.contains(provoked)),
+            Outcome::Unknown => {
+                let has_waited = operation.returned.is_some_and(|at| at - operation.invoked > LOCK_WAIT_NS_MAX);
+                !(has_waited && matches!(operation.request, Request::Lock(Lock::Acquire { .. })))
+            }
+        });
+        assert!(errors.is_empty(), "{} errors, starting with {:?}", errors.len(), &errors[..errors.len().min(10)]);
+    }
+
+    async fn finish(&mut self) -> Value {
+        // Faults that follow each other quickly leave the clients little time between two elections.
+        eventually("the load does enough to be judged", || async { self.has_enough() }).await;
+        let process = self.process.take().expect("judged once");
+        kill_process(Pid::from_child(&process), Signal::INT).expect("a signal");
+        let output = tokio::task::spawn_blocking(|| process.wait_with_output());
+        let output = tokio::time::timeout(2 * TIMEOUT, output).await.expect("the verdict takes too long");
+        let output = output.expect("a thread").expect("the program ends");
+        let text = String::from_utf8_lossy(&output.stdout);
+        let json: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}{}", self.words()));
+        let properties = json["properties"].as_array().expect("a list");
+        // Many unknown outcomes, as on a slow machine, exhaust the search for an order that ignores revisions. The
+        // order of the revisions, which must be possible all the same, is such an order.
+        let gave_up = |one: &Value| one["property"] == "linearizable" && one["verdict"] == "undecided";
+        assert!(properties.iter().all(|one| one["verdict"] == "possible" || gave_up(one)), "{text}");
+        assert_eq!(output.status.code(), Some(i32::from(properties.iter().any(gave_up))), "{text}{}", self.words());
+        assert_eq!(json["run"]["came_back"], true, "{text}");
+        assert!(json["run"]["writes"].as_u64() > Some(WRITES_MIN as u64), "{text}");
+        for property in ["revision-order", "linearizable", "session", "watch", "lease", "lock"] {
+            let found = properties.iter().find(|one| one["property"] == property).expect("the property");
+            assert!(found["judged"].as_u64() > Some(0) || gave_up(found), "{property} judged nothing: {text}");
+        }
+        json
+    }
+}
+
+impl Drop for Judge {
+    fn drop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            // Already gone is what we want.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}

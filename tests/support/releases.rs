@@ -1,0 +1,136 @@
+//! Runs members and tools of earlier releases, which `cargo xtask upgrade` builds.
+
+use std::cell::Cell;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use api::ErrorCode;
+use base::ClusterVersion;
+use tonic::Code;
+
+use crate::support::background::Background;
+use crate::support::cli::run_to_end;
+use crate::support::cluster::Cluster;
+use crate::support::leases::lose_fence;
+use crate::support::scenario::{TIMEOUT, eventually, run};
+use crate::support::versions::{format, wait_for_format};
+
+/// What a member logs about a peer of this release.
+pub(crate) fn advice(old: ClusterVersion) -> String {
+    format!("runs Sinew {}, but a rolling upgrade to 0.4 must start from 0.3", old.release())
+}
+
+/// The binary of a release, which `cargo xtask release` has built.
+pub(crate) fn program(release: ClusterVersion) -> PathBuf {
+    let program = xtask::release::program(&xtask::root(), &release.release());
+    assert!(program.exists(), "{} is missing: run `cargo xtask release {}`", program.display(), release.release());
+    program
+}
+
+/// Starts a cluster of a release, and waits until it has reached that release's cluster version.
+pub(crate) async fn start_with_release(release: ClusterVersion, size: usize, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(size, flags);
+    for at in 0..size {
+        cluster.nodes[at].program = Some(program(release));
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
+    wait_for_format(&cluster, release).await;
+    cluster
+}
+
+/// Stops a node as an operator does, and selects the release that it starts with next; `None` is this one.
+pub(crate) async fn install(cluster: &mut Cluster, at: usize, release: Option<ClusterVersion>) {
+    cluster.terminate(at);
+    assert!(cluster.wait_exit(at).await.success(), "node {at}");
+    cluster.nodes[at].program = release.map(program);
+}
+
+/// Restarts a node with a release.
+pub(crate) async fn start_as(cluster: &mut Cluster, at: usize, release: Option<ClusterVersion>) {
+    install(cluster, at, release).await;
+    cluster.restart(at);
+    cluster.wait_ready().await;
+}
+
+/// Checks the table of texts against a release that has no error codes, and none of the errors in `absent`.
+pub(crate) fn check_error_texts(release: ClusterVersion, absent: &[ErrorCode]) {
+    // Some of these errors need a crash at a certain step, or a huge response, so they are looked up in the binary.
+    let binary = fs::read(program(release)).expect("a readable binary");
+    let binary = String::from_utf8_lossy(&binary);
+    for (text, code) in ErrorCode::RELEASED_TEXTS {
+        assert_eq!(binary.contains(text), !absent.contains(&code), "{text}");
+    }
+    run(async {
+        let cluster = start_with_release(release, 1, &[]).await;
+        let status = lose_fence(&cluster.client(0), "key").await;
+        assert_eq!(ErrorCode::of(&status), Some(ErrorCode::FenceLost), "{status:?}");
+    });
+}
+
+/// Runs the subcommands that every release has against this one.
+pub(crate) fn check_tools(release: ClusterVersion) {
+    run(async {
+        let cluster = Cluster::start(3).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        let folder = tempfile::tempdir().expect("a directory");
+        let check = |arguments: &str, expected: &str| {
+            let mut command = Command::new(program(release));
+            command.args(arguments.split(' ')).current_dir(folder.path());
+            command.args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints", &cluster.nodes[0].endpoint()]);
+            let ended = run_to_end(command);
+            assert!(ended.status.success() && ended.output.contains(expected), "{arguments}: {}", ended.output);
+        };
+        check("put greeting hello", "OK\n");
+        check("get greet --prefix", "greeting\nhello\n");
+        check("lease grant 600", "granted with TTL(600s)");
+        check("member list", "started, n2");
+        check("endpoint health --cluster", "is healthy");
+        check("snapshot save saved", "saved");
+        check("del greeting", "1\n");
+        check("compaction 3", "compacted revision 3");
+    });
+}
+
+/// Checks that the command-line tools of a release report an unknown outcome as such.
+pub(crate) fn check_unknown_outcomes(release: ClusterVersion) {
+    run(async {
+        let cluster = Cluster::start(2).await;
+        let (logs, rounds) = (tempfile::tempdir().expect("a directory"), Cell::new(0));
+        // A leader that has already stepped down rejects a write. Only a round in which it accepts all three counts.
+        let (status, put, txn) = eventually("three writes that time out and are applied", || async {
+            let round = rounds.replace(rounds.get() + 1);
+            let keys = ["call", "put", "txn"].map(|name| format!("{name}{round}"));
+            let leader = cluster.leader().await;
+            let client = cluster.client(leader).with_timeout(TIMEOUT);
+            let start = |arguments: &[&str]| {
+                let mut command = Command::new(program(release));
+                command.args(arguments).args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints"]);
+                command.arg(cluster.nodes[leader].endpoint());
+                Background::start_interactive(command, logs.path().join(arguments[0]))
+            };
+            let txn = start(&["txn", "begin"]);
+            txn.prints("the transaction reads revision").await;
+            cluster.pause(1 - leader);
+            txn.send(&format!("put {} v\ncommit", keys[2]));
+            let put = start(&["put", &keys[1], "v"]);
+            let (call, put, txn) = tokio::join!(client.put(&keys[0], "v"), put.ended(), txn.ended());
+            cluster.resume(1 - leader);
+            for key in &keys {
+                let read = || async { client.get(key).await.map_err(|status| status.to_string()) };
+                let found = eventually("a quorum", read).await.kvs;
+                assert_eq!(found.first().ok_or_else(|| format!("{key} was not applied"))?.version, 1, "{key}");
+            }
+            Ok((call.err().ok_or("the follower responded before it stopped")?, put, txn))
+        })
+        .await;
+        // etcd's Go client would send the write again after `DeadlineExceeded`.
+        assert_eq!(status.code(), Code::Internal, "{status}");
+        // Release 0.2 prints the server's message, and later ones replace it with the text that scripts expect.
+        let is_verbatim = release == ClusterVersion::SECOND;
+        let expected = if is_verbatim { "etcdserver: request timed out" } else { "context deadline exceeded" };
+        assert!(!put.status.success() && put.output.contains(expected), "{}", put.output);
+        assert_eq!(txn.status.code(), Some(3), "the exit code of an unknown outcome: {}", txn.output);
+    });
+}

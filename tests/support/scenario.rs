@@ -1,0 +1,56 @@
+//! Runs a scenario: its runtime, its timeouts and its random numbers.
+
+use std::future::Future;
+use std::time::{Duration, Instant};
+
+/// How long a scenario may take before it counts as stuck. Far above what it needs: a busy machine is no failure.
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long to wait for something that must happen. Waits end as soon as it has.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs one scenario on a runtime of its own.
+pub(crate) fn run(scenario: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        tokio::time::timeout(SCENARIO_TIMEOUT, scenario).await.expect("the scenario is stuck");
+    });
+}
+
+/// Asks `attempt` until it says yes, or fails the test with `what` and the last answer.
+pub(crate) async fn eventually<T, F: Future<Output = Result<T, String>>>(
+    what: &str,
+    mut attempt: impl FnMut() -> F,
+) -> T {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match attempt().await {
+            Ok(found) => return found,
+            Err(reason) => assert!(Instant::now() < deadline, "{what}: not after {TIMEOUT:?}: {reason}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Reports that the calling test cannot run here. Writes past the output capture, which hides what a passing test says.
+pub(crate) fn skip(reason: &str) {
+    let thread = std::thread::current();
+    let line = format!("SKIPPED {}: {reason}\n", thread.name().expect("a test's thread has its name"));
+    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).expect("standard error");
+}
+
+/// The seed of this run: fixed unless the environment names one, so that a failure can be repeated.
+pub(crate) fn seed(scenario: u64) -> base::Prng {
+    let chosen = std::env::var("SINEW_TEST_SEED").ok().map(|text| text.parse::<u64>().expect("SINEW_TEST_SEED"));
+    base::Prng::new(chosen.unwrap_or(20_261_121).wrapping_add(scenario))
+}
+
+/// A random duration between two numbers of milliseconds.
+pub(crate) fn between(prng: &mut base::Prng, least_ms: u64, most_ms: u64) -> Duration {
+    Duration::from_millis(least_ms + prng.below(most_ms - least_ms))
+}
+
+#[expect(clippy::print_stderr, reason = "figures are there to be read")]
+pub(crate) fn say(figures: &str) {
+    eprintln!("{figures}");
+}

@@ -1,0 +1,388 @@
+//! Cross-partition transactions, as clients and operators see them.
+
+use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use api::etcdserverpb::request_op::Request as AnyRequest;
+use api::etcdserverpb::response_op::Response as AnyResponse;
+use api::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+};
+use api::sinew::v1::ListTransactionsRequest;
+use api::sinew::v1::partitions_client::PartitionsClient;
+use tonic::{Code, Status};
+
+use crate::support::cli::{Ended, run_to_end, typed};
+use crate::support::client::{Client, get_request, prefix_request, put_op, put_request, revision, with_metadata};
+use crate::support::cluster::Cluster;
+use crate::support::environment::binary;
+use crate::support::leases::fenced;
+use crate::support::partitions::SIXTEEN;
+use crate::support::ports::free_port;
+use crate::support::scenario::{eventually, run};
+use crate::support::watch::{Stream, prefix};
+
+fn op(request: AnyRequest) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+fn get_op(key: &str) -> RequestOp {
+    op(AnyRequest::RequestRange(get_request(key)))
+}
+
+fn absent(key: &str) -> Compare {
+    Compare {
+        key: key.to_owned().into(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Version.into(),
+        target_union: Some(TargetUnion::Version(0)),
+        ..Default::default()
+    }
+}
+
+/// The values that the reads of an answer show, nested ones included.
+fn values(reply: &TxnResponse) -> Vec<String> {
+    let shown = reply.responses.iter().flat_map(|response| match &response.response {
+        Some(AnyResponse::ResponseRange(range)) => {
+            range.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).collect()
+        }
+        Some(AnyResponse::ResponseTxn(nested)) => values(nested),
+        _ => Vec::new(),
+    });
+    shown.collect()
+}
+
+async fn committed_by(client: &Client, protocol: &str, request: TxnRequest) -> Result<TxnResponse, Status> {
+    client.kv().txn(with_metadata("sinew-commit", protocol, request)).await.map(tonic::Response::into_inner)
+}
+
+#[test]
+fn a_transaction_over_partitions_does_all_or_nothing_at_one_revision() {
+    run(async {
+        let cluster = Cluster::start_with(3, &SIXTEEN).await;
+        let (client, other) = (cluster.client(0), cluster.client(1));
+        let mut watch = Stream::open(&client).await;
+        watch.created(prefix("t/")).await;
+        let keys: Vec<String> = (0..12).map(|number| format!("t/{number:02}")).collect();
+        let create = |value: &str| TxnRequest {
+            compare: keys.iter().map(|key| absent(key)).collect(),
+            success: keys.iter().map(|key| put_op(key, value)).collect(),
+            failure: vec![op(AnyRequest::RequestRange(prefix_request("t/")))],
+        };
+        // By each protocol; a name that is none does nothing.
+        let refused = committed_by(&client, "four-phase", create("no")).await.expect_err("no protocol");
+        assert!(refused.code() == Code::InvalidArgument && refused.message().contains("three-phase"), "{refused}");
+        for protocol in ["parallel", "two-phase", "three-phase"] {
+            let done = committed_by(&client, protocol, create(protocol)).await.expect("a transaction");
+            assert!(done.succeeded, "{protocol}");
+            let at = revision(done.header.as_ref());
+            let found = other.range(prefix_request("t/")).await.expect("a read");
+            assert_eq!(found.count, 12);
+            assert!(found.kvs.iter().all(|kv| kv.mod_revision == at && kv.value == protocol.as_bytes()), "{found:?}");
+            // All events of a revision come together.
+            assert_eq!(next_batch(&mut watch).await, vec![at; 12]);
+            let again = other.txn(create("again")).await.expect("a transaction");
+            assert_eq!((again.succeeded, values(&again)), (false, vec![protocol.to_owned(); 12]));
+            let all = DeleteRangeRequest { key: "t/".into(), range_end: "t0".into(), prev_kv: true };
+            let gone = client.kv().delete_range(all).await.expect("a delete of everything").into_inner();
+            assert_eq!((gone.deleted, gone.prev_kvs.len()), (12, 12));
+            assert_eq!(next_batch(&mut watch).await.len(), 12);
+        }
+        assert_eq!(other.range(prefix_request("t/")).await.expect("a read").count, 0);
+
+        // Reads see the writes before them; a nested transaction its own branch; the rest as etcd.
+        let nested = TxnRequest {
+            compare: vec![absent("t/02")],
+            success: vec![put_op("t/02", "nested"), get_op("t/02")],
+            failure: vec![get_op("t/01")],
+        };
+        let whole = TxnRequest {
+            success: vec![put_op("t/01", "1"), get_op("t/01"), op(AnyRequest::RequestTxn(nested)), get_op("t/02")],
+            ..Default::default()
+        };
+        assert_eq!(values(&client.txn(whole.clone()).await.expect("a transaction")), ["1", "nested", "nested"]);
+        assert_eq!(values(&client.txn(whole).await.expect("a transaction")), ["1", "1", "nested"]);
+        let keeps =
+            |key: &str| op(AnyRequest::RequestPut(PutRequest { ignore_value: true, ..put_request(key, Vec::new()) }));
+        let missing = TxnRequest { success: vec![put_op("t/01", "2"), keeps("t/none")], ..Default::default() };
+        let refused = client.txn(missing).await.expect_err("nothing to keep");
+        assert_eq!(refused.message(), "etcdserver: key not found");
+        assert_eq!(client.get("t/01").await.expect("a read").kvs[0].value, "1", "nothing was done");
+    });
+}
+
+#[test]
+fn leases_fences_and_reads_of_the_past_reach_over_partitions() {
+    run(async {
+        let cluster = Cluster::start_with(1, &SIXTEEN).await;
+        let client = cluster.client(0);
+        let lease = client.grant(60).await.expect("a lease");
+        let leased = |key: &str| op(AnyRequest::RequestPut(PutRequest { lease, ..put_request(key, "leased") }));
+        let both = TxnRequest { success: vec![leased("l/1"), leased("l/2"), leased("l/3")], ..Default::default() };
+        let first = revision(client.txn(both).await.expect("a transaction").header.as_ref());
+        let before = |key: &str| op(AnyRequest::RequestRange(RangeRequest { revision: first, ..get_request(key) }));
+        let swap = TxnRequest {
+            success: vec![put_op("l/1", "new"), before("l/1"), before("l/2"), put_op("l/2", "new")],
+            ..Default::default()
+        };
+        assert_eq!(values(&client.txn(swap).await.expect("a transaction")), ["leased", "leased"]);
+        let mut leases = api::etcdserverpb::lease_client::LeaseClient::new(client.channel());
+        leases.lease_revoke(LeaseRevokeRequest { id: lease }).await.expect("revoked");
+        assert_eq!(client.range(prefix_request("l/")).await.expect("a read").count, 2, "the third went with its lease");
+        let lost = TxnRequest { success: vec![leased("l/4"), leased("l/5")], ..Default::default() };
+        assert_eq!(client.txn(lost).await.expect_err("no lease").message(), "etcdserver: requested lease not found");
+
+        // The lock lies elsewhere than what it guards.
+        let (key, token) = client.lock("guard", client.grant(60).await.expect("a lease")).await.expect("the lock");
+        let mut kv = client.kv();
+        kv.put(fenced(put_request("doc", "1"), &key, token)).await.expect("the holder may");
+        client.unlock(&key).await.expect("unlocked");
+        let late = kv.put(fenced(put_request("doc", "2"), &key, token)).await.expect_err("no holder");
+        assert_eq!(late.code(), Code::FailedPrecondition, "{late}");
+        assert_eq!(client.get("doc").await.expect("a read").kvs[0].value, "1");
+    });
+}
+
+#[test]
+fn operators_see_transactions_that_are_open() {
+    run(async {
+        let cluster = Cluster::start_with(1, &SIXTEEN).await;
+        let client = cluster.client(0);
+        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
+        client.txn(both).await.expect("a transaction");
+        let txn = |words: &[&str]| {
+            let mut command = std::process::Command::new(binary());
+            command.arg("txn").args(words).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
+            run_to_end(command)
+        };
+        let Ended { status, output } = txn(&["list"]);
+        assert!(status.success() && output.starts_with("id "), "{output}");
+        for wrong in [["show", "1-1"], ["resolve", "1-1"]] {
+            let Ended { status, output } = txn(&wrong);
+            assert!(!status.success() && output.contains("no transaction 1-1 is known"), "{output}");
+        }
+        let Ended { status, output } = txn(&["show", "nonsense"]);
+        assert!(!status.success() && output.contains("is not a transaction id"), "{output}");
+        // What one took, by its text and by its name.
+        let explain = |words: &[&str], text: &str| {
+            let Ended { status, output } = typed(&cluster, "explain", words, text);
+            assert!(status.success(), "{output}");
+            output
+        };
+        let received = explain(&["-w", "json"], "\nput o/1 2\nput o/3 2\n\n\n");
+        let received: serde_json::Value = serde_json::from_str(&received).expect("JSON");
+        assert_eq!(
+            (&received["branch"], &received["tries"], &received["rounds"]),
+            (&"success".into(), &1.into(), &1.into())
+        );
+        for part in received["parts"].as_array().expect("its partitions") {
+            let steps = ["locked_us", "stamped_us", "prepared_us", "finished_us"].map(|step| part[step].as_u64());
+            assert!(steps.is_sorted() && steps[0].is_some(), "{received}");
+        }
+        let by_name = explain(&[received["id"].as_str().expect("its name")], "");
+        assert!(by_name.contains("to the decision, rounds: 1, tries: 1"), "{by_name}");
+        // These change nothing, so their answers may have the revision of that one.
+        for (text, what) in [
+            ("\nget o/1\nget o/3\n\n\n", "read-only: all partitions"),
+            ("\nget o/ --prefix\n\n\n", "read-only: all partitions"),
+            ("\nget o/1\n\n\n", "no cross-partition commit was needed"),
+            ("value(\"o/1\") = \"other\"\n\nput o/1 3\n\n\n", "no cross-partition commit was needed"),
+            ("\ndel none/ --prefix\n\n\n", "parallel commit"),
+        ] {
+            let output = explain(&[], text);
+            assert!(output.contains(what) && !output.contains(received["id"].as_str().expect("its name")), "{output}");
+        }
+        let alone = explain(&[], "\nput o/1 3\n\n\n");
+        assert!(alone.contains("no cross-partition commit was needed"), "{alone}");
+        let nowhere = format!("http://127.0.0.1:{}", free_port());
+        let absent = client.add(&nowhere, true).await.expect("a learner").member.expect("a member").id;
+        let Ended { status, output } = txn(&["list"]);
+        assert!(status.success() && output.contains(&format!("member {absent:x} did not respond")), "{output}");
+    });
+}
+
+#[test]
+fn every_member_lists_waiting_transactions() {
+    run(async {
+        let cluster = Cluster::start_with(3, &SIXTEEN).await;
+        // The read of a past revision keeps them out of batches, in which they would not wait for each other.
+        let failure = vec![op(AnyRequest::RequestRange(RangeRequest { revision: 1, ..get_request("o/1") }))];
+        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], failure, ..Default::default() };
+        let mut load = tokio::task::JoinSet::new();
+        for _ in 0..8 {
+            let (client, both) = (cluster.client(0), both.clone());
+            load.spawn(async move {
+                loop {
+                    drop(client.txn(both.clone()).await);
+                }
+            });
+        }
+        // One of the three leads neither of the two partitions.
+        for client in cluster.clients() {
+            eventually("a waiter in the list", || async {
+                let listed =
+                    PartitionsClient::new(client.channel()).transactions(ListTransactionsRequest::default()).await;
+                let open = listed.map_err(|status| status.to_string())?.into_inner().transactions;
+                if open.iter().any(|txn| txn.waiting > 0) { Ok(()) } else { Err(format!("{open:?}")) }
+            })
+            .await;
+        }
+    });
+}
+
+#[test]
+fn partitions_on_different_nodes_run_batches_except_for_requests_that_name_a_protocol() {
+    run(async {
+        let cluster = Cluster::start_with(4, &[&SIXTEEN[..], &["--replication-factor=3"]].concat()).await;
+        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
+        let client = cluster.client(0);
+        // Explains the last of many concurrent transactions.
+        let explain = async |protocol: Option<&str>| {
+            let request = || match protocol {
+                Some(protocol) => with_metadata("sinew-commit", protocol, both.clone()),
+                None => tonic::Request::new(both.clone()),
+            };
+            let send = async |_| Ok::<_, ()>(client.kv().txn(request()).await);
+            let responses = futures((0..24).map(send)).await.into_iter().flatten();
+            let last = responses.map(|response| revision(response.get_ref().header.as_ref())).max();
+            let query = ListTransactionsRequest { revision: last.ok_or("none has committed")?, ..Default::default() };
+            let found = PartitionsClient::new(client.channel()).transactions(query).await;
+            let found = found.map_err(|status| status.to_string())?.into_inner().transactions;
+            Ok::<_, String>(typed(&cluster, "explain", &[&found.first().ok_or("no record")?.id], "").output)
+        };
+        eventually("a batch", || async {
+            let output = explain(None).await?;
+            if output.contains("two-phase commit of a batch, decided in group 0") { Ok(()) } else { Err(output) }
+        })
+        .await;
+        let named = eventually("a transaction", || explain(Some("parallel"))).await;
+        assert!(named.contains("parallel commit\n"), "{named}");
+    });
+}
+
+#[test]
+fn interactive_transactions_are_serializable() {
+    run(async {
+        let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
+        let connect = async |endpoint: String| client::Client::connect(&format!("http://{endpoint}")).await;
+        let clients = futures(cluster.endpoints().into_iter().map(connect)).await;
+        let mut open = clients[0].begin().await.expect("a transaction");
+        (0..4).for_each(|account| open.put(format!("acc/{account}"), "100"));
+        assert!(matches!(open.commit().await, Ok(client::Outcome::Done(_))));
+        // Each client moves money between all accounts, and looks at the sum.
+        let balance = |text: &[u8]| String::from_utf8_lossy(text).parse::<i64>().expect("a number");
+        let work = clients.iter().enumerate().map(|(number, client)| async move {
+            for step in 0..15 {
+                let (from, to) = ((number + step) % 4, (number + 2 * step + 1) % 4);
+                let moved = client.run(client::Retries { tries: 200, ..Default::default() }, async |txn| {
+                    let accounts = txn.prefix("acc/").await?;
+                    assert_eq!(accounts.iter().map(|(_, value)| balance(value)).sum::<i64>(), 400);
+                    if from != to {
+                        txn.put(accounts[from].0.clone(), (balance(&accounts[from].1) - 1).to_string());
+                        txn.put(accounts[to].0.clone(), (balance(&accounts[to].1) + 1).to_string());
+                    }
+                    Ok(())
+                });
+                moved.await.expect("a transfer");
+            }
+            Ok::<_, client::Error>(())
+        });
+        futures(work).await;
+
+        // A key that appears, or goes, where a transaction has read.
+        for appears in [true, false] {
+            let mut reader = clients[1].begin().await.expect("a transaction");
+            let before = reader.prefix("seen/").await.expect("a read").len();
+            assert_eq!(before, usize::from(!appears));
+            let mut writer = clients[2].begin().await.expect("a transaction");
+            if appears {
+                writer.put("seen/1", "1")
+            } else {
+                writer.delete("seen/1")
+            }
+            assert!(matches!(writer.commit().await, Ok(client::Outcome::Done(_))));
+            reader.put("elsewhere", before.to_string());
+            assert_eq!(reader.commit().await.expect("an answer"), client::Outcome::NotDone);
+        }
+
+        // Whoever asks for an outcome before the commit has come settles it.
+        let mut late = clients[0].begin().await.expect("a transaction");
+        let id = client::TxnId::new("order-17");
+        late.set_id(id.clone());
+        late.put("late", "1");
+        assert_eq!(clients[1].outcome(&id).await.expect("an answer"), client::Recorded::NotRecently);
+        assert!(matches!(late.commit().await, Err(client::Error::IdClosed(_))));
+        let mut soon = clients[0].begin().await.expect("a transaction");
+        let id = client::TxnId::random();
+        soon.set_id(id.clone());
+        soon.put("soon", "1");
+        let client::Outcome::Done(revision) = soon.commit().await.expect("an answer") else { panic!("a conflict") };
+        assert_eq!(clients[2].outcome(&id).await.expect("an answer"), client::Recorded::Done(revision));
+    });
+}
+
+/// All of them at once.
+async fn futures<T, E: std::fmt::Debug>(all: impl IntoIterator<Item = impl Future<Output = Result<T, E>>>) -> Vec<T> {
+    let mut waiting: Vec<_> =
+        all.into_iter().map(|one| Box::pin(async move { one.await.expect("it succeeds") })).collect();
+    let mut done: Vec<Option<T>> = waiting.iter().map(|_| None).collect();
+    std::future::poll_fn(|context| {
+        for (one, done) in waiting.iter_mut().zip(&mut done).filter(|(_, done)| done.is_none()) {
+            if let std::task::Poll::Ready(value) = one.as_mut().poll(context) {
+                *done = Some(value);
+            }
+        }
+        if done.iter().all(Option::is_some) { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
+    })
+    .await;
+    done.into_iter().flatten().collect()
+}
+
+#[test]
+fn a_transaction_can_be_entered_interactively() {
+    run(async {
+        let cluster = Cluster::start_with(1, &SIXTEEN).await;
+        let typed = |words: &[&str], text: &str| typed(&cluster, "txn", words, text);
+        let text = "put a 1\nput b 2\nget a\nget \"\" --prefix\ncommit\n";
+        let Ended { status, output } = typed(&["begin", "--id", "typed"], text);
+        assert!(status.success() && output.contains("committed at revision"), "{output}");
+        assert!(output.contains("a\n1\na\n1\nb\n2\n"), "{output}");
+        let Ended { status, output } = typed(&["outcome", "typed"], "");
+        assert!(status.success() && output.contains("committed at revision"), "{output}");
+        for (words, text) in [(&["begin", "--id", "reads"][..], "get a\ncommit\n"), (&["outcome", "reads"], "")] {
+            let Ended { status, output } = typed(words, text);
+            assert!(status.success() && output.contains("committed at revision"), "{output}");
+        }
+        let many: String = (0..200).map(|key| format!("put many/{key} 1\n")).collect();
+        for (words, text, why) in [
+            (&["begin"][..], "put a 3\n", "nothing was written"),
+            (&["begin"], "put a 3\nput b \"4\ncommit\n", "a quote is not closed"),
+            (&["begin", "--id", "typed"], "put a 3\ncommit\n", "the id typed was already used"),
+            (&["begin"], &format!("{many}commit\n"), "writes 200 keys, which exceeds the server's limit"),
+            (&["outcome", "never"], "", "not committed in the last ten minutes"),
+            (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),
+        ] {
+            let Ended { status, output } = typed(words, text);
+            assert!(matches!(status.code(), Some(1 | 2)) && output.contains(why), "{output}");
+        }
+        assert!(typed(&["outcome", "typed", "--fence=lost=1"], "").status.success(), "a fence hides no outcome");
+        assert_eq!(typed(&["outcome", "typed", "-w", "json"], "").status.code(), Some(2));
+        let variable = std::process::Command::new(binary())
+            .args(["txn", "list"])
+            .env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0])
+            .output();
+        assert!(variable.expect("the program").status.success());
+        assert_eq!(cluster.client(0).get("a").await.expect("a read").kvs[0].value, "1");
+        cluster.pause(0);
+        let Ended { status, output } = typed(&["outcome", "typed", "--command-timeout=200ms"], "");
+        assert_eq!(status.code(), Some(3), "no answer is not the answer no: {output}");
+    });
+}
+
+/// The revisions of the events in the next answer that has some.
+async fn next_batch(watch: &mut Stream) -> Vec<i64> {
+    loop {
+        let response = watch.next().await;
+        if !response.events.is_empty() {
+            return response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).collect();
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Cross-partition and interactive transactions.
+
+mod cross_partition;
+mod input;
+mod interactive;
+mod slow_commit;

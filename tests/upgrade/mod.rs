@@ -1,0 +1,7 @@
+//! Upgrades from earlier releases, and the data that they wrote.
+
+mod older_releases;
+mod rolling;
+mod stored_clusters;
+mod stored_data;
+mod support_window;

@@ -1,0 +1,118 @@
+//! Releases before the previous one: their clusters are upgraded through it, or with all members stopped, and their
+//! command-line tools still work. `support_window` tests the refusal of their members without their binaries.
+
+use api::ErrorCode;
+use api::etcdserverpb::AuthUserAddRequest;
+use api::etcdserverpb::auth_client::AuthClient;
+use api::sinew::v1::ImportLeasesRequest;
+use base::ClusterVersion;
+use tonic::Code;
+
+use crate::support::cluster::Cluster;
+use crate::support::load::{Load, within};
+use crate::support::partitions::SIXTEEN;
+use crate::support::releases::{
+    advice, check_error_texts, check_tools, check_unknown_outcomes, install, program, start_as, start_with_release,
+};
+use crate::support::scenario::{eventually, seed};
+use crate::support::versions::{check_format, wait_for_format};
+
+/// The releases, with the flags of their clusters.
+const CLUSTERS: [(ClusterVersion, &[&str]); 3] =
+    [(ClusterVersion::FIRST, &[]), (ClusterVersion::SECOND, &[]), (ClusterVersion::SECOND, &SIXTEEN)];
+
+#[test]
+#[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
+fn a_rolling_upgrade_is_refused_and_succeeds_through_the_previous_release() {
+    for (old, flags) in CLUSTERS {
+        within(async {
+            let mut cluster = start_with_release(old, 3, flags).await;
+            let load = Load::start(&cluster, 4, &mut seed(43));
+            load.progress(200).await;
+            install(&mut cluster, 0, None).await;
+            cluster.restart(0);
+            assert!(!cluster.wait_exit(0).await.success());
+            assert!(cluster.output(0).contains(&advice(old)), "{}", cluster.output(0));
+            cluster.nodes[0].program = Some(program(old));
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            for (release, version) in
+                [(Some(ClusterVersion::PREVIOUS), ClusterVersion::PREVIOUS), (None, ClusterVersion::LATEST)]
+            {
+                for at in 0..3 {
+                    start_as(&mut cluster, at, release).await;
+                    load.progress(200).await;
+                }
+                wait_for_format(&cluster, version).await;
+            }
+            load.finish_and_check(&mut cluster).await;
+        });
+    }
+}
+
+async fn add_alice(cluster: &Cluster) -> Result<(), tonic::Status> {
+    let alice = AuthUserAddRequest { name: "alice".to_owned(), password: "a".to_owned(), ..Default::default() };
+    AuthClient::new(cluster.client(0).channel()).user_add(alice).await.map(drop)
+}
+
+/// Checks that nothing enters the log that a member of the release `old` could not apply.
+async fn check_later_features_are_refused(cluster: &Cluster, old: ClusterVersion) {
+    let refused = cluster.client(0).import().leases(ImportLeasesRequest::default()).await;
+    assert_eq!(refused.expect_err("it is not a standby").code(), Code::FailedPrecondition);
+    let refused = cluster.command(0, &["partition", "grow", "--to", "32", "--command-timeout=60s"]).await;
+    assert!(refused.code == Some(1) && refused.err.contains("version"), "{refused:?}");
+    if old < ClusterVersion::USERS {
+        let refused = add_alice(cluster).await.expect_err("one member does not support users");
+        assert!(refused.message().contains("a version that supports users and roles"), "{refused}");
+    }
+}
+
+#[test]
+#[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
+fn a_stopped_cluster_is_upgraded_directly_and_a_forgotten_member_stops_no_other() {
+    for (old, flags) in CLUSTERS {
+        within(async {
+            let mut cluster = start_with_release(old, 3, flags).await;
+            let load = Load::start(&cluster, 4, &mut seed(44));
+            load.progress(200).await;
+            for (at, release) in [None, None, Some(old)].into_iter().enumerate() {
+                install(&mut cluster, at, release).await;
+            }
+            (0..3).for_each(|at| cluster.restart(at));
+            load.progress(200).await;
+            eventually("an upgraded member reports the old one", || async {
+                let output = cluster.output(0) + &cluster.output(1);
+                if output.contains(&advice(old)) { Ok(()) } else { Err(output) }
+            })
+            .await;
+            check_later_features_are_refused(&cluster, old).await;
+            assert_eq!(check_format(&cluster, old), Ok(()));
+
+            start_as(&mut cluster, 2, None).await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            eventually("a user", || async { add_alice(&cluster).await.map_err(|status| status.to_string()) }).await;
+            // From cluster version 3 on, a new leader of several partitions derives its first revision in another way.
+            let leader = cluster.leader().await;
+            cluster.kill(leader);
+            load.progress(200).await;
+            cluster.restart(leader);
+            load.finish_and_check(&mut cluster).await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
+fn the_tools_of_older_releases_work() {
+    check_tools(ClusterVersion::FIRST);
+    check_tools(ClusterVersion::SECOND);
+    check_unknown_outcomes(ClusterVersion::SECOND);
+}
+
+#[test]
+#[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
+fn the_errors_of_older_releases_are_recognized() {
+    for release in [ClusterVersion::FIRST, ClusterVersion::SECOND] {
+        check_error_texts(release, &[ErrorCode::ImportCursorMoved, ErrorCode::ImportFrozen]);
+    }
+}

@@ -1,0 +1,4 @@
+//! Watches, through the API and through `sinew watch`.
+
+mod command;
+mod streams;
