@@ -18,17 +18,14 @@ use crate::support::auth::{Admin, DENIED, sign_in, sign_in_with, with};
 use crate::support::cli::{ctl, run_to_end, says};
 use crate::support::client::{get_request, put_op, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
-use crate::support::scenario::{eventually, run};
+use crate::support::environment::binary;
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 /// The bcrypt hash of "U*U", in base64.
 const HASH: &str = "JDJhJDA1JENDQ0NDQ0NDQ0NDQ0NDQ0NDQ0NDQy5FNVlQTzlrbXl1Ukd5aDBYb3VRWWI0WU1KS3Z5T2VX";
 
 #[test]
 fn a_piped_password_is_the_whole_line() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         let (channel, endpoint) = (cluster.client(0).channel(), &cluster.endpoints()[0]);
@@ -50,9 +47,6 @@ fn a_piped_password_is_the_whole_line() {
 
 #[test]
 fn a_hashed_password_is_stored_as_given() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         let channel = cluster.client(0).channel();
@@ -78,7 +72,7 @@ fn a_hashed_password_is_stored_as_given() {
 
 #[test]
 fn many_clients_of_one_host_authenticate_at_once() {
-    run(async {
+    run_also_on_etcd(async {
         // Slow enough for the attempts to queue up.
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=6"]).await;
         let channel = cluster.client(0).channel();
@@ -92,9 +86,6 @@ fn many_clients_of_one_host_authenticate_at_once() {
 
 #[test]
 fn the_time_to_live_of_a_lease_requires_no_user() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         let mut leases = LeaseClient::new(cluster.client(0).channel());
@@ -108,9 +99,6 @@ fn the_time_to_live_of_a_lease_requires_no_user() {
 
 #[test]
 fn status_without_a_user_names_the_flag() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         Admin::new(cluster.client(0).channel()).enable().await;
@@ -120,9 +108,6 @@ fn status_without_a_user_names_the_flag() {
 
 #[test]
 fn a_restricted_user_can_explain_and_see_the_status_but_not_list_transactions_or_nodes() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4", "--partitions=4"]).await;
         let mut admin = Admin::new(cluster.client(0).channel());
@@ -165,9 +150,6 @@ async fn with_new_token<T>(channel: &Channel, call: impl AsyncFn(&str) -> Result
 
 #[test]
 fn a_watch_survives_unrelated_changes_after_its_simple_token_expired() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4", "--auth-token-ttl=1"]).await;
         let client = cluster.client(0);
@@ -190,9 +172,6 @@ fn a_watch_survives_unrelated_changes_after_its_simple_token_expired() {
 
 #[test]
 fn a_jwt_and_its_watch_survive_unrelated_changes_and_the_watch_outlives_the_key() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let key = folder.path().join("key");
@@ -247,9 +226,7 @@ fn a_jwt_and_its_watch_survive_unrelated_changes_and_the_watch_outlives_the_key(
 
 #[test]
 fn writes_succeed_while_other_roles_change_all_the_time() {
-    if is_reference() {
-        return; // It rejects a write that any change has overtaken.
-    }
+    // etcd rejects a write that any change has overtaken.
     run(async {
         let cluster = Cluster::start_with(3, &["--partitions=4", "--bcrypt-cost=4"]).await;
         let mut admin = Admin::new(cluster.client(0).channel());

@@ -5,15 +5,11 @@ use tonic::Code;
 
 use crate::support::auth::{Admin, DENIED, Session};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::partitions::{ABSENT_REPLICAS, keys};
 use crate::support::scenario::run;
 
 #[test]
 fn a_restricted_user_never_deletes_another_users_key_through_a_lease() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(3, &["--bcrypt-cost=4", "--partitions=4"]).await;
         let leader = cluster.leader().await;
@@ -42,9 +38,6 @@ fn a_restricted_user_never_deletes_another_users_key_through_a_lease() {
 
 #[test]
 fn holders_check_the_keys_of_a_lease_for_members_without_replicas() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--bcrypt-cost=4"]].concat()).await;
         let mut admin = Admin::new(cluster.client(0).channel());

@@ -21,7 +21,7 @@ use crate::support::certificates::Certificates;
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run_also_on_etcd};
 
 /// Who calls, in the order of the letters in a row: without a token, with a wrong one, a user without a role, one who
 /// may read k*, one who may write k*, and root.
@@ -359,7 +359,7 @@ fn permissions_are_the_same_on_a_member_that_lacks_partitions() {
 fn check_rows(size: usize, flags: &[&str]) {
     let rows: Vec<Row> = [of_keys(), of_members(), of_users()].into_iter().flatten().collect();
     assert_eq!(rows.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), described(), "each call has a row");
-    run(async {
+    run_also_on_etcd(async {
         let certificates = Certificates::new();
         certificates.issue(CALLERS[CERTIFIED], 1);
         let (cluster, secure) = start(&certificates, size, flags).await;

@@ -7,7 +7,6 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::support::certificates::{CLIENT_URLS, Certificates, PEER_URLS, with_tls};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::ports::free_port;
 use crate::support::scenario::{TIMEOUT, eventually, run};
 
@@ -74,9 +73,6 @@ async fn has_response(certificates: &Certificates, name: &str, port: u16, protoc
 
 #[test]
 fn every_port_refuses_every_wrong_certificate_by_name() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         make(&certificates);
@@ -141,9 +137,6 @@ async fn connect_from(source: [u8; 4], address: &str) -> TcpStream {
 
 #[test]
 fn half_open_handshakes_hold_up_no_other_machine_and_are_ended() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(1, &[]);

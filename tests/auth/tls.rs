@@ -10,7 +10,7 @@ use crate::support::auth::Admin;
 use crate::support::certificates::{CLIENT_URLS, Certificates, PEER_URLS, with_tls};
 use crate::support::client::{Client, prefix_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::http;
 use crate::support::ports::{free_port, free_ports};
 use crate::support::scenario::{eventually, run};
@@ -23,9 +23,6 @@ fn says(output: &Output, code: i32, expected: &str) {
 
 #[test]
 fn clients_need_a_valid_certificate_and_both_sides_report_the_reason() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(1, &[]);
@@ -84,9 +81,6 @@ fn clients_need_a_valid_certificate_and_both_sides_report_the_reason() {
 
 #[test]
 fn a_client_without_a_token_is_the_user_that_its_certificate_names() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         ["root", "alice"].iter().for_each(|name| drop(certificates.issue(name, 1)));
@@ -130,9 +124,6 @@ fn a_client_without_a_token_is_the_user_that_its_certificate_names() {
 
 #[test]
 fn certificates_are_renewed_without_a_dropped_connection() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(1, &[]);
@@ -215,9 +206,6 @@ async fn change(cluster: &mut Cluster, certificates: &Certificates, at: usize) {
 
 #[test]
 fn a_running_cluster_changes_to_tls_member_by_member_under_writes() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::start(3).await;
@@ -251,9 +239,6 @@ fn a_running_cluster_changes_to_tls_member_by_member_under_writes() {
 
 #[test]
 fn a_member_without_the_right_certificate_is_refused_by_name() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (certificates, stranger) = (Certificates::new(), Certificates::new());
         let mut cluster = Cluster::prepare(3, &[]);
@@ -281,9 +266,6 @@ fn a_member_without_the_right_certificate_is_refused_by_name() {
 
 #[test]
 fn members_that_make_their_own_certificates_find_each_other() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::prepare(3, &["--auto-tls", "--peer-auto-tls", "--client-cert-auth"]);
         for node in &mut cluster.nodes {
@@ -329,9 +311,6 @@ async fn save(values: &[&str], file: &Path) {
 
 #[test]
 fn restored_members_compare_their_data_whatever_clients_need() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let (whole, short) = (certificates.file("whole"), certificates.file("short"));
@@ -392,9 +371,6 @@ impl Drop for Running {
 
 #[test]
 fn the_demo_serves_tls_and_prints_what_clients_need() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a folder");
         let output = folder.path().join("output");

@@ -8,7 +8,7 @@ use crate::support::certificates::{CLIENT_URLS, Certificates, PEER_URLS, with_tl
 use crate::support::cli::run_to_end;
 use crate::support::client::get_request;
 use crate::support::cluster::{Cluster, set_flag};
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
 
@@ -22,9 +22,6 @@ async fn logs(cluster: &Cluster, expected: &str) {
 
 #[test]
 fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let (own, list) = (certificates.issue("renewed", 1), certificates.file("list"));
@@ -95,9 +92,6 @@ fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
 
 #[test]
 fn flags_that_release_0_1_ignored_only_warn() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let metrics = format!("--listen-metrics-urls=ftp://metrics:0,https://127.0.0.1:{}", free_port());
         let cluster = Cluster::start_with(1, &[&metrics, "--cipher-suites=AES"]).await;
@@ -109,9 +103,6 @@ fn flags_that_release_0_1_ignored_only_warn() {
 
 #[test]
 fn a_certificate_can_be_the_public_key_for_tokens() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // An RSA certificate, and its PKCS#8 key with the label of PKCS#1.
         let pair = xtask::root().join("crates/tls/tests/certificates/mislabelled.pem");
@@ -126,9 +117,6 @@ fn a_certificate_can_be_the_public_key_for_tokens() {
 
 #[test]
 fn a_weak_cipher_suite_is_ignored_with_a_warning() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let suites = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256";
         let cluster = Cluster::start_with(1, &[suites]).await;
@@ -138,9 +126,6 @@ fn a_weak_cipher_suite_is_ignored_with_a_warning() {
 
 #[test]
 fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(2, &[]);
@@ -161,9 +146,6 @@ fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
 
 #[test]
 fn status_names_an_expired_certificate_and_a_wrong_address_instead_of_lost_partitions() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
@@ -210,9 +192,6 @@ async fn reports_a_running_node(cluster: &Cluster, cause: &str) {
 
 #[test]
 fn status_reports_a_member_with_a_failed_handshake_as_running() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (certificates, foreign) = (Certificates::new(), Certificates::new());
         let mut cluster = Cluster::prepare(1, &[]);

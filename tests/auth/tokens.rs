@@ -13,7 +13,7 @@ use crate::support::background::Background;
 use crate::support::cli::{run_to_end, says};
 use crate::support::client::get_request;
 use crate::support::cluster::{Cluster, set_flag};
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::scenario::{eventually, run};
 
 /// A task that ends when the file `gate` appears, or when its worker is gone.
@@ -90,9 +90,6 @@ impl Fixture {
 
 #[test]
 fn running_commands_continue_when_their_token_becomes_invalid() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let fixture = Fixture::start().await;
         let workers =
@@ -122,9 +119,6 @@ fn running_commands_continue_when_their_token_becomes_invalid() {
 
 #[test]
 fn a_watch_can_be_added_interactively_after_the_token_became_invalid() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let fixture = Fixture::start().await;
         let watch = Background::start_interactive(fixture.command("watch -i"), fixture.path("watch.log"));
@@ -142,9 +136,6 @@ fn a_watch_can_be_added_interactively_after_the_token_became_invalid() {
 
 #[test]
 fn running_commands_report_a_token_that_expires_before_its_first_use_and_authenticate_again() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut fixture = Fixture::start().await;
         let worker = fixture.start_worker("one", &[]).await;

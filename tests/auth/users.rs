@@ -16,14 +16,10 @@ use crate::support::auth::{Admin, DENIED, sign_in, sign_in_with, with};
 use crate::support::cli::{ctl, says};
 use crate::support::client::{get_request, prefix_request, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::scenario::{TIMEOUT, eventually, run};
 
 #[test]
 fn users_see_only_their_permitted_keys() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
         let folder = tempfile::tempdir().expect("a temporary folder");
@@ -86,9 +82,6 @@ fn users_see_only_their_permitted_keys() {
 
 #[test]
 fn a_token_outlives_restarts_and_a_watch_ends_with_its_permission() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--bcrypt-cost=4"]).await;
         let channels: Vec<Channel> = cluster.clients().iter().map(|client| client.channel()).collect();
@@ -149,9 +142,6 @@ fn a_token_outlives_restarts_and_a_watch_ends_with_its_permission() {
 
 #[test]
 fn no_partition_writes_for_a_user_once_the_permission_is_gone() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(3, &["--bcrypt-cost=4", "--partitions=4"]).await;
         let channel = cluster.client(0).channel();
@@ -195,9 +185,6 @@ fn no_partition_writes_for_a_user_once_the_permission_is_gone() {
 
 #[test]
 fn a_job_ends_while_authentication_is_enabled() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         cluster.client(0).put("machines/1", "v").await.expect("a put");
@@ -219,9 +206,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 #[test]
 fn password_guessing_is_throttled_without_delaying_other_clients() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         let mut admin = Admin::new(cluster.client(0).channel());

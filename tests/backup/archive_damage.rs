@@ -12,15 +12,12 @@ use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::cli::run_to_end;
 use crate::support::client::{compact, put};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
 
 #[test]
 fn an_outage_of_the_archive_loses_nothing_until_a_compaction_leaves_a_gap() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
         let (client, backup) = (cluster.client(0), archive.start(&cluster, ""));
@@ -58,9 +55,6 @@ fn an_outage_of_the_archive_loses_nothing_until_a_compaction_leaves_a_gap() {
 
 #[test]
 fn a_process_that_was_paused_for_longer_than_the_retention_continues_at_the_end() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
         let (client, paused) = (cluster.client(0), archive.start(&cluster, "--retention=1s"));
@@ -87,9 +81,6 @@ fn a_process_that_was_paused_for_longer_than_the_retention_continues_at_the_end(
 
 #[test]
 fn another_or_a_reinstalled_cluster_is_refused_until_it_adopts_the_archive() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, mut cluster) = (TestArchive::in_directory(), Cluster::start_with(1, &["--partitions=1"]).await);
         let fill = async |cluster: &Cluster, value: &str| {
@@ -129,9 +120,6 @@ fn another_or_a_reinstalled_cluster_is_refused_until_it_adopts_the_archive() {
 
 #[test]
 fn damage_is_named_with_the_last_restorable_point_and_never_skipped() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, cluster) = (TestArchive::in_directory(), Cluster::start_with(1, &["--partitions=1"]).await);
         let (client, backup) = (cluster.client(0), archive.start(&cluster, ""));
@@ -181,9 +169,6 @@ fn damage_is_named_with_the_last_restorable_point_and_never_skipped() {
 
 #[test]
 fn a_damaged_snapshot_is_replaced_by_an_earlier_one() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
         let backup = archive.start(&cluster, "--snapshot-every=1s");
@@ -205,9 +190,6 @@ fn a_damaged_snapshot_is_replaced_by_an_earlier_one() {
 
 #[test]
 fn invalid_arguments_are_usage_errors_that_repeat_no_secret() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // The variables would keep the library on loopback if a check failed.
         let archive = TestArchive { url: "archive".to_owned(), ..TestArchive::in_bucket(free_port(), "s") };
@@ -251,9 +233,6 @@ fn mock_bucket(status: &'static str, body: &'static str) -> u16 {
 
 #[test]
 fn a_store_that_ignores_the_condition_or_refuses_writes_fails_the_start() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let line = format!("backup run ARCHIVE {}", endpoints(&cluster));

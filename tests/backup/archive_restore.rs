@@ -10,7 +10,7 @@ use crate::support::auth::{Admin, sign_in};
 use crate::support::cli::restore_words;
 use crate::support::client::{compact, put, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::http;
 use crate::support::metrics::metrics;
 use crate::support::ports::free_port;
@@ -31,9 +31,6 @@ async fn recorded_time(archive: &TestArchive, cluster: &Cluster) -> String {
 
 #[test]
 fn a_deleted_prefix_is_reverted_from_the_archive_and_the_cluster_is_restored_from_it() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, mut cluster) =
             (TestArchive::in_directory(), Cluster::start_with(1, &["--bcrypt-cost", "4"]).await);
@@ -103,9 +100,6 @@ fn a_deleted_prefix_is_reverted_from_the_archive_and_the_cluster_is_restored_fro
 
 #[test]
 fn an_archive_in_the_first_format_is_read() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let url = xtask::root().join("tests/data/archive").display().to_string();
         let archive = TestArchive { url, ..TestArchive::in_directory() };
@@ -119,9 +113,6 @@ fn an_archive_in_the_first_format_is_read() {
 
 #[test]
 fn the_cluster_shows_the_lag_of_a_backup_until_it_is_forgotten() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, mut cluster, port) = (TestArchive::in_directory(), Cluster::start(1).await, free_port());
         let (status, last) = (format!("status {}", endpoints(&cluster)), put(&cluster.client(0), "k", "v").await);
@@ -154,9 +145,6 @@ fn the_cluster_shows_the_lag_of_a_backup_until_it_is_forgotten() {
 
 #[test]
 fn the_retention_deletes_only_old_objects_of_its_own_and_only_for_an_intact_snapshot() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
         let write_until = async |what, condition: &dyn Fn() -> bool| {

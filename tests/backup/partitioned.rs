@@ -10,7 +10,6 @@ use api::mvccpb::KeyValue;
 use crate::support::cli::{done, restore_words};
 use crate::support::client::{Client, prefix_request, revision};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::environment::is_reference;
 use crate::support::members::{listed, renew, votes};
 use crate::support::scenario::{eventually, run};
 
@@ -67,9 +66,6 @@ async fn goes_on(cluster: &Cluster, partitions: usize, expected: &[KeyValue], pa
 
 #[test]
 fn a_busy_cluster_is_saved_at_one_revision_and_restored_into_any_number_of_partitions() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("backup.snap").to_str().expect("a path in UTF-8").to_owned();
@@ -116,9 +112,6 @@ fn a_busy_cluster_is_saved_at_one_revision_and_restored_into_any_number_of_parti
 
 #[test]
 fn a_cluster_grows_from_one_partition_to_several_by_way_of_a_file() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("backup.snap").to_str().expect("a path in UTF-8").to_owned();
@@ -169,9 +162,6 @@ fn a_cluster_grows_from_one_partition_to_several_by_way_of_a_file() {
 
 #[test]
 fn the_member_that_is_left_keeps_its_partitions() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions", "4"]).await;
         for number in 0..100 {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::support::cli::{done, done_at, restore_words, run_to_end};
 use crate::support::client::{prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, has_partitions, is_reference};
+use crate::support::environment::{binary, has_partitions};
 use crate::support::scenario::{run, skip};
 
 const FLAGS: [&str; 4] = ["--partitions", "4", "--partition-rule", "users/=keys"];
@@ -50,9 +50,6 @@ async fn check(cluster: &mut Cluster, expected: &[Value], seen: i64) {
 
 #[test]
 fn partitions_rules_and_revisions_survive_a_restore() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     if has_partitions() {
         return skip("it starts members without partition flags");
     }
@@ -89,9 +86,6 @@ fn partitions_rules_and_revisions_survive_a_restore() {
 
 #[test]
 fn rules_and_revisions_survive_a_recovery() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let mut old = Cluster::start_with(1, &FLAGS).await;
         done_at(&old, &["partition", "rule", "add", "events/=keys"]);
@@ -104,9 +98,6 @@ fn rules_and_revisions_survive_a_recovery() {
 
 #[test]
 fn the_gap_at_an_election_does_not_grow_with_the_number_of_leases() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         // A single member reaches the latest cluster level as soon as it leads.
         let mut cluster = Cluster::start_with(1, &FLAGS).await;

@@ -12,7 +12,7 @@ use crate::support::auth::{Admin, DENIED};
 use crate::support::cli::{ctl, says, sinew};
 use crate::support::client::{Client, prefix_request, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::scenario::{eventually, run};
 
 /// Runs a command line that must end with this exit code and print `expected`.
@@ -41,9 +41,6 @@ async fn fill(client: &Client) -> i64 {
 
 #[test]
 fn a_deleted_prefix_is_reverted_except_for_locks_and_concurrent_changes() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // Below the default, so that the batches have to be halved.
         let cluster = Cluster::start_with(1, &["--max-txn-ops=50"]).await;
@@ -107,9 +104,6 @@ fn a_deleted_prefix_is_reverted_except_for_locks_and_concurrent_changes() {
 
 #[test]
 fn a_restricted_user_reverts_from_a_snapshot_and_repeats_after_a_refusal() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("good.snap");

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::support::cli::{done, refused};
 use crate::support::client::{prefix_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, has_partitions, is_reference};
+use crate::support::environment::{binary, has_partitions};
 use crate::support::scenario::{eventually, run};
 
 async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
@@ -22,9 +22,6 @@ async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
 
 #[test]
 fn a_snapshot_spares_the_leader_and_needs_no_member_in_particular() {
-    if is_reference() {
-        return; // Its snapshots have another format.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name: &str| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
@@ -50,9 +47,6 @@ fn a_snapshot_spares_the_leader_and_needs_no_member_in_particular() {
 
 #[test]
 fn a_member_without_a_leader_saves_although_the_oracle_is_ahead_of_the_last_write() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("snapshot").to_str().expect("a path in UTF-8").to_owned();
@@ -111,9 +105,6 @@ impl Drop for Series {
 
 #[test]
 fn regular_snapshots_replace_the_oldest_and_outlive_failures_and_restarts() {
-    if is_reference() {
-        return; // It has no such verb.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let (directory, log) = (folder.path().join("new/backups"), folder.path().join("log"));
@@ -153,9 +144,6 @@ fn regular_snapshots_replace_the_oldest_and_outlive_failures_and_restarts() {
 
 #[test]
 fn a_key_that_was_overwritten_and_deleted_comes_back() {
-    if is_reference() {
-        return; // It does not have these verbs.
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);

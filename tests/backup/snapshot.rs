@@ -12,15 +12,12 @@ use tonic::Code;
 use crate::support::cli::{Ended, restore_words, sinew};
 use crate::support::client::{Client, assert_next, prefix_request, revision};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::members::renew;
 use crate::support::scenario::{eventually, run, skip};
 
 #[test]
 fn a_restored_cluster_has_the_data_at_a_higher_revision_and_grows() {
-    if is_reference() {
-        return; // Its snapshots have another format and another tool.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("backup.snap");
@@ -125,9 +122,6 @@ impl Grants {
 /// The tokens of holders that came after the snapshot are the ones that a restore could hand out again.
 #[test]
 fn no_token_repeats_after_a_restore_unless_the_revision_bump_is_disabled() {
-    if is_reference() {
-        return; // It tells no tokens, and its snapshots have another format and another tool.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("backup.snap");
@@ -184,9 +178,6 @@ fn no_token_repeats_after_a_restore_unless_the_revision_bump_is_disabled() {
 
 #[test]
 fn an_incomplete_file_is_never_restored() {
-    if is_reference() {
-        return; // It does not have these verbs.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name: &str| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
@@ -222,9 +213,6 @@ fn an_incomplete_file_is_never_restored() {
 
 #[test]
 fn stalled_snapshot_readers_block_only_other_snapshots_and_for_a_bounded_time() {
-    if is_reference() {
-        return; // It has no such limit.
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);

@@ -15,7 +15,7 @@ use crate::support::background::Background;
 use crate::support::cli::{restore_words, sinew};
 use crate::support::client::{prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::scenario::{eventually, run};
 
 const KEYS: u8 = 10;
@@ -59,9 +59,6 @@ async fn save(file: &str) -> Cluster {
 
 #[test]
 fn a_wrong_total_of_keys_is_corrected_and_a_wrong_bucket_is_refused() {
-    if is_reference() {
-        return; // Its snapshots have another format.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
@@ -94,9 +91,6 @@ fn a_wrong_total_of_keys_is_corrected_and_a_wrong_bucket_is_refused() {
 
 #[test]
 fn a_periodic_backup_does_not_keep_a_snapshot_that_would_not_start() {
-    if is_reference() {
-        return; // Its snapshots have another format.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
@@ -121,9 +115,6 @@ fn a_periodic_backup_does_not_keep_a_snapshot_that_would_not_start() {
 
 #[test]
 fn a_transaction_counts_thousands_of_keys_at_a_past_revision() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--partitions", "16"]).await;
         let client = cluster.client(0);

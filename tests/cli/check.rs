@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
 
@@ -37,29 +37,28 @@ fn texts(output: &Output) -> (String, String) {
 
 #[test]
 fn the_exit_code_reports_the_verdict_on_a_file() {
-    if is_reference() {
-        return;
-    }
-    let good = check(&[HEADER, PUT, TRUE_READ], &[]);
-    let (out, err) = texts(&good);
-    assert_eq!(good.status.code(), Some(0), "{out}{err}");
-    assert!(out.contains("Verdict: possible") && out.contains("nothing to judge"), "{out}");
+    run(async {
+        let good = check(&[HEADER, PUT, TRUE_READ], &[]);
+        let (out, err) = texts(&good);
+        assert_eq!(good.status.code(), Some(0), "{out}{err}");
+        assert!(out.contains("Verdict: possible") && out.contains("nothing to judge"), "{out}");
 
-    let bad = check(&[HEADER, PUT, STALE_READ], &[]);
-    let (out, err) = texts(&bad);
-    assert_eq!(bad.status.code(), Some(1), "{out}{err}");
-    assert!(out.contains("Verdict: impossible"), "{out}");
-    assert!(out.contains("revision 2 was known before it was invoked") && out.contains("#2 client 2"), "{out}");
+        let bad = check(&[HEADER, PUT, STALE_READ], &[]);
+        let (out, err) = texts(&bad);
+        assert_eq!(bad.status.code(), Some(1), "{out}{err}");
+        assert!(out.contains("Verdict: impossible"), "{out}");
+        assert!(out.contains("revision 2 was known before it was invoked") && out.contains("#2 client 2"), "{out}");
 
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("history.jsonl");
-    std::fs::write(&path, [HEADER, PUT, STALE_READ].join("\n")).expect("a file");
-    let output = Command::new(binary()).arg("check").arg(&path).args(["-w", "json"]).output().expect("the program");
-    assert_eq!(output.status.code(), Some(1));
-    let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    assert_eq!(json["verdict"], "impossible");
-    assert_eq!(json["properties"][0]["property"], "revision-order");
-    assert_eq!(json["properties"][0]["operations"], serde_json::json!([2, 1]));
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let path = folder.path().join("history.jsonl");
+        std::fs::write(&path, [HEADER, PUT, STALE_READ].join("\n")).expect("a file");
+        let output = Command::new(binary()).arg("check").arg(&path).args(["-w", "json"]).output().expect("the program");
+        assert_eq!(output.status.code(), Some(1));
+        let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!(json["verdict"], "impossible");
+        assert_eq!(json["properties"][0]["property"], "revision-order");
+        assert_eq!(json["properties"][0]["operations"], serde_json::json!([2, 1]));
+    });
 }
 
 const WATCH: &str = r#"{"id":3,"client":3,"node":0,"invoked":1,"returned":9000000000,"request":{"watch":{"key":"a","start_revision":2}},"outcome":{"done":{"revision":3,"response":{"watch":{"batches":[{"at":3,"revision":1,"created":true},EVENTS{"at":7,"revision":3}]}}}}}"#;
@@ -75,87 +74,81 @@ const DONE: &str = r#""revision":6,"response":{"txn":{"succeeded":true,"response
 
 #[test]
 fn violations_of_watches_leases_and_locks_are_reported() {
-    if is_reference() {
-        return;
-    }
-    let header = HEADER.replace("dense", "rising");
-    let judge = |lines: &[&str]| {
-        let output = check(lines, &[]);
-        (output.status.code(), texts(&output).0)
-    };
-    let (whole, torn) = (WATCH.replace("EVENTS", EVENTS), WATCH.replace("EVENTS", ""));
-    let (late, early) = (GONE.replace("NOW", "1961000000"), GONE.replace("NOW", "1959000000"));
-    let (code, out) = judge(&[&header, PUT, &whole, GRANT, &late]);
-    assert_eq!(code, Some(0), "{out}");
-    let (code, out) = judge(&[&header, PUT, &torn, GRANT, &late]);
-    assert_eq!(code, Some(1), "{out}");
-    assert!(out.contains("\nwatch: not reliable: \"a\" at revision 2 was not delivered"), "{out}");
-    let (code, out) = judge(&[&header, PUT, &whole, GRANT, &early]);
-    assert_eq!(code, Some(1), "{out}");
-    assert!(out.contains("\nlease: lease 77 ended 1 ms before its time"), "{out}");
-    let (next, hasty) = (NEXT.replace("NOW", "1961000000"), NEXT.replace("NOW", "1959000000"));
-    let written = REFUSED.replace(r#""revision":5,"response":{"txn":{"succeeded":false}}"#, DONE);
-    let (code, out) = judge(&[&header, PUT, GRANT, HELD, &next, REFUSED]);
-    assert_eq!(code, Some(0), "{out}");
-    let (code, out) = judge(&[&header, PUT, GRANT, HELD, &hasty, REFUSED]);
-    assert_eq!(code, Some(1), "{out}");
-    assert!(out.contains("\nlock: lock \"l\": \"l/4d\" lost it 1 ms before the end of lease 77"), "{out}");
-    let (code, out) = judge(&[&header, PUT, GRANT, HELD, &next, &written]);
-    assert_eq!(code, Some(1), "{out}");
-    assert!(out.contains("which preceded it, writes under its token at 5"), "{out}");
+    run(async {
+        let header = HEADER.replace("dense", "rising");
+        let judge = |lines: &[&str]| {
+            let output = check(lines, &[]);
+            (output.status.code(), texts(&output).0)
+        };
+        let (whole, torn) = (WATCH.replace("EVENTS", EVENTS), WATCH.replace("EVENTS", ""));
+        let (late, early) = (GONE.replace("NOW", "1961000000"), GONE.replace("NOW", "1959000000"));
+        let (code, out) = judge(&[&header, PUT, &whole, GRANT, &late]);
+        assert_eq!(code, Some(0), "{out}");
+        let (code, out) = judge(&[&header, PUT, &torn, GRANT, &late]);
+        assert_eq!(code, Some(1), "{out}");
+        assert!(out.contains("\nwatch: not reliable: \"a\" at revision 2 was not delivered"), "{out}");
+        let (code, out) = judge(&[&header, PUT, &whole, GRANT, &early]);
+        assert_eq!(code, Some(1), "{out}");
+        assert!(out.contains("\nlease: lease 77 ended 1 ms before its time"), "{out}");
+        let (next, hasty) = (NEXT.replace("NOW", "1961000000"), NEXT.replace("NOW", "1959000000"));
+        let written = REFUSED.replace(r#""revision":5,"response":{"txn":{"succeeded":false}}"#, DONE);
+        let (code, out) = judge(&[&header, PUT, GRANT, HELD, &next, REFUSED]);
+        assert_eq!(code, Some(0), "{out}");
+        let (code, out) = judge(&[&header, PUT, GRANT, HELD, &hasty, REFUSED]);
+        assert_eq!(code, Some(1), "{out}");
+        assert!(out.contains("\nlock: lock \"l\": \"l/4d\" lost it 1 ms before the end of lease 77"), "{out}");
+        let (code, out) = judge(&[&header, PUT, GRANT, HELD, &next, &written]);
+        assert_eq!(code, Some(1), "{out}");
+        assert!(out.contains("which preceded it, writes under its token at 5"), "{out}");
+    });
 }
 
 #[test]
 fn a_malformed_history_is_refused_with_line_and_reason() {
-    if is_reference() {
-        return;
-    }
-    let cases: [(&[&str], &str); 5] = [
-        (&["garbage"], "line 1: not the header of a history"),
-        (&[], "the file is empty"),
-        (&[HEADER], "contains no operations"),
-        (&[HEADER, PUT, "{\"id\":"], "line 3: not an operation"),
-        (&[HEADER, PUT, PUT], "line 3: operation 1 appears twice"),
-    ];
-    for (lines, words) in cases {
-        let output = check(lines, &[]);
-        let (out, err) = texts(&output);
-        assert_eq!(output.status.code(), Some(2), "{lines:?}: {out}{err}");
-        assert!(err.contains(words) && out.is_empty(), "no `{words}` in {err}{out}");
-    }
-    let missing = Command::new(binary()).args(["check", "no/such/file"]).output().expect("the program");
-    assert_eq!(missing.status.code(), Some(2));
-    assert!(texts(&missing).1.contains("no/such/file"));
-    let nothing = Command::new(binary()).arg("check").output().expect("the program");
-    assert_eq!(nothing.status.code(), Some(2));
-    assert!(texts(&nothing).1.contains("Examples:"), "help that teaches");
+    run(async {
+        let cases: [(&[&str], &str); 5] = [
+            (&["garbage"], "line 1: not the header of a history"),
+            (&[], "the file is empty"),
+            (&[HEADER], "contains no operations"),
+            (&[HEADER, PUT, "{\"id\":"], "line 3: not an operation"),
+            (&[HEADER, PUT, PUT], "line 3: operation 1 appears twice"),
+        ];
+        for (lines, words) in cases {
+            let output = check(lines, &[]);
+            let (out, err) = texts(&output);
+            assert_eq!(output.status.code(), Some(2), "{lines:?}: {out}{err}");
+            assert!(err.contains(words) && out.is_empty(), "no `{words}` in {err}{out}");
+        }
+        let missing = Command::new(binary()).args(["check", "no/such/file"]).output().expect("the program");
+        assert_eq!(missing.status.code(), Some(2));
+        assert!(texts(&missing).1.contains("no/such/file"));
+        let nothing = Command::new(binary()).arg("check").output().expect("the program");
+        assert_eq!(nothing.status.code(), Some(2));
+        assert!(texts(&nothing).1.contains("Examples:"), "help that teaches");
+    });
 }
 
 #[test]
 fn without_a_verdict_the_exit_code_is_not_that_of_a_violation() {
-    if is_reference() {
-        return;
-    }
-    let endpoint = format!("127.0.0.1:{}", free_port());
-    let words = ["check", "cluster", "--endpoints", &endpoint, "--dial-timeout", "200ms", "--command-timeout", "1s"];
-    let nobody = Command::new(binary()).args(words).output().expect("the program");
-    let (out, err) = texts(&nobody);
-    assert_eq!(nobody.status.code(), Some(2), "{out}{err}");
-    assert!(err.contains(&endpoint) && out.is_empty(), "{out}{err}");
-    // A history that nothing can be said about is no history that is fine.
-    let watch =
-        r#"{"id":1,"client":1,"node":0,"invoked":1,"returned":9,"request":{"watch":{"key":"a"}},"outcome":"unknown"}"#;
-    let unjudged = check(&[HEADER, watch], &[]);
-    let (out, err) = texts(&unjudged);
-    assert_eq!(unjudged.status.code(), Some(1), "{out}{err}");
-    assert!(out.contains("Verdict: undecided"), "{out}");
+    run(async {
+        let endpoint = format!("127.0.0.1:{}", free_port());
+        let words =
+            ["check", "cluster", "--endpoints", &endpoint, "--dial-timeout", "200ms", "--command-timeout", "1s"];
+        let nobody = Command::new(binary()).args(words).output().expect("the program");
+        let (out, err) = texts(&nobody);
+        assert_eq!(nobody.status.code(), Some(2), "{out}{err}");
+        assert!(err.contains(&endpoint) && out.is_empty(), "{out}{err}");
+        // A history that nothing can be said about is no history that is fine.
+        let watch = r#"{"id":1,"client":1,"node":0,"invoked":1,"returned":9,"request":{"watch":{"key":"a"}},"outcome":"unknown"}"#;
+        let unjudged = check(&[HEADER, watch], &[]);
+        let (out, err) = texts(&unjudged);
+        assert_eq!(unjudged.status.code(), Some(1), "{out}{err}");
+        assert!(out.contains("Verdict: undecided"), "{out}");
+    });
 }
 
 #[test]
 fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(3).await;
         let endpoints = cluster.endpoints();
@@ -333,9 +326,6 @@ fn is_read_later(text: &str, line: &str) -> bool {
 
 #[test]
 fn check_perf_runs_an_etcdctl_load_and_deletes_its_keys() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::cli::prints;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::ports::free_ports;
 use crate::support::scenario::{eventually, run};
 
@@ -57,9 +57,6 @@ impl Drop for Demo {
 
 #[test]
 fn the_demo_shows_partitions_moving_and_resumes_with_its_new_nodes() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (folder, base_port) = (tempfile::tempdir().expect("a temporary folder"), free_ports(8));
         let mut demo = Demo::start(folder.path(), base_port);

@@ -11,7 +11,6 @@ use crate::support::certificates::Certificates;
 use crate::support::cli::run_to_end;
 use crate::support::client::Client;
 use crate::support::cluster::serve;
-use crate::support::environment::is_reference;
 use crate::support::http::get;
 use crate::support::scenario::{eventually, run};
 
@@ -58,9 +57,6 @@ fn text(path: &Path) -> &str {
 
 #[test]
 fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name: &str| folder.path().join(name);
@@ -99,9 +95,6 @@ fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
 
 #[test]
 fn a_configuration_file_with_a_merge_key_requires_client_certificates() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (certificates, foreign) = (Certificates::new(), Certificates::new());
         let file = |name: &str| text(&certificates.file(name)).to_owned();
@@ -144,9 +137,6 @@ fn a_configuration_file_with_a_merge_key_requires_client_certificates() {
 
 #[test]
 fn variables_may_have_quotes_and_the_log_stays_on_its_own_disk() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name: &str| folder.path().join(name);

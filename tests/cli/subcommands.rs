@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::cli::{self, prints, verb};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::ports::{free_port, free_ports};
 use crate::support::scenario::{TIMEOUT, run};
 
@@ -23,9 +23,6 @@ fn fails(endpoints: &str, words: &[&str], code: i32, words_said: &str) {
 
 #[test]
 fn subcommands_print_what_etcdctl_prints_and_exit_with_a_code_that_scripts_can_use() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(3).await;
         let each = cluster.endpoints();
@@ -61,9 +58,6 @@ fn subcommands_print_what_etcdctl_prints_and_exit_with_a_code_that_scripts_can_u
 
 #[test]
 fn a_range_too_large_for_one_request_is_deleted_in_parts() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let endpoint = cluster.endpoints().remove(0);
@@ -83,51 +77,51 @@ fn a_range_too_large_for_one_request_is_deleted_in_parts() {
 
 #[test]
 fn demo_says_where_it_listens_works_at_once_and_leaves_nothing_behind() {
-    if is_reference() {
-        return;
-    }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let output: PathBuf = folder.path().join("output");
-    let log = std::fs::File::create(&output).expect("a file");
-    let scratch = folder.path().join("scratch");
-    std::fs::create_dir(&scratch).expect("a folder");
-    let mut command = Command::new(binary());
-    command.args(["demo", "--base-port", &free_ports(6).to_string()]).env("TMPDIR", &scratch);
-    command.stdin(Stdio::null()).stdout(log.try_clone().expect("a handle")).stderr(log);
-    let mut demo = command.spawn().expect("the program starts");
-    let said = || std::fs::read_to_string(&output).expect("output");
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let output: PathBuf = folder.path().join("output");
+        let log = std::fs::File::create(&output).expect("a file");
+        let scratch = folder.path().join("scratch");
+        std::fs::create_dir(&scratch).expect("a folder");
+        let mut command = Command::new(binary());
+        command.args(["demo", "--base-port", &free_ports(6).to_string()]).env("TMPDIR", &scratch);
+        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a handle")).stderr(log);
+        let mut demo = command.spawn().expect("the program starts");
+        let said = || std::fs::read_to_string(&output).expect("output");
 
-    let outcome = std::panic::catch_unwind(|| {
-        let endpoints = wait_for(|| {
-            let line =
-                said().lines().find_map(|line| line.split_once("ETCDCTL_ENDPOINTS=").map(|(_, all)| all.to_owned()));
-            line.ok_or_else(said)
+        let outcome = std::panic::catch_unwind(|| {
+            let endpoints = wait_for(|| {
+                let line = said()
+                    .lines()
+                    .find_map(|line| line.split_once("ETCDCTL_ENDPOINTS=").map(|(_, all)| all.to_owned()));
+                line.ok_or_else(said)
+            });
+            assert_eq!(endpoints.split(',').count(), 3, "{endpoints}");
+            assert_eq!(prints(&endpoints, &["put", "greeting", "hello"], ""), "OK\n");
+            for endpoint in endpoints.split(',') {
+                assert_eq!(prints(endpoint, &["get", "greeting"], ""), "greeting\nhello\n");
+            }
         });
-        assert_eq!(endpoints.split(',').count(), 3, "{endpoints}");
-        assert_eq!(prints(&endpoints, &["put", "greeting", "hello"], ""), "OK\n");
-        for endpoint in endpoints.split(',') {
-            assert_eq!(prints(endpoint, &["get", "greeting"], ""), "greeting\nhello\n");
+        kill_process(Pid::from_child(&demo), Signal::INT).expect("Ctrl-C");
+        let deadline = Instant::now() + TIMEOUT;
+        let status = loop {
+            if let Some(status) = demo.try_wait().expect("a child process") {
+                break Some(status);
+            }
+            if Instant::now() > deadline {
+                demo.kill().expect("kill -9");
+                demo.wait().expect("a dead process");
+                break None;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        };
+        if let Err(panic) = outcome {
+            std::panic::resume_unwind(panic);
         }
+        assert_eq!(status.and_then(|status| status.code()), Some(0), "after Ctrl-C, having said\n{}", said());
+        let left = std::fs::read_dir(&scratch).expect("a folder").count();
+        assert_eq!(left, 0, "the demo left its data behind");
     });
-    kill_process(Pid::from_child(&demo), Signal::INT).expect("Ctrl-C");
-    let deadline = Instant::now() + TIMEOUT;
-    let status = loop {
-        if let Some(status) = demo.try_wait().expect("a child process") {
-            break Some(status);
-        }
-        if Instant::now() > deadline {
-            demo.kill().expect("kill -9");
-            demo.wait().expect("a dead process");
-            break None;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    };
-    if let Err(panic) = outcome {
-        std::panic::resume_unwind(panic);
-    }
-    assert_eq!(status.and_then(|status| status.code()), Some(0), "after Ctrl-C, having said\n{}", said());
-    let left = std::fs::read_dir(&scratch).expect("a folder").count();
-    assert_eq!(left, 0, "the demo left its data behind");
 }
 
 /// Asks until there is an answer.
@@ -144,9 +138,6 @@ fn wait_for<T>(attempt: impl Fn() -> Result<T, String>) -> T {
 
 #[test]
 fn a_write_skips_an_endpoint_that_closes_the_connection_before_it_is_sent() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let stopping = fake_server::start(|_, _| fake_server::Reply::HangUp).await;
         let healthy = fake_server::start(|_, _| fake_server::Reply::Message(Vec::new())).await;

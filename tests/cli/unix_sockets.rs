@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::certificates::Certificates;
 use crate::support::cli::{Ended, run_to_end};
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::http::{HEALTH, PUT, exchange};
 use crate::support::scenario::{eventually, run};
 
@@ -77,9 +77,6 @@ impl Directory {
 
 #[test]
 fn socket_files_are_replaced_only_if_stale_and_removed_at_shutdown() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let directory = Directory::new();
         let flags = "--listen-client-urls=unix://localhost:0,unix://$DIR/Client --listen-peer-urls=unix://peer:0 \
@@ -122,9 +119,6 @@ fn socket_files_are_replaced_only_if_stale_and_removed_at_shutdown() {
 
 #[test]
 fn a_cluster_grows_over_unix_sockets_with_and_without_tls() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (directory, certificates) = (Directory::new(), Certificates::new());
         let subject = Subject { common_name: "server".to_owned(), hosts: vec!["localhost".to_owned()], days: 1 };

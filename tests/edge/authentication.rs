@@ -11,7 +11,6 @@ use crate::support::cli::{ctl, run_to_end, says};
 use crate::support::client::{get_request, put, put_request};
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, Mode, Relay, metric, read, read_at};
-use crate::support::environment::is_reference;
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, from, prefix};
@@ -21,9 +20,6 @@ const AUTHENTICATION: &str = "sinew_edge_authentication";
 
 #[test]
 fn authentication_that_is_enabled_later_closes_a_chain_unless_it_is_waived() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
         let (direct, relay) = (cluster.client(0), Relay::to(cluster.nodes[0].endpoint()).await);
@@ -88,9 +84,6 @@ fn authentication_that_is_enabled_later_closes_a_chain_unless_it_is_waived() {
 
 #[test]
 fn a_certificate_admits_to_the_copy_and_is_never_lent() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4", "--client-cert-auth"]);

@@ -20,7 +20,6 @@ use crate::support::cli::{ctl, run_to_end, says};
 use crate::support::client::{Client, compact, get_request, prefix_request, put, put_op, put_request, with_metadata};
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, Mode, Relay, metric, read, read_at};
-use crate::support::environment::is_reference;
 use crate::support::json_client::{Http, base64};
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, from, key, prefix, revisions, shorts};
@@ -59,9 +58,6 @@ async fn assert_cut_off(edge: &Edge, cut: Instant, value: &str, written: i64) {
 
 #[test]
 fn a_chain_of_two_edges_survives_cuts_restarts_and_compactions() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--partitions=4"]).await;
         let (direct, relay) = (cluster.client(0), Relay::to(cluster.nodes[0].endpoint()).await);
@@ -162,9 +158,6 @@ async fn assert_fragments_are_contiguous(client: &Client, direct: &Client) {
 
 #[test]
 fn what_the_copy_cannot_serve_is_forwarded() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let direct = cluster.client(0);
@@ -243,9 +236,6 @@ fn what_the_copy_cannot_serve_is_forwarded() {
 
 #[test]
 fn a_write_that_loses_its_connection_is_unknown_and_the_edge_fails_over() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let direct = cluster.client(0);
@@ -275,9 +265,6 @@ fn a_write_that_loses_its_connection_is_unknown_and_the_edge_fails_over() {
 
 #[test]
 fn one_client_does_not_break_the_forwarded_calls_of_others() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let relay = Relay::to(cluster.nodes[0].endpoint()).await;
@@ -320,9 +307,6 @@ fn one_client_does_not_break_the_forwarded_calls_of_others() {
 
 #[test]
 fn an_edge_bounds_its_history_and_reloads_from_a_cluster_with_another_history() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(1).await;
         let edge = Edge::start(&cluster.nodes[0].endpoint(), &["--auto-compaction-retention=1s", "--prefix=k"]).await;
@@ -356,9 +340,6 @@ fn an_edge_bounds_its_history_and_reloads_from_a_cluster_with_another_history() 
 
 #[test]
 fn an_etcd_upstream_is_reported_once_as_unsupported() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (lists, mut count) = tokio::sync::watch::channel(0);
         let header = Some(pb::ResponseHeader { revision: 1, ..Default::default() });
@@ -386,9 +367,6 @@ fn an_etcd_upstream_is_reported_once_as_unsupported() {
 
 #[test]
 fn wrong_directories_flags_and_loops_are_reported() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let mut edge = Edge::start(&cluster.nodes[0].endpoint(), &["--prefix=a/"]).await;

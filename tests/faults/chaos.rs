@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::disk::SmallDisk;
-use crate::support::environment::is_reference;
 use crate::support::judge::Judge;
 use crate::support::metrics::batched;
 use crate::support::netns::Namespaces;
@@ -63,9 +62,6 @@ fn transfers_survive_minutes_of_killed_and_frozen_nodes() {
 
 /// Four rounds of faults, and more until this time has passed. Each member coordinates by another commit protocol.
 fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(31);
         // Here keys lie in several partitions, and most of the load are transactions over them.
@@ -117,9 +113,6 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
 
 /// Messages are lost, late, repeated, overtaken and damaged, and do no harm.
 fn bad_weather(protocol: &str, scenario: u64) {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(scenario);
         let mut cluster = Cluster::prepare(3, &["--consensus", protocol]);
@@ -173,9 +166,6 @@ fn paxos_raft_survives_network_faults() {
 /// Whoever waits for a frame that seems to be megabytes long hears nothing of what follows; not for ever.
 #[test]
 fn a_frame_with_a_damaged_length_does_not_block_the_connection_forever() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(37);
         let mut cluster = Cluster::prepare(3, &[]);
@@ -197,9 +187,6 @@ fn a_frame_with_a_damaged_length_does_not_block_the_connection_forever() {
 /// The leader alone, deaf, or dumb; and two nodes that do not hear each other.
 #[test]
 fn links_cut_one_by_one_leave_a_majority_that_works() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(33);
         let mut cluster = Cluster::prepare(3, &[]);
@@ -233,9 +220,6 @@ fn links_cut_one_by_one_leave_a_majority_that_works() {
 /// Silence as of a pulled cable: nothing is refused or reset, and what was under way may arrive much later.
 #[test]
 fn silent_network_partitions_lose_nothing() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(34);
         let mut cluster = Cluster::prepare(3, &[]);
@@ -263,9 +247,6 @@ fn silent_network_partitions_lose_nothing() {
 /// The system refuses an fsync of the log: the node stops and says why, and nothing rests on what was not synced.
 #[test]
 fn failing_fsync_stops_the_node_and_loses_nothing() {
-    if is_reference() {
-        return;
-    }
     /// Syncs of the log's thread that go well: enough to start, few enough to come soon.
     const GOOD_SYNCS: u32 = 200;
     run(async {
@@ -298,9 +279,6 @@ fn failing_fsync_stops_the_node_and_loses_nothing() {
 
 #[test]
 fn full_disk_of_one_node_does_not_stop_the_others() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(36);
         let mut cluster = Cluster::prepare(3, &[]);

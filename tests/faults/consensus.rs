@@ -2,9 +2,8 @@
 
 use crate::support::cli::run_to_end;
 use crate::support::cluster::{Cluster, serve};
-use crate::support::environment::is_reference;
-use crate::support::load::{Load, within};
-use crate::support::scenario::{between, eventually, seed};
+use crate::support::load::Load;
+use crate::support::scenario::{between, eventually, run, seed};
 
 /// Clients of each load.
 const CLIENTS: usize = 6;
@@ -13,10 +12,7 @@ const SOME: u64 = 20;
 
 /// Leader, follower and everybody die under load; the history must be possible.
 fn survives(protocol: &str, scenario: u64) {
-    if is_reference() {
-        return; // It has one protocol.
-    }
-    within(async {
+    run(async {
         let mut prng = seed(scenario);
         let mut cluster = Cluster::start_with(3, &["--consensus", protocol]).await;
         let load = Load::start(&cluster, CLIENTS, &mut prng);
@@ -57,10 +53,7 @@ fn paxos_raft_survives_kills_under_load() {
 
 #[test]
 fn a_cluster_keeps_the_protocol_it_was_created_with() {
-    if is_reference() {
-        return;
-    }
-    within(async {
+    run(async {
         let mut cluster = Cluster::start_with(1, &["--consensus", "zab"]).await;
         cluster.kill(0);
         let kept = cluster.nodes[0].flags.len() - 2;
@@ -79,10 +72,7 @@ fn a_cluster_keeps_the_protocol_it_was_created_with() {
 
 #[test]
 fn members_that_disagree_on_the_protocol_refuse_each_other() {
-    if is_reference() {
-        return;
-    }
-    within(async {
+    run(async {
         let mut cluster = Cluster::prepare(3, &[]);
         for (at, protocol) in ["raft", "raft", "paxos-raft"].into_iter().enumerate() {
             cluster.nodes[at].flags.extend(["--consensus".to_owned(), protocol.to_owned()]);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::support::cli::{Ended, run_to_end};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, has_partitions, is_reference};
-use crate::support::load::{Load, within};
+use crate::support::environment::{binary, has_partitions};
+use crate::support::load::Load;
 use crate::support::metrics::wait_log_compacted;
-use crate::support::scenario::{between, eventually, seed, skip};
+use crate::support::scenario::{between, eventually, run, run_also_on_etcd, seed, skip};
 
 /// Clients of each load.
 const CLIENTS: usize = 6;
@@ -18,7 +18,7 @@ const SOME: u64 = 20;
 
 #[test]
 fn leader_killed_under_load_loses_and_repeats_nothing() {
-    within(async {
+    run_also_on_etcd(async {
         let mut prng = seed(1);
         let mut cluster = Cluster::start(3).await;
         let load = Load::start(&cluster, CLIENTS, &mut prng);
@@ -39,7 +39,7 @@ fn leader_killed_under_load_loses_and_repeats_nothing() {
 
 #[test]
 fn follower_killed_under_load_loses_and_repeats_nothing() {
-    within(async {
+    run_also_on_etcd(async {
         let mut prng = seed(2);
         let mut cluster = Cluster::start(3).await;
         let load = Load::start(&cluster, CLIENTS, &mut prng);
@@ -59,7 +59,7 @@ fn follower_killed_under_load_loses_and_repeats_nothing() {
 
 #[test]
 fn all_nodes_killed_under_load_lose_and_repeat_nothing() {
-    within(async {
+    run_also_on_etcd(async {
         let mut prng = seed(3);
         let mut cluster = Cluster::start(3).await;
         let load = Load::start(&cluster, CLIENTS, &mut prng);
@@ -82,7 +82,7 @@ fn all_nodes_killed_under_load_lose_and_repeat_nothing() {
 /// A leader that wakes up after the others have elected another must not answer from what it remembers.
 #[test]
 fn frozen_leader_serves_nothing_stale_when_it_resumes() {
-    within(async {
+    run_also_on_etcd(async {
         let mut prng = seed(4);
         let mut cluster = Cluster::start(3).await;
         let load = Load::start(&cluster, CLIENTS, &mut prng);
@@ -103,10 +103,7 @@ fn frozen_leader_serves_nothing_stale_when_it_resumes() {
 /// The kernel takes its connections all the same.
 #[test]
 fn a_client_fails_over_from_a_frozen_node() {
-    if is_reference() {
-        return;
-    }
-    within(async {
+    run(async {
         let cluster = Cluster::start(3).await;
         let still = (cluster.leader().await + 1) % 3;
         let mut endpoints = cluster.endpoints();
@@ -125,7 +122,7 @@ fn a_client_fails_over_from_a_frozen_node() {
 /// A node that missed a lot catches up, and the cluster can then do without another one.
 #[test]
 fn restarted_node_catches_up_and_counts_towards_the_quorum() {
-    within(async {
+    run_also_on_etcd(async {
         let mut prng = seed(5);
         let mut cluster = Cluster::start(3).await;
         let away = (cluster.leader().await + 1) % 3;
@@ -145,10 +142,7 @@ fn restarted_node_catches_up_and_counts_towards_the_quorum() {
 
 #[test]
 fn a_node_that_lost_its_data_cannot_rejoin_under_its_old_identity() {
-    if is_reference() {
-        return; // etcd says it in other words.
-    }
-    within(async {
+    run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let (wiped, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -180,16 +174,14 @@ fn a_node_that_lost_its_data_cannot_rejoin_under_its_old_identity() {
 
 #[test]
 fn a_node_that_missed_more_than_the_log_keeps_catches_up_by_snapshot() {
-    if is_reference() {
-        return; // etcd keeps its log by entries, not bytes.
-    }
     /// Written while the node is down, in values of [`VALUE`] bytes: well beyond what the log keeps.
     const MISSED: usize = 150;
     const VALUE: usize = 1_400_000;
     if has_partitions() {
         return skip("it waits for the log of group 0, which has no keys with several partitions");
     }
-    within(async {
+    // etcd keeps its log by entries, not bytes.
+    run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -10,7 +10,7 @@ use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
 use crate::support::disk::SmallDisk;
 use crate::support::environment::is_reference;
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
 
 /// Writes of [`LARGE`] bytes that overflow any free space left in files that exist already.
 const LARGE_WRITES_MAX: usize = 800;
@@ -20,7 +20,7 @@ const BLOCK: u64 = 4096;
 
 #[test]
 fn full_disk_is_reported_loses_nothing_and_recovers_when_space_is_freed() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::prepare(1, &[]);
         let data_dir = cluster.nodes[0].data_dir.clone();
         let Some(disk) = SmallDisk::mount(&data_dir) else {
@@ -127,7 +127,7 @@ fn invert(file: &Path, offset: u64, count: usize) -> Vec<u8> {
 
 #[test]
 fn damaged_log_is_refused_by_name_and_the_undamaged_one_starts() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(1).await;
         for at in 0..200 {
             cluster.client(0).put(&format!("rot/{at:03}"), vec![b'v'; 500]).await.expect("a put");
@@ -169,9 +169,7 @@ fn damaged_log_is_refused_by_name_and_the_undamaged_one_starts() {
 
 #[test]
 fn torn_tail_of_the_log_is_dropped_and_the_node_starts() {
-    if is_reference() {
-        return; // Takes a half-written record for damage.
-    }
+    // etcd takes a half-written record for damage.
     run(async {
         let mut cluster = Cluster::start(1).await;
         for at in 0..100 {
@@ -203,9 +201,6 @@ fn torn_tail_of_the_log_is_dropped_and_the_node_starts() {
 /// Garbage that a torn write left behind the last whole record is not a record.
 #[test]
 fn garbage_behind_the_end_of_the_log_is_ignored() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(1).await;
         for at in 0..50 {

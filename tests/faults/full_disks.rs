@@ -12,7 +12,7 @@ use crate::support::cli::run_to_end;
 use crate::support::client::{create_request, prefix_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::disk::SmallDisk;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::http;
 use crate::support::placement::listed;
 use crate::support::scenario::{eventually, run, skip};
@@ -112,9 +112,7 @@ async fn check_reports_reads_only(cluster: &Cluster) -> Result<(), String> {
 
 #[test]
 fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
-    if is_reference() {
-        return; // It stops.
-    }
+    // etcd stops.
     run(async {
         let mut cluster = Cluster::prepare(3, &[]);
         let disks: Vec<_> = cluster.nodes.iter().filter_map(|node| SmallDisk::mount(&node.data_dir)).collect();
@@ -151,9 +149,7 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
 
 #[test]
 fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
-    if is_reference() {
-        return; // It stops.
-    }
+    // etcd stops.
     run(async {
         let mut cluster = Cluster::prepare(1, &["--partitions=2"]);
         let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else {
@@ -217,9 +213,6 @@ fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
 
 #[test]
 fn a_node_with_a_full_disk_gives_up_its_replicas_and_its_alarm_leaves_with_it() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
         let Some(disk) = SmallDisk::mount(&cluster.nodes[1].data_dir) else {
@@ -257,9 +250,7 @@ fn a_node_with_a_full_disk_gives_up_its_replicas_and_its_alarm_leaves_with_it() 
 
 #[test]
 fn a_member_whose_data_directory_is_deleted_stops_and_says_so() {
-    if is_reference() {
-        return; // It goes on without its data.
-    }
+    // etcd goes on without its data.
     run(async {
         let mut cluster = Cluster::start(3).await;
         // The member may write a file in between.

@@ -16,11 +16,11 @@ use tonic::{Code, Status};
 use crate::support::client::{Client, assert_next, compact, get_request, put, put_op, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::{has_partitions, is_reference};
-use crate::support::load::{Load, within};
+use crate::support::load::Load;
 use crate::support::members::listed;
 use crate::support::metrics::wait_log_compacted;
 use crate::support::ports::unused_url;
-use crate::support::scenario::{TIMEOUT, between, eventually, run, seed, skip};
+use crate::support::scenario::{TIMEOUT, between, eventually, run, run_also_on_etcd, seed, skip};
 use crate::support::watch::{Stream, from, prefix, revisions, shorts};
 
 /// Fails unless all members say the same of the latest revision, and of all history that can still be read.
@@ -47,7 +47,7 @@ async fn defragment(client: &Client) -> Result<(), Status> {
 /// carried out some entries twice or never, and its revision was another than everybody's from then on.
 #[test]
 fn members_killed_while_they_write_or_defragment_hold_what_the_others_hold() {
-    within(async {
+    run_also_on_etcd(async {
         let mut prng = seed(131);
         let mut cluster = Cluster::start(3).await;
         let load = Load::start(&cluster, 4, &mut prng);
@@ -72,7 +72,7 @@ fn members_killed_while_they_write_or_defragment_hold_what_the_others_hold() {
 /// #14370. With nobody else to wait for, a lone member acknowledged what it had not yet written to its log.
 #[test]
 fn a_lone_member_that_is_killed_keeps_what_it_acknowledged() {
-    within(async {
+    run_also_on_etcd(async {
         let mut prng = seed(132);
         let mut cluster = Cluster::start(1).await;
         let load = Load::start(&cluster, 6, &mut prng);
@@ -91,7 +91,7 @@ fn a_lone_member_that_is_killed_keeps_what_it_acknowledged() {
 /// the past: a client that went on elsewhere behind that revision missed them.
 #[test]
 fn progress_does_not_overtake_the_events_that_it_covers() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let first = put(&client, "p/0", "x").await;
@@ -142,15 +142,13 @@ fn progress_does_not_overtake_the_events_that_it_covers() {
 /// the file that the snapshot was being read into: the member fell over.
 #[test]
 fn watches_of_a_member_that_gets_a_snapshot_go_neither_back_nor_ahead() {
-    if is_reference() {
-        return; // It keeps its log by entries, not bytes.
-    }
     /// Written while the member is stopped, in values of [`VALUE`] bytes: well beyond what the log keeps.
     const MISSED: usize = 120;
     const VALUE: usize = 1_400_000;
     if has_partitions() {
         return skip("it predicts revisions, which have gaps with several partitions");
     }
+    // etcd keeps its log by entries, not bytes.
     run(async {
         let flag = "--experimental-watch-progress-notify-interval=100ms";
         let mut cluster = Cluster::start_with(3, &[flag]).await;
@@ -223,7 +221,7 @@ async fn events_only(stream: &mut Stream, count: usize, floor: i64) -> Vec<i64> 
 #[test]
 fn slow_watches_of_one_stream_never_lose_history_silently() {
     const WATCHES: usize = 60;
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut stream = Stream::open(&cluster.client(0)).await;
@@ -268,7 +266,7 @@ fn slow_watches_of_one_stream_never_lose_history_silently() {
 /// only after a restart.
 #[test]
 fn a_delete_at_the_floor_outlives_compaction_and_kill_9() {
-    run(async {
+    run_also_on_etcd(async {
         let mut prng = seed(133);
         let mut cluster = Cluster::start(1).await;
         for round in 0..4 {
@@ -309,9 +307,7 @@ async fn sees_delete(client: &Client, deleted: i64) {
 /// to refused it; the others left the read out, since nobody there wanted the answer, and carried out the writes.
 #[test]
 fn a_transaction_that_cannot_read_is_refused_by_all_members_alike() {
-    if is_reference() {
-        return; // Still open there.
-    }
+    // Still open in etcd.
     run(async {
         let cluster = Cluster::start(3).await;
         let first = put(&cluster.client(0), "k", "1").await;
@@ -348,7 +344,7 @@ fn a_transaction_that_cannot_read_is_refused_by_all_members_alike() {
 /// client was told that a lease lives which was gone, and so were its keys.
 #[test]
 fn no_renewal_of_a_revoked_lease_is_acknowledged() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let client = cluster.client(0);
         let mut renewed = 0;
@@ -396,7 +392,7 @@ async fn renew_until_the_end(client: Client, id: i64) -> (u64, i64) {
 /// learner: it could not be promoted any more, and looked like a vote that nobody had.
 #[test]
 fn a_learner_that_gets_another_address_stays_a_learner() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let (url, other) = (&*unused_url(), &*unused_url());
         let added = eventually("a learner", || async {

@@ -14,7 +14,6 @@ use crate::support::cli::ctl;
 use crate::support::client::{Client, put_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::edge::Edge;
-use crate::support::environment::is_reference;
 use crate::support::json_client::{Http, Reply, base64};
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
@@ -80,9 +79,6 @@ async fn contend(client: &Client, name: &str, lease: i64) {
 
 #[test]
 fn only_its_own_pages_reach_the_console_and_cannot_write() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let metrics = format!("127.0.0.1:{}", free_port());
         let flags = ["--enable-grpc-gateway=false", "--cors=*", &format!("--listen-metrics-urls=http://{metrics}")];
@@ -129,9 +125,6 @@ fn only_its_own_pages_reach_the_console_and_cannot_write() {
 
 #[test]
 fn the_overview_agrees_with_status_and_needs_no_quorum() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(3).await;
         // Until then, the console does not fetch the resources of other members.
@@ -189,9 +182,6 @@ fn the_overview_agrees_with_status_and_needs_no_quorum() {
 
 #[test]
 fn keys_are_paged_with_bounded_values_and_their_history() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let (client, console) = (cluster.client(0), Console::at(cluster.nodes[0].endpoint()));
@@ -238,9 +228,6 @@ fn keys_are_paged_with_bounded_values_and_their_history() {
 
 #[test]
 fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let directory = tempfile::tempdir().expect("a directory");
         let audit = directory.path().join("audit");
@@ -301,9 +288,6 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
 
 #[test]
 fn a_client_certificate_names_the_user_for_the_consoles_own_pages() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(1, &["--client-cert-auth", "--bcrypt-cost=4"]);

@@ -16,7 +16,7 @@ use crate::support::client::get_request;
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::http::get;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 /// The same off the runtime's thread, which must go on serving the connections of the test.
 async fn fetch(port: u16, path: &'static str) -> (u16, String) {
@@ -26,7 +26,7 @@ async fn fetch(port: u16, path: &'static str) -> (u16, String) {
 
 #[test]
 fn every_node_serves_health_version_and_metrics_over_plain_http() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         cluster.client(0).put("http/a", "1").await.expect("a put");
         for node in &cluster.nodes {
@@ -60,7 +60,7 @@ fn every_node_serves_health_version_and_metrics_over_plain_http() {
 /// Runs against etcd as well: the names, labels and values are those its dashboards read.
 #[test]
 fn calls_are_counted_by_method_and_status_code() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let (requests, outgoing) = tokio::sync::mpsc::channel(1);
@@ -108,7 +108,7 @@ fn labels(service: &str, method: &str, kind: &str) -> String {
 
 #[test]
 fn node_without_a_quorum_says_that_it_is_not_healthy_but_lives() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         cluster.kill(1);
         cluster.kill(2);
@@ -133,7 +133,7 @@ fn node_without_a_quorum_says_that_it_is_not_healthy_but_lives() {
 
 #[test]
 fn grpc_health_says_serving() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = HealthClient::new(cluster.client(0).channel());
         // The first read may be answered a moment before the start counts as over.
@@ -148,9 +148,6 @@ fn grpc_health_says_serving() {
 
 #[test]
 fn grpc_reflection_lists_the_services() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let mut client = ServerReflectionClient::new(cluster.client(0).channel());

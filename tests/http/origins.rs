@@ -7,7 +7,7 @@ use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::http::{HEALTH, PUT, Reply, exchange};
 use crate::support::ports::free_port;
-use crate::support::scenario::{TIMEOUT, run};
+use crate::support::scenario::{TIMEOUT, run, run_also_on_etcd};
 
 /// The same as a gRPC message, which a page can send as plain text without a preflight.
 const GRPC_PUT: (&str, &str) = ("POST /etcdserverpb.KV/Put", "\0\0\0\0\x03\x0a\x01a");
@@ -24,9 +24,6 @@ fn send(port: u16, request: (&str, &str), headers: &[&str]) -> Reply {
 
 #[test]
 fn by_default_pages_are_refused_and_other_clients_may_use_any_host_name() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // The wildcard is etcd's default, so it must not lift the protection.
         let cluster = Cluster::start_with(1, &["--host-whitelist=*"]).await;
@@ -62,7 +59,7 @@ fn by_default_pages_are_refused_and_other_clients_may_use_any_host_name() {
 /// Runs against etcd as well.
 #[test]
 fn listed_origins_get_cors_headers_and_unlisted_hosts_are_misdirected() {
-    run(async {
+    run_also_on_etcd(async {
         let flags = ["--cors=http://app.example:8080,https://app.example:443", "--host-whitelist=db.example,::1"];
         let cluster = Cluster::start_with(1, &flags).await;
         let port = cluster.nodes[0].client_port;
@@ -92,9 +89,6 @@ fn listed_origins_get_cors_headers_and_unlisted_hosts_are_misdirected() {
 
 #[test]
 fn the_gateway_can_be_moved_to_its_own_urls_or_disabled() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (http, metrics) = (free_port(), free_port());
         let flags = [

@@ -13,7 +13,7 @@ use crate::support::cluster::Cluster;
 use crate::support::environment::{binary, is_reference};
 use crate::support::files::{file, path};
 use crate::support::jobs::{MODES, start};
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
 
 /// A cluster, and a directory in which commands run.
 struct Fixture {
@@ -85,7 +85,7 @@ fn a_task_never_becomes_code() {
     if !has_tools("command -v touch") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "\"price $(touch made)\"");
         jobs.check("work a -- sh -c", &["echo \"{payload}\""], true, "");
@@ -102,7 +102,7 @@ fn a_task_never_becomes_an_option() {
     if !has_tools("basename -- a") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("b", "{\"target\": \"--version\"}");
         jobs.check("work b -- basename {target}", &[], true, "1 run failed");
@@ -117,7 +117,7 @@ fn control_characters_of_a_task_are_printed_escaped() {
     if !has_tools("cat /dev/null") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("c", "\"\\u001b[2J\"");
         jobs.check("work c -- sh -c", &["cat >&2; exit 1"], true, "");
@@ -131,7 +131,7 @@ fn a_task_without_a_target_does_not_run_a_command_that_needs_one() {
     if !has_tools("command -v rmdir") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         std::fs::create_dir(jobs.directory.path().join("cache")).expect("a directory");
         jobs.submit("a", "\"old\"");
@@ -146,7 +146,7 @@ fn a_task_with_a_zero_byte_does_not_run() {
     if !has_tools("command -v rmdir") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         std::fs::create_dir(jobs.directory.path().join("cache")).expect("a directory");
         jobs.submit("b", "\"ca\\u0000che\"");
@@ -157,7 +157,7 @@ fn a_task_with_a_zero_byte_does_not_run() {
 
 #[test]
 fn a_delete_in_the_changes_of_a_task_takes_one_key() {
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         let client = jobs.cluster.client(0);
         client.put("inbox/b", "1").await.expect("a put");
@@ -170,7 +170,7 @@ fn a_delete_in_the_changes_of_a_task_takes_one_key() {
 
 #[test]
 fn an_update_keeps_the_last_newline() {
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         let client = jobs.cluster.client(0);
         client.put("inbox/b", "1\n").await.expect("a put");
@@ -184,9 +184,6 @@ fn an_update_keeps_the_last_newline() {
 
 #[test]
 fn a_target_that_cannot_be_a_key_is_rejected_or_fails() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let jobs = Fixture::start().await;
         let client = jobs.cluster.client(0);
@@ -211,7 +208,7 @@ fn descendants_do_not_hold_up_a_worker() {
     if !has_tools("sleep 0") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "1");
         jobs.check("work a -- sh -c", &["sleep 100 & echo $! >background; echo started"], true, "");
@@ -225,7 +222,7 @@ fn the_timeout_frees_a_slot_whose_pipes_stay_open() {
     if !has_tools("setsid tail --pid=1 /dev/null") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         // These leave the session and keep the pipes open until the worker is gone.
         let script = "setsid tail --pid=$PPID -f /dev/null & wait";
@@ -242,7 +239,7 @@ fn a_hangup_kills_the_session_of_the_command() {
     if !has_tools("env --default-signal=HUP timeout 100 sleep 0") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "1");
         // `timeout` makes a process group of its own.
@@ -268,7 +265,7 @@ fn a_command_that_prompts_on_the_terminal_fails_instead_of_hanging() {
     if !has_tools("script -qec ': </dev/tty' /dev/null </dev/null") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("a --timeout=30s", "1");
         let mut command = Command::new("script");
@@ -286,7 +283,7 @@ fn a_worker_that_adopts_orphans_reaps_them() {
     if !has_tools("sleep 0 && command -v mv") {
         return;
     }
-    run(async {
+    run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("a", "1");
         let mut command = jobs.job("work a -- sh -c", &["(sleep 100 & echo $! >child); mv child orphan; sleep 100"]);
@@ -307,9 +304,6 @@ fn a_worker_that_adopts_orphans_reaps_them() {
 
 #[test]
 fn declaring_the_same_schedule_again_changes_nothing() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let jobs = Fixture::start().await;
         let (client, tasks) = (jobs.cluster.client(0), file("1"));
@@ -327,9 +321,6 @@ fn declaring_the_same_schedule_again_changes_nothing() {
 
 #[test]
 fn a_schedule_accepts_cron_wildcards_and_ranges_that_wrap_around() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let jobs = Fixture::start().await;
         let (plan, stored) = ("0 22-2 ? * FRI-MON", "0 22,23,0,1,2 * * fri,sat,sun,mon");
@@ -339,9 +330,6 @@ fn a_schedule_accepts_cron_wildcards_and_ranges_that_wrap_around() {
 
 #[test]
 fn a_schedule_rejects_a_step_beyond_its_field() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let jobs = Fixture::start().await;
         jobs.check("schedule s -f", &[path(&file("1")), "--cron", "*/90 * * * *"], false, "too large");
@@ -350,9 +338,6 @@ fn a_schedule_rejects_a_step_beyond_its_field() {
 
 #[test]
 fn submit_verify_and_schedule_print_json() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let jobs = Fixture::start().await;
         let tasks = file("1\n2");

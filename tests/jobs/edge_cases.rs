@@ -16,11 +16,11 @@ use tonic::Code;
 
 use crate::support::cli::{self, run_to_end};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::files::{file, path};
 use crate::support::jobs::{MODES, done, job, refused, start};
 use crate::support::json_client::Http;
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -83,9 +83,6 @@ async fn visit(cluster: &Cluster, held: Option<pb::Run>, say: Say) -> Received {
 
 #[test]
 fn a_repeated_report_learns_that_it_counted_and_a_huge_one_does_not_count() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         done(&cluster, &["submit", "a", "-f", path(&file("1\n2"))]);
@@ -102,7 +99,7 @@ fn a_repeated_report_learns_that_it_counted_and_a_huge_one_does_not_count() {
 
 #[test]
 fn long_lines_pass_and_deleted_targets_stay_deleted() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let long = file(format!("\"{}\"", "x".repeat(300_000)));
         done(&cluster, &["submit", "a", "--task-bytes=400000", "-f", path(&long)]);
@@ -127,7 +124,7 @@ fn long_lines_pass_and_deleted_targets_stay_deleted() {
 
 #[test]
 fn a_run_that_a_signal_ends_counts_as_an_attempt() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         for (name, mode) in ["a", "b"].into_iter().zip(MODES) {
             done(&cluster, &["submit", name, "--tries=1", "-f", path(&file("1"))]);
@@ -140,9 +137,6 @@ fn a_run_that_a_signal_ends_counts_as_an_attempt() {
 
 #[test]
 fn a_worker_waits_for_a_schedule_and_gets_every_missed_time() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--quota-backend-bytes", "20000000"]).await;
         let many = file("1\n".repeat(50_000));
@@ -171,7 +165,7 @@ fn a_worker_waits_for_a_schedule_and_gets_every_missed_time() {
 
 #[test]
 fn a_worker_without_a_permission_says_which_and_ends() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost", "4"]).await;
         sinew(&cluster, "put m/1 a");
         sinew(&cluster, "job submit a --from-keys m/ --tries 1");
@@ -189,9 +183,6 @@ fn a_worker_without_a_permission_says_which_and_ends() {
 
 #[test]
 fn a_schedule_lists_only_the_keys_that_its_role_may_read() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost", "4"]).await;
         sinew(&cluster, "role add sinew-schedules");
@@ -211,7 +202,7 @@ fn a_schedule_lists_only_the_keys_that_its_role_may_read() {
 
 #[test]
 fn verify_finds_forgotten_runs_and_a_key_above_its_limit() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         // Nobody takes back the runs of a job that waits.
         for line in ["put m/0 a", "put m/1 a", "job submit a --from-keys m/", "job submit b --from-keys m/ --after a"] {
@@ -239,9 +230,6 @@ async fn job_response() -> Reply {
 
 #[test]
 fn a_step_whose_response_was_dropped_is_not_reported_as_refused() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let job = job_response().await;
         // The command reads the job and the time, and then writes.
@@ -261,9 +249,6 @@ fn a_step_whose_response_was_dropped_is_not_reported_as_refused() {
 fn a_submission_with_an_unknown_outcome_invites_no_automatic_retry() {
     // More than one step can write, so that the job is created before the requests end.
     const TASKS: usize = 2_000;
-    if is_reference() {
-        return;
-    }
     if has_partitions() {
         return skip("another member may lead the partition of the job");
     }
@@ -309,9 +294,6 @@ fn a_submission_with_an_unknown_outcome_invites_no_automatic_retry() {
 
 #[test]
 fn a_worker_reconnects_if_the_server_dies_before_it_reports_the_time() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let job = job_response().await;
         // With two endpoints, a connection counts as open once it has responded to a health check. The worker opens

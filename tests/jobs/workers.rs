@@ -6,11 +6,10 @@ use std::process::Child;
 use crate::support::cli::run_to_end;
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::files::{file, path};
 use crate::support::jobs::{MODES, done, job, refused, start};
 use crate::support::partitions::SIXTEEN;
-use crate::support::scenario::{between, eventually, run, seed};
+use crate::support::scenario::{between, eventually, run, run_also_on_etcd, seed};
 
 /// Kills workers at random moments and starts others, until the job has ended.
 async fn kill_until_ended(cluster: &Cluster, name: &str, work: &[&str], scenario: u64) -> u32 {
@@ -42,7 +41,7 @@ async fn kill_until_ended(cluster: &Cluster, name: &str, work: &[&str], scenario
 
 #[test]
 fn a_hundred_machines_are_upgraded_while_workers_are_killed() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let client = cluster.client(0);
         for at in 0..100 {
@@ -81,7 +80,7 @@ fn a_hundred_machines_are_upgraded_while_workers_are_killed() {
 
 #[test]
 fn word_counts_are_those_of_a_plain_run() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let mut prng = seed(72);
         let words = ["sea", "salt", "rope", "wind", "tide", "gull"];
@@ -108,7 +107,7 @@ fn word_counts_are_those_of_a_plain_run() {
 
 #[test]
 fn workers_outlive_the_death_of_the_server() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start_with(1, &SIXTEEN).await;
         let tasks: String = (0..3000).map(|at| format!("{at}\n")).collect();
         done(&cluster, &["submit", "numbers", "-f", path(&file(&tasks)), "--pause", "50ms"]);
@@ -132,7 +131,7 @@ fn workers_outlive_the_death_of_the_server() {
 
 #[test]
 fn the_job_service_delivers_tasks_while_workers_are_killed() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         let tasks: String = (0..120).map(|at| format!("{at}\n")).collect();
         done(&cluster, &["submit", "served", "-f", path(&file(&tasks)), "--pause", "50ms"]);
@@ -145,7 +144,7 @@ fn the_job_service_delivers_tasks_while_workers_are_killed() {
 
 #[test]
 fn tasks_fail_with_reasons_and_are_retried_on_demand() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let tasks = file("\"good\"\n\"bad\"\n\"slow\"\n");
         done(&cluster, &["submit", "mixed", "-f", path(&tasks), "--tries", "2", "--pause", "10ms", "--timeout", "2s"]);
@@ -171,7 +170,7 @@ fn tasks_fail_with_reasons_and_are_retried_on_demand() {
 
 #[test]
 fn a_cancelled_job_stops_its_workers_and_limits_hold() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let tasks: String = (0..40).map(|at| format!("{{\"payload\": {at}, \"key\": \"k{}\"}}\n", at % 2)).collect();
         done(&cluster, &["submit", "long", "-f", path(&file(tasks)), "--limit", "3"]);
@@ -202,7 +201,7 @@ fn a_cancelled_job_stops_its_workers_and_limits_hold() {
 
 #[test]
 fn bad_input_is_explained_and_writes_nothing() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(1, &["--quota-backend-bytes", "20000000"]).await;
         let broken = refused(&cluster, &["submit", "a", "-f", path(&file("\"fine\"\n{\"target\": 7}\n"))]);
         assert!(broken.contains("line 2: \"target\" is the name of a key"), "{broken}");
@@ -239,9 +238,6 @@ fn bad_input_is_explained_and_writes_nothing() {
 
 #[test]
 fn a_schedule_makes_one_job_for_the_times_that_it_missed() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let wrong = refused(&cluster, &["schedule", "s", "--cron", "61 * * * *", "-f", path(&file("1"))]);

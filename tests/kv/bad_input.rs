@@ -12,7 +12,7 @@ use crate::support::client::{create_request, get_request, prefix_request, put_op
 use crate::support::cluster::{Cluster, serve};
 use crate::support::environment::{binary, is_reference};
 use crate::support::ports::free_port;
-use crate::support::scenario::run;
+use crate::support::scenario::{run, run_also_on_etcd};
 
 /// A node's flags that work, to be spoilt by one more.
 fn good_flags(folder: &tempfile::TempDir) -> Vec<String> {
@@ -108,7 +108,7 @@ fn port_in_use_is_refused_by_name() {
 
 #[test]
 fn second_process_on_one_data_directory_is_refused_and_the_first_continues() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let folder = tempfile::tempdir().expect("a temporary folder");
         let data_dir = cluster.nodes[0].data_dir.to_str().expect("a path in UTF-8");
@@ -124,9 +124,6 @@ fn second_process_on_one_data_directory_is_refused_and_the_first_continues() {
 
 #[test]
 fn data_directory_of_another_cluster_is_refused_and_left_alone() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(1).await;
         cluster.client(0).put("token/a", "1").await.expect("a put");
@@ -176,7 +173,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 
 #[test]
 fn garbage_on_either_port_ends_its_own_connection_only() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         let before = cluster.leader().await;
         let mut held = Vec::new();
@@ -216,7 +213,7 @@ fn says<T: std::fmt::Debug>(response: Result<T, Status>, code: Code, words: &str
 
 #[test]
 fn invalid_requests_are_refused_with_the_errors_that_clients_expect() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         for node in cluster.clients() {
             says(node.put("", "x").await, Code::InvalidArgument, "etcdserver: key is not provided");
@@ -255,7 +252,7 @@ fn invalid_requests_are_refused_with_the_errors_that_clients_expect() {
 
 #[test]
 fn unknown_service_or_method_is_unimplemented() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let mut grpc = tonic::client::Grpc::new(cluster.client(0).channel());
         grpc.ready().await.expect("a connection");

@@ -19,7 +19,7 @@ use tonic::Request;
 
 use crate::support::client::{prefix_request, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::scenario::{TIMEOUT, eventually, run};
+use crate::support::scenario::{TIMEOUT, eventually, run_also_on_etcd};
 
 /// In one burst. etcd answers them all.
 const RENEWALS: usize = 20_000;
@@ -107,7 +107,7 @@ fn message(message: &impl Message) -> Vec<u8> {
 /// Each in a frame of its own, as the Go client sends them.
 #[test]
 fn every_renewal_of_a_burst_gets_a_response() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let id = cluster.client(0).grant(60).await.expect("a lease");
         let mut frames = Frames::connect(cluster.nodes[0].client_port);
@@ -139,7 +139,7 @@ fn every_renewal_of_a_burst_gets_a_response() {
 
 #[test]
 fn cancelled_calls_do_not_affect_other_streams() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let mut frames = Frames::connect(cluster.nodes[0].client_port);
         let create = WatchCreateRequest { key: "cancelled/seen".into(), ..Default::default() };
@@ -163,7 +163,7 @@ fn cancelled_calls_do_not_affect_other_streams() {
 /// What gRPC clients make of an endpoint with a scheme, and of several addresses for one server.
 #[test]
 fn a_client_may_send_any_authority() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let mut frames = Frames::connect(cluster.nodes[0].client_port);
         let status = message(&StatusRequest::default());
@@ -178,7 +178,7 @@ fn a_client_may_send_any_authority() {
 
 #[test]
 fn long_metadata_is_accepted() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         for length in [20_000, 100_000] {
@@ -191,7 +191,7 @@ fn long_metadata_is_accepted() {
 
 #[test]
 fn lock_waiters_leave_capacity_for_the_holder() {
-    run(async {
+    run_also_on_etcd(async {
         // The server's request timeout grows with this flag, and a busy machine needs long for 500 calls at once.
         let cluster = Cluster::start_with(1, &["--election-timeout", "20000"]).await;
         let (client, observer) = (cluster.client(0), cluster.client(0));
@@ -231,7 +231,7 @@ fn lock_waiters_leave_capacity_for_the_holder() {
 /// A probe that closes its half when it has asked, as `nc` does.
 #[test]
 fn a_half_closed_connection_still_gets_a_response() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0].client_port)).expect("a connection");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");

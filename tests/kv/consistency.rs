@@ -7,7 +7,7 @@ use crate::support::auth::Admin;
 use crate::support::cli::{Ended, run_to_end};
 use crate::support::client::{Client, get_request, put_op, put_request, revision, with_metadata};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::members::renew;
 use crate::support::ports::unused_url;
 use crate::support::scenario::{eventually, run};
@@ -89,9 +89,6 @@ async fn a_member_alone_serves_the_levels_that_it_meets(flags: &[&str]) {
 
 #[test]
 fn without_a_majority_a_member_serves_the_levels_that_it_meets() {
-    if is_reference() {
-        return; // It has no levels.
-    }
     run(async {
         tokio::join!(
             a_member_alone_serves_the_levels_that_it_meets(&[]),
@@ -102,9 +99,7 @@ fn without_a_majority_a_member_serves_the_levels_that_it_meets() {
 
 #[test]
 fn a_write_for_all_members_is_visible_everywhere_or_names_the_missing_member() {
-    if is_reference() {
-        return; // It waits for a majority.
-    }
+    // etcd waits for a majority.
     run(async {
         let mut cluster = Cluster::start_with(3, &SPREAD).await;
         let leader = cluster.leader().await;
@@ -137,9 +132,6 @@ fn a_write_for_all_members_is_visible_everywhere_or_names_the_missing_member() {
 
 #[test]
 fn a_write_for_all_members_names_a_peer_port_that_cannot_be_reached() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
@@ -157,9 +149,7 @@ fn a_write_for_all_members_names_a_peer_port_that_cannot_be_reached() {
 
 #[test]
 fn a_learner_serves_every_level_and_counts_among_all_members() {
-    if is_reference() {
-        return; // Its learners serve serializable reads alone.
-    }
+    // etcd's learners serve serializable reads alone.
     run(async {
         let mut cluster = Cluster::start_with(3, &["--bcrypt-cost=4"]).await;
         write_to_all(&cluster.client(0), "0").await;
@@ -191,9 +181,7 @@ fn a_learner_serves_every_level_and_counts_among_all_members() {
 
 #[test]
 fn subcommands_accept_consistency_levels_and_refuse_invalid_ones_with_advice() {
-    if is_reference() {
-        return; // It ignores the metadata.
-    }
+    // etcd ignores the metadata.
     run(async {
         let cluster = Cluster::start(1).await;
         for (words, code, said) in [

@@ -6,7 +6,6 @@ use tonic::{Code, Status};
 
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, read};
-use crate::support::environment::is_reference;
 use crate::support::import::standby;
 use crate::support::json_client::Http;
 use crate::support::leases::lose_fence;
@@ -20,9 +19,6 @@ fn check(status: &Status, code: Code, name: Option<&str>) {
 
 #[test]
 fn codes_are_the_same_through_every_member_and_an_edge() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // Each partition is absent from two members.
         let mut cluster = Cluster::start_with(3, &["--partitions=4", "--replication-factor=1"]).await;
@@ -43,9 +39,6 @@ fn codes_are_the_same_through_every_member_and_an_edge() {
 
 #[test]
 fn the_codes_of_a_standby_reach_grpc_and_json_clients() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = standby(1, &[]).await;
         let (client, endpoint) = (cluster.client(0), cluster.nodes[0].endpoint());

@@ -10,7 +10,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::support::client::{get_request, prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 use crate::support::watch::{self, Stream};
 
 /// Idle connections that must not hurt anybody.
@@ -18,7 +18,7 @@ const IDLE_CONNECTIONS: usize = 1_000;
 
 #[test]
 fn large_value_round_trips() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let value: Vec<u8> = (0..1_400 * 1024).map(|at: u32| (at % 251) as u8).collect();
         for (at, node) in cluster.clients().iter().enumerate() {
@@ -34,9 +34,7 @@ fn large_value_round_trips() {
 
 #[test]
 fn an_idle_member_frees_the_disk_space_of_compacted_history() {
-    if is_reference() {
-        return; // It needs a defragmentation.
-    }
+    // etcd needs a defragmentation.
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -62,7 +60,7 @@ fn an_idle_member_frees_the_disk_space_of_compacted_history() {
 
 #[test]
 fn the_largest_request_that_may_be_allowed_is_replicated_watched_and_kept() {
-    run(async {
+    run_also_on_etcd(async {
         let flags = ["--max-request-bytes", "10485760"];
         let mut cluster = Cluster::start_with(3, &flags).await;
         let mut watcher = Stream::open(&cluster.client(2)).await;
@@ -87,9 +85,6 @@ fn the_largest_request_that_may_be_allowed_is_replicated_watched_and_kept() {
 
 #[test]
 fn streamed_range_merges_to_the_plain_one() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(3).await;
         let node = cluster.client(1);
@@ -125,7 +120,7 @@ fn streamed_range_merges_to_the_plain_one() {
 #[test]
 fn thousand_idle_connections_and_a_stalled_reader_do_not_affect_other_clients() {
     raise_file_limit();
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let port = cluster.nodes[0].client_port;
         let node = cluster.client(0);

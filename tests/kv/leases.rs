@@ -18,9 +18,9 @@ use tonic::{Code, Status};
 use crate::support::cli::run_to_end;
 use crate::support::client::{Client, prefix_request, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::leases::fenced;
-use crate::support::scenario::{TIMEOUT, between, eventually, run, seed, skip};
+use crate::support::scenario::{TIMEOUT, between, eventually, run, run_also_on_etcd, seed, skip};
 
 impl Client {
     /// Seconds left, -1 if there is no such lease; and the keys attached.
@@ -56,7 +56,7 @@ fn at_least(ttl_s: u64) -> Duration {
 
 #[test]
 fn lease_ends_with_all_its_keys_at_one_revision_and_not_early() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let clients = cluster.clients();
         let before = Instant::now();
@@ -78,7 +78,7 @@ fn lease_ends_with_all_its_keys_at_one_revision_and_not_early() {
 
 #[test]
 fn lease_requests_are_refused_with_the_errors_of_etcd() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let mut leases = cluster.client(0).leases();
         let refused = async |leases: &mut LeaseClient<_>, id, ttl| {
@@ -106,7 +106,7 @@ fn lease_requests_are_refused_with_the_errors_of_etcd() {
 
 #[test]
 fn killing_the_leader_ends_no_lease_early() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let other = cluster.client((leader + 1) % 3);
@@ -137,7 +137,7 @@ fn killing_the_leader_ends_no_lease_early() {
 
 #[test]
 fn a_paused_leader_expires_no_lease_when_it_resumes() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let other = cluster.client((leader + 1) % 3);
@@ -174,7 +174,7 @@ fn a_paused_leader_expires_no_lease_when_it_resumes() {
 
 #[test]
 fn a_restarted_cluster_restores_the_ttl_of_leases() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(1).await;
         let lease = cluster.client(0).grant(5).await.expect("a lease");
         cluster.client(0).put_leased("k", lease).await;
@@ -190,9 +190,6 @@ fn a_restarted_cluster_restores_the_ttl_of_leases() {
 
 #[test]
 fn a_fence_lets_only_the_present_holder_write() {
-    if is_reference() {
-        return; // It knows no fences.
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -255,9 +252,7 @@ async fn contend(client: &Client, writes: &Mutex<Vec<Write>>) -> Result<(), Stat
 
 #[test]
 fn contended_lock_has_one_holder_at_a_time_under_kill_9() {
-    if is_reference() {
-        return; // Without fences a former holder may write.
-    }
+    // Not on etcd: without fences a former holder may write.
     run(async {
         let mut cluster = Cluster::start(3).await;
         let mut prng = seed(41);
@@ -299,7 +294,7 @@ fn contended_lock_has_one_holder_at_a_time_under_kill_9() {
 
 #[test]
 fn a_contender_whose_client_goes_away_leaves_the_queue() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let (first, second) = (client.grant(60).await.expect("a lease"), client.grant(60).await.expect("a lease"));
@@ -317,7 +312,7 @@ fn a_contender_whose_client_goes_away_leaves_the_queue() {
 
 #[test]
 fn an_election_has_one_leader_and_observers_see_them_in_order() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let client = cluster.client(0);
         let election = |at: usize| ElectionClient::new(cluster.client(at).channel());
@@ -360,9 +355,6 @@ fn an_election_has_one_leader_and_observers_see_them_in_order() {
 
 #[test]
 fn lease_lock_and_elect_work_from_the_command_line() {
-    if is_reference() {
-        return; // It is not a client.
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());

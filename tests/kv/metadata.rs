@@ -27,7 +27,7 @@ use crate::support::client::{Client, get_request, prefix_request, put_request, w
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::ports::free_port;
-use crate::support::scenario::{TIMEOUT, eventually, run};
+use crate::support::scenario::{TIMEOUT, eventually, run, run_also_on_etcd};
 use crate::support::watch;
 
 /// Calls a method over a connection of its own and returns how that ended. Other clients watch the time themselves and
@@ -63,7 +63,7 @@ async fn wait_for_queue(client: &Client, prefix: &str, length: i64) {
 
 #[test]
 fn a_call_ends_at_its_deadline_and_leaves_no_contender_behind() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let (client, port) = (cluster.client(0), cluster.nodes[0].client_port);
         let late = (Code::DeadlineExceeded, "context deadline exceeded".to_owned());
@@ -100,9 +100,7 @@ fn a_call_ends_at_its_deadline_and_leaves_no_contender_behind() {
 
 #[test]
 fn member_add_is_atomic_under_any_deadline() {
-    if is_reference() {
-        return; // It adds members at its own pace.
-    }
+    // etcd adds members at its own pace.
     run(async {
         let cluster = Cluster::start(1).await;
         let (client, port) = (cluster.client(0), cluster.nodes[0].client_port);
@@ -138,7 +136,7 @@ async fn open_watch(client: &Client) -> Result<(), Status> {
 
 #[test]
 fn require_leader_fails_fast_without_a_leader_but_waits_for_the_first_election() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         let client = cluster.client(0);
         let lease = client.grant(600).await.expect("a lease");
@@ -182,7 +180,7 @@ fn require_leader_fails_fast_without_a_leader_but_waits_for_the_first_election()
 #[test]
 fn clients_that_compress_are_served() {
     const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut kv = KvClient::new(client.channel()).send_compressed(GZIP).accept_compressed(GZIP);
@@ -211,7 +209,7 @@ fn clients_that_compress_are_served() {
 
 #[test]
 fn authenticate_reports_that_authentication_is_not_enabled() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut auth = AuthClient::new(client.channel());
@@ -229,7 +227,7 @@ fn authenticate_reports_that_authentication_is_not_enabled() {
 
 #[test]
 fn refusals_have_the_status_codes_of_etcd() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let (mut locks, mut elections) = (LockClient::new(client.channel()), ElectionClient::new(client.channel()));

@@ -8,11 +8,11 @@ use tonic::Code;
 use crate::support::client::{create_request, get_request, prefix_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 #[test]
 fn followers_serve_writes_and_linearizable_reads() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let nodes = cluster.clients();
         let mut last = 0;
@@ -40,9 +40,7 @@ fn followers_serve_writes_and_linearizable_reads() {
 
 #[test]
 fn a_revision_returned_by_one_member_is_readable_on_all() {
-    if is_reference() {
-        return; // Its members refuse what they have not heard of yet.
-    }
+    // etcd's members refuse what they have not heard of yet.
     run(async {
         let cluster = Cluster::start(3).await;
         let nodes = cluster.clients();
@@ -66,7 +64,7 @@ fn a_revision_returned_by_one_member_is_readable_on_all() {
 
 #[test]
 fn every_response_names_the_cluster_and_the_responding_member() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let mut members: Vec<u64> = Vec::new();
         let mut clusters: Vec<u64> = Vec::new();
@@ -89,7 +87,7 @@ fn every_response_names_the_cluster_and_the_responding_member() {
 
 #[test]
 fn without_a_quorum_local_reads_work_and_everything_else_is_refused() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         let node = cluster.client(0);
         let written = node.put("quorum/a", "1").await.expect("a put");

@@ -7,17 +7,14 @@ use tonic::Code;
 use crate::support::cli::run_to_end;
 use crate::support::client::prefix_request;
 use crate::support::cluster::{Cluster, peer_url, serve, set_flag};
-use crate::support::environment::is_reference;
 use crate::support::members::{NOT_ENOUGH, listed, renew, votes};
 use crate::support::metrics::metrics;
 use crate::support::ports::{free_ports, unused_url};
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 #[test]
 fn a_dead_member_is_replaced_in_two_commands_and_the_new_one_counts() {
-    if is_reference() {
-        return; // It lets a member vote before it has the data, and counts it as missing until it has started.
-    }
+    // etcd lets a member vote before it has the data, and counts it as missing until it has started.
     run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
@@ -82,9 +79,6 @@ async fn add_during_an_outage() -> (Cluster, usize, usize, u64) {
 
 #[test]
 fn a_member_rejoins_after_all_members_that_it_knows_are_gone() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, leader, away, _) = add_during_an_outage().await;
         let (client, other) = (cluster.client(leader), (leader + 2) % 3);
@@ -102,9 +96,7 @@ fn a_member_rejoins_after_all_members_that_it_knows_are_gone() {
 
 #[test]
 fn a_restarted_member_follows_a_leader_that_joined_meanwhile() {
-    if is_reference() {
-        return; // It takes the caller's own word for its place; what is lost here is found there by other tests.
-    }
+    // etcd takes the caller's own word for its place; what is lost here is found there by other tests.
     run(async {
         let (mut cluster, leader, away, target_id) = add_during_an_outage().await;
         let client = cluster.client(leader);
@@ -128,7 +120,7 @@ fn a_restarted_member_follows_a_leader_that_joined_meanwhile() {
 
 #[test]
 fn membership_changes_that_risk_the_majority_are_refused() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -168,9 +160,6 @@ fn membership_changes_that_risk_the_majority_are_refused() {
 
 #[test]
 fn a_removed_member_stops_and_says_why() {
-    if is_reference() {
-        return; // Its words are others.
-    }
     run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
@@ -191,9 +180,7 @@ fn a_removed_member_stops_and_says_why() {
 
 #[test]
 fn a_member_without_its_data_cannot_restart_under_its_old_identity() {
-    if is_reference() {
-        return; // It trusts the operator.
-    }
+    // etcd trusts the operator.
     run(async {
         let mut cluster = Cluster::start(3).await;
         cluster.kill(1);
@@ -232,9 +219,7 @@ fn a_member_without_its_data_cannot_restart_under_its_old_identity() {
 
 #[test]
 fn a_member_moves_to_another_port() {
-    if is_reference() {
-        return; // Connections outlive the change there.
-    }
+    // Connections outlive the change in etcd.
     run(async {
         let mut cluster = Cluster::start(3).await;
         let at = (cluster.leader().await + 1) % 3;

@@ -2,10 +2,9 @@
 
 use crate::support::client::revision;
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::environment::is_reference;
-use crate::support::load::{Load, within};
+use crate::support::load::Load;
 use crate::support::members::{listed, renew, votes};
-use crate::support::scenario::{between, eventually, seed};
+use crate::support::scenario::{between, eventually, run, seed};
 
 /// Clients of each load.
 const CLIENTS: usize = 4;
@@ -15,10 +14,7 @@ const SOME: u64 = 10;
 /// A member dies, is removed, and a new one learns and votes in its place, while another one is killed at some moment
 /// of that. The history of what clients were told must be possible, and all members equal at the end.
 fn is_replaced_under_kills(protocol: &str, scenario: u64) {
-    if is_reference() {
-        return; // It has one protocol, and counts a new member as missing.
-    }
-    within(async {
+    run(async {
         let mut prng = seed(scenario);
         let mut cluster = Cluster::start_with(3, &["--consensus", protocol]).await;
         let load = Load::start(&cluster, CLIENTS, &mut prng);
@@ -89,10 +85,7 @@ fn paxos_raft_member_is_replaced_under_kills() {
 /// who belongs to it.
 #[test]
 fn a_removal_right_after_a_death_is_refused_or_heals() {
-    if is_reference() {
-        return; // It has one protocol.
-    }
-    within(async {
+    run(async {
         for protocol in ["raft", "multi-paxos", "zab", "paxos-raft"] {
             let mut cluster = Cluster::start_with(3, &["--consensus", protocol]).await;
             let leader = cluster.leader().await;

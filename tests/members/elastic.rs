@@ -6,7 +6,6 @@ use api::sinew::v1::partition_placement::Health;
 
 use crate::support::client::{Client, prefix_request, put};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::judge::Judge;
 use crate::support::placement::{assert_even, listed};
 use crate::support::scenario::{eventually, run, seed};
@@ -44,9 +43,6 @@ fn assert_one_replica_per_zone(placement: &ListNodesResponse) {
 
 #[test]
 fn a_cluster_grows_to_six_nodes_and_shrinks_to_three_without_a_client_error() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(81);
         let mut cluster = Cluster::prepare(3, &["--partitions=16"]);
@@ -111,9 +107,6 @@ fn a_cluster_grows_to_six_nodes_and_shrinks_to_three_without_a_client_error() {
 
 #[test]
 fn a_killed_node_is_replaced_and_gets_replicas_again_when_it_returns() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut prng = seed(82);
         let mut cluster = Cluster::start_with(4, &["--partitions=8", "--replication-factor=3"]).await;

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 /// Long enough that a busy machine causes no election besides the handover.
 const ELECTION_TIMEOUT_MS: &str = "8000";
 
 #[test]
 fn leader_hands_over_and_exits_cleanly_on_shutdown() {
-    run(async {
+    run_also_on_etcd(async {
         let flags = ["--heartbeat-interval", "500", "--election-timeout", ELECTION_TIMEOUT_MS];
         let mut cluster = Cluster::start_with(3, &flags).await;
         let leader = cluster.leader().await;
@@ -46,9 +46,6 @@ fn leader_hands_over_and_exits_cleanly_on_shutdown() {
 
 #[test]
 fn a_killed_leader_is_replaced_before_any_election_timer_expires() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let flags = ["--election-timeout", ELECTION_TIMEOUT_MS, "--partitions", "4", "--partition-rule", "=keys"];
         let mut cluster = Cluster::start_with(3, &flags).await;
@@ -70,7 +67,7 @@ fn a_killed_leader_is_replaced_before_any_election_timer_expires() {
 
 #[test]
 fn single_node_keeps_all_data_across_a_shutdown() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(1).await;
         for step in 0..50 {
             cluster.client(0).put(&format!("stop/{step}"), step.to_string()).await.expect("a put");

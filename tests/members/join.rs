@@ -26,7 +26,6 @@ use tonic::transport::Channel;
 use crate::support::certificates::{Certificates, PEER_URLS, with_tls};
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, peer_url, set_flag};
-use crate::support::environment::is_reference;
 use crate::support::files::copy;
 use crate::support::members::{NOT_ENOUGH, listed, renew, votes};
 use crate::support::peers::frame;
@@ -100,9 +99,6 @@ fn prepare_with_defaults(cluster: &mut Cluster, flags: &[&str]) -> usize {
 
 #[test]
 fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let flags = ["--partitions=4", "--partition-rule=a/=keys", "--consensus=multi-paxos"];
         let mut cluster = Cluster::start_with(3, &flags).await;
@@ -179,9 +175,6 @@ fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
 
 #[test]
 fn the_data_of_another_cluster_does_not_join() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, mut other) = tokio::join!(Cluster::start(1), Cluster::start(1));
         other.kill(0);
@@ -198,9 +191,6 @@ fn the_data_of_another_cluster_does_not_join() {
 
 #[test]
 fn an_added_member_gets_no_replica_until_its_address_leads_to_it() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(1, &["--partitions=2", "--replication-factor=1"]).await;
         let (client, nowhere) = (cluster.client(0), unused_url());
@@ -226,9 +216,6 @@ fn an_added_member_gets_no_replica_until_its_address_leads_to_it() {
 
 #[test]
 fn a_verified_certificate_replaces_the_token() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(1, &[]);
@@ -278,9 +265,6 @@ fn a_verified_certificate_replaces_the_token() {
 
 #[test]
 fn a_node_with_tls_or_an_older_release_is_not_admitted() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(1).await;
         wait_for_format(&cluster, ClusterVersion::LATEST).await;
@@ -302,9 +286,6 @@ fn a_node_with_tls_or_an_older_release_is_not_admitted() {
 
 #[test]
 fn a_node_with_a_skewed_clock_or_a_small_disk_requests_no_admission() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::prepare(0, &[]);
         for (ahead_ms, single_partition_bytes, expected) in
@@ -322,9 +303,6 @@ fn a_node_with_a_skewed_clock_or_a_small_disk_requests_no_admission() {
 
 #[test]
 fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(1, &["--partitions=2", "--replication-factor=1"]).await;
         let absent = cluster.join(&[]).await;
@@ -356,9 +334,6 @@ fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
 
 #[test]
 fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
         let leader = cluster.leader().await;
@@ -385,9 +360,6 @@ fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
 
 #[test]
 fn etcd_membership_calls_work_in_a_managed_cluster() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=3"]).await;
         let client = cluster.client(0);
@@ -457,9 +429,6 @@ fn etcd_membership_calls_work_in_a_managed_cluster() {
 
 #[test]
 fn settings_and_dry_runs_leave_an_unmanaged_cluster_alone() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
         let mut client = nodes(&cluster, 0);
@@ -501,9 +470,6 @@ fn settings_and_dry_runs_leave_an_unmanaged_cluster_alone() {
 
 #[test]
 fn founders_with_different_replication_factors_refuse_each_other() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::prepare(2, &[]);
         cluster.nodes[0].flags.push("--replication-factor=3".to_owned());

@@ -8,7 +8,6 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::support::client::{get_request, put_request, with_metadata};
 use crate::support::cluster::{Cluster, peer_url, set_flag};
-use crate::support::environment::is_reference;
 use crate::support::http;
 use crate::support::members::{NOT_ENOUGH, renew};
 use crate::support::ports::unused_url;
@@ -16,9 +15,6 @@ use crate::support::scenario::{eventually, run};
 
 #[test]
 fn max_learners_limits_learners() {
-    if is_reference() {
-        return; // 3.5 has no such flag.
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--max-learners=2"]).await;
         let client = cluster.client(0);
@@ -32,9 +28,6 @@ fn max_learners_limits_learners() {
 
 #[test]
 fn a_voter_can_be_added_beside_a_learner() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -60,9 +53,6 @@ async fn start_with_learner() -> Cluster {
 
 #[test]
 fn a_learner_reports_its_levels() {
-    if is_reference() {
-        return; // It has no consistency levels.
-    }
     run(async {
         let mut cluster = start_with_learner().await;
         let port = cluster.nodes[1].client_port;
@@ -97,9 +87,6 @@ fn a_learner_reports_its_levels() {
 
 #[test]
 fn a_learner_refuses_with_the_code_that_the_client_expects() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = start_with_learner().await;
         eventually("the learner has joined", || async {

@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::placement::{assert_even, listed};
 use crate::support::scenario::{eventually, run};
 
@@ -56,9 +55,6 @@ async fn interrupt_a_blocked_drain(cluster: &Cluster, name: &str) {
 
 #[test]
 fn nodes_join_and_leave_a_cluster_with_one_partition() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(3).await;
         let before = json(&cluster, 0, &["node", "list"]).await;
@@ -91,9 +87,6 @@ fn nodes_join_and_leave_a_cluster_with_one_partition() {
 
 #[test]
 fn the_replication_factor_changes_and_unsafe_changes_are_refused() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(5, &["--partitions=8", "--replication-factor=3"]).await;
         let are_leaders_even = |placement: &ListNodesResponse| {

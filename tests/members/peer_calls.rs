@@ -9,9 +9,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::peers::{CONNECT, call_all_members, frame};
-use crate::support::scenario::run;
+use crate::support::scenario::{run, skip};
 use crate::support::versions::wait_for_format;
 
 /// The values of the lines of a file that begin with this word.
@@ -87,8 +87,8 @@ async fn connect(cluster: &Cluster, starts: &[u8]) -> Result<(), String> {
 
 #[test]
 fn a_member_with_a_stale_data_directory_cannot_call_another() {
-    if is_reference() || has_partitions() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut cluster = Cluster::start(3).await;

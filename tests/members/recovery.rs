@@ -9,7 +9,7 @@ use api::etcdserverpb::RangeRequest;
 use crate::support::cli::{Ended, run_to_end};
 use crate::support::client::{assert_next, prefix_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::files::copy;
 use crate::support::scenario::{eventually, run};
 
@@ -55,9 +55,6 @@ async fn check(cluster: &Cluster, at: usize, count: i64, last: i64) -> i64 {
 /// Most of `members` are lost. The survivor was killed with everything in its log and nothing in its tables, and has
 /// perhaps tried to start since.
 fn survivor_keeps_everything(members: usize, protocol: &str, was_restarted: bool, by_flag: bool) {
-    if is_reference() {
-        return; // It has another tool for this.
-    }
     run(async {
         let mut cluster = Cluster::start_with(members, &["--consensus", protocol]).await;
         let last = write(&cluster, 300).await;
@@ -144,19 +141,18 @@ fn the_only_member_that_is_left_keeps_what_it_had_under_paxos_raft() {
 
 #[test]
 fn a_directory_without_data_is_not_recovered() {
-    if is_reference() {
-        return; // It has another tool for this.
-    }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let refused = recover(&[], folder.path());
-    assert!(
-        refused.status.code() == Some(1) && refused.output.contains("not a member's data directory"),
-        "{}",
-        refused.output
-    );
-    let refused = recover(&[], &folder.path().join("absent"));
-    assert_eq!(refused.status.code(), Some(1), "{}", refused.output);
-    assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 0, "nothing is left behind");
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let refused = recover(&[], folder.path());
+        assert!(
+            refused.status.code() == Some(1) && refused.output.contains("not a member's data directory"),
+            "{}",
+            refused.output
+        );
+        let refused = recover(&[], &folder.path().join("absent"));
+        assert_eq!(refused.status.code(), Some(1), "{}", refused.output);
+        assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 0, "nothing is left behind");
+    });
 }
 
 fn put_back(copy: &Path, data_dir: &Path) {
@@ -166,9 +162,7 @@ fn put_back(copy: &Path, data_dir: &Path) {
 
 #[test]
 fn a_stale_copy_is_refused_unless_all_copies_are_simultaneous() {
-    if is_reference() {
-        return; // It takes the copy, and loses what was written since.
-    }
+    // etcd takes the copy, and loses what was written since.
     run(async {
         let mut cluster = Cluster::start(3).await;
         write(&cluster, 10).await;

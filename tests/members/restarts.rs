@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::support::cli::{restore_words, run_to_end};
 use crate::support::cluster::{Cluster, Node, peer_url, serve, set_flag};
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::members::{NOT_ENOUGH, listed, renew, votes};
 use crate::support::ports::{free_port, unused_url};
 use crate::support::scenario::{eventually, run};
@@ -24,9 +24,6 @@ fn listen_only(node: &mut Node) {
 
 #[test]
 fn a_member_with_data_ignores_the_initial_cluster_list() {
-    if is_reference() {
-        return; // One member of two has no majority there.
-    }
     run(async {
         let mut cluster = Cluster::start(1).await;
         let (client, own) = (cluster.client(0), peer_url(&cluster, 0));
@@ -62,9 +59,6 @@ fn a_member_with_data_ignores_the_initial_cluster_list() {
 
 #[test]
 fn three_members_start_with_a_list_that_names_a_fourth() {
-    if is_reference() {
-        return; // It takes a directory that was copied to another member.
-    }
     run(async {
         let mut cluster = Cluster::start(3).await;
         cluster.client(0).put("restart", "v").await.expect("a put");
@@ -95,9 +89,6 @@ fn three_members_start_with_a_list_that_names_a_fourth() {
 
 #[test]
 fn a_restore_fills_an_empty_volume_and_a_start_needs_only_listen_addresses() {
-    if is_reference() {
-        return; // Its snapshots have another format and another tool.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("backup.snap");
@@ -136,9 +127,7 @@ fn a_restore_fills_an_empty_volume_and_a_start_needs_only_listen_addresses() {
 
 #[test]
 fn a_new_member_is_recognized_by_any_name_of_its_address() {
-    if is_reference() {
-        return; // It lets a member vote before it has started.
-    }
+    // etcd lets a member vote before it has started.
     run(async {
         let mut cluster = Cluster::prepare(2, &[]);
         let own = format!("n0={}", peer_url(&cluster, 0));
@@ -167,9 +156,7 @@ fn a_new_member_is_recognized_by_any_name_of_its_address() {
 
 #[test]
 fn a_member_that_moved_without_an_update_still_counts_towards_the_quorum() {
-    if is_reference() {
-        return; // It is cut off there until the others are told.
-    }
+    // etcd is cut off there until the others are told.
     run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
@@ -213,9 +200,7 @@ fn a_member_that_moved_without_an_update_still_counts_towards_the_quorum() {
 
 #[test]
 fn any_member_removes_the_leader_at_the_first_attempt_but_the_last_member_stays() {
-    if is_reference() {
-        return; // It removes nobody within five seconds after the start.
-    }
+    // etcd removes nobody within five seconds after the start.
     run(async {
         let mut cluster = Cluster::start(3).await;
         let mut left = vec![0, 1, 2];
@@ -235,9 +220,6 @@ fn any_member_removes_the_leader_at_the_first_attempt_but_the_last_member_stays(
 
 #[test]
 fn a_member_on_a_data_directory_of_etcd_names_the_restore_command() {
-    if is_reference() {
-        return; // The directory is its own.
-    }
     run(async {
         for state in ["new", "existing"] {
             let mut cluster = Cluster::prepare(2, &[]);

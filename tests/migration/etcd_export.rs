@@ -12,11 +12,11 @@ use mvcc::Event;
 use crate::support::cli::{ctl, done, refused, says};
 use crate::support::client::{compact, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{is_applicable, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::etcd_files::{
     Fixture, History, check_leases, check_users, everything, files_in, path_in, start_restored, wait_for_root,
 };
-use crate::support::scenario::run;
+use crate::support::scenario::{run, skip};
 
 fn export_words<'a>(snapshot: &'a str, output: &'a str) -> [&'a str; 6] {
     ["snapshot", "export", snapshot, output, "--format", "etcd"]
@@ -47,8 +47,8 @@ fn assert_same_leases_and_users(found: &Metadata, original: &Metadata) {
 
 #[test]
 fn a_round_trip_through_one_partition_preserves_everything() {
-    if !is_applicable() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         for (version, flags, bump) in [("3.4", &[][..], 0), ("3.5", &["--bump-revision", "500"], 500)] {
@@ -68,8 +68,8 @@ fn a_round_trip_through_one_partition_preserves_everything() {
 
 #[test]
 fn a_round_trip_through_several_partitions_preserves_everything_but_history() {
-    if !is_applicable() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let fixture = Fixture::unpack("3.5");
@@ -87,9 +87,6 @@ fn a_round_trip_through_several_partitions_preserves_everything_but_history() {
 
 #[test]
 fn the_exported_revision_is_the_last_one_even_without_keys() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let cluster = Cluster::start(1).await;
@@ -114,28 +111,24 @@ fn stored_snapshot(release: &str) -> String {
 
 #[test]
 fn snapshots_of_earlier_releases_are_exported() {
-    if is_reference() {
-        return;
-    }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    for release in ["0.1", "0.2"] {
-        let (saved, exported) = (stored_snapshot(release), path_in(&folder, release));
-        done(&export_words(&saved, &exported));
-        let all = |file: &str| done(&["get", "", "--prefix", "--snapshot", file, "-w", "json"]);
-        assert_eq!(all(&exported), all(&saved), "{release}");
-    }
-    let versions = |file: &str| done(&["get", "key/05", "--history", "--snapshot", file]);
-    assert_eq!(versions(&path_in(&folder, "0.1")), versions(&stored_snapshot("0.1")));
-    let (metadata, _) = contents(&path_in(&folder, "0.2"));
-    assert!(metadata.auth.is_enabled && metadata.auth.users["alice"].password.is_some(), "{metadata:?}");
-    assert!(metadata.leases.iter().any(|lease| (lease.id.0, lease.ttl_s) == (0x12e5_67bb_e96b_a5af, 600_000)));
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        for release in ["0.1", "0.2"] {
+            let (saved, exported) = (stored_snapshot(release), path_in(&folder, release));
+            done(&export_words(&saved, &exported));
+            let all = |file: &str| done(&["get", "", "--prefix", "--snapshot", file, "-w", "json"]);
+            assert_eq!(all(&exported), all(&saved), "{release}");
+        }
+        let versions = |file: &str| done(&["get", "key/05", "--history", "--snapshot", file]);
+        assert_eq!(versions(&path_in(&folder, "0.1")), versions(&stored_snapshot("0.1")));
+        let (metadata, _) = contents(&path_in(&folder, "0.2"));
+        assert!(metadata.auth.is_enabled && metadata.auth.users["alice"].password.is_some(), "{metadata:?}");
+        assert!(metadata.leases.iter().any(|lease| (lease.id.0, lease.ttl_s) == (0x12e5_67bb_e96b_a5af, 600_000)));
+    });
 }
 
 #[test]
 fn a_lease_that_etcd_may_drop_causes_a_warning() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let (saved, exported) = (path_in(&folder, "saved"), path_in(&folder, "exported"));
@@ -150,27 +143,26 @@ fn a_lease_that_etcd_may_drop_causes_a_warning() {
 
 #[test]
 fn an_export_never_overwrites_and_leaves_nothing_after_an_error() {
-    if is_reference() {
-        return;
-    }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let [whole, cut, exported, new] = ["whole", "cut", "exported", "new"].map(|name| path_in(&folder, name));
-    let bytes = fs::read(stored_snapshot("0.1")).expect("the snapshot");
-    fs::write(&whole, &bytes).expect("a file");
-    fs::write(&cut, &bytes[..bytes.len() - 1]).expect("a file");
-    done(&export_words(&whole, &exported));
-    let before = files_in(folder.path());
-    refused(&export_words(&whole, &exported), "already exists");
-    refused(&export_words(&whole, &whole), "already exists");
-    refused(&export_words(&cut, &new), "truncated");
-    refused(&export_words(&exported, &new), "already in etcd's format");
-    refused(&export_words(&whole, &path_in(&folder, "missing/new")), "No such file");
-    assert!(files_in(folder.path()) == before, "something was changed or left behind");
-    assert_eq!(before.len(), 3);
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let [whole, cut, exported, new] = ["whole", "cut", "exported", "new"].map(|name| path_in(&folder, name));
+        let bytes = fs::read(stored_snapshot("0.1")).expect("the snapshot");
+        fs::write(&whole, &bytes).expect("a file");
+        fs::write(&cut, &bytes[..bytes.len() - 1]).expect("a file");
+        done(&export_words(&whole, &exported));
+        let before = files_in(folder.path());
+        refused(&export_words(&whole, &exported), "already exists");
+        refused(&export_words(&whole, &whole), "already exists");
+        refused(&export_words(&cut, &new), "truncated");
+        refused(&export_words(&exported, &new), "already in etcd's format");
+        refused(&export_words(&whole, &path_in(&folder, "missing/new")), "No such file");
+        assert!(files_in(folder.path()) == before, "something was changed or left behind");
+        assert_eq!(before.len(), 3);
 
-    fs::create_dir(path_in(&folder, "new.exporting")).expect("a directory");
-    let inside = path_in(&folder, "new.exporting/whole");
-    fs::write(&inside, &bytes).expect("a file");
-    refused(&export_words(&inside, &new), "move the input elsewhere");
-    assert_eq!(fs::read(&inside).expect("the input"), bytes);
+        fs::create_dir(path_in(&folder, "new.exporting")).expect("a directory");
+        let inside = path_in(&folder, "new.exporting/whole");
+        fs::write(&inside, &bytes).expect("a file");
+        refused(&export_words(&inside, &new), "move the input elsewhere");
+        assert_eq!(fs::read(&inside).expect("the input"), bytes);
+    });
 }

@@ -18,12 +18,12 @@ use serde_json::Value;
 use crate::support::cli::{ctl, done, refused, restore_words, says, sinew};
 use crate::support::client::{prefix_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_applicable, is_reference};
+use crate::support::environment::{binary, has_partitions};
 use crate::support::etcd_files::{
     Fixture, History, check_leases, check_users, creation, everything, files_in, path_in, start_restored,
     wait_for_root, write_etcd_file,
 };
-use crate::support::scenario::{eventually, run, say};
+use crate::support::scenario::{eventually, run, run_also_on_etcd, say, skip};
 
 /// Spreads even the keys of one directory.
 const SPREAD: [&str; 4] = ["--partitions", "4", "--partition-rule", "=keys"];
@@ -56,44 +56,47 @@ async fn check_restore(version: &str, input: &str, size: usize, flags: &[&str]) 
 
 #[test]
 fn a_snapshot_of_etcd_keeps_its_revisions_history_leases_and_users() {
-    if is_applicable() {
-        run(async {
-            let mut cluster = check_restore("3.5", "snapshot.db", 1, &[]).await;
-            cluster.kill(0);
-            cluster.restart(0);
-            cluster.wait_ready().await;
-            assert_eq!(cluster.client(0).get("/old/overwritten").await.expect("a read").kvs[0].version, 5);
-        });
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
+    run(async {
+        let mut cluster = check_restore("3.5", "snapshot.db", 1, &[]).await;
+        cluster.kill(0);
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        assert_eq!(cluster.client(0).get("/old/overwritten").await.expect("a read").kvs[0].version, 5);
+    });
 }
 
 #[test]
 fn the_data_directory_of_a_stopped_etcd_is_restored_into_identical_members() {
-    if is_applicable() {
-        run(async {
-            let cluster = check_restore("3.4", "stopped", 3, &SPREAD).await;
-            let mut hashes = Vec::new();
-            for node in &cluster.nodes {
-                let shown = done(&["endpoint", "hashkv", "--rev", "139", "--endpoints", &node.endpoint()]);
-                hashes.push(shown.split(", ").nth(1).expect("a hash").to_owned());
-            }
-            assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
-        });
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
+    run(async {
+        let cluster = check_restore("3.4", "stopped", 3, &SPREAD).await;
+        let mut hashes = Vec::new();
+        for node in &cluster.nodes {
+            let shown = done(&["endpoint", "hashkv", "--rev", "139", "--endpoints", &node.endpoint()]);
+            hashes.push(shown.split(", ").nth(1).expect("a hash").to_owned());
+        }
+        assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
+    });
 }
 
 #[test]
 fn members_that_hold_only_some_partitions_are_restored_from_etcd() {
-    if is_applicable() {
-        let flags = [&SPREAD[..], &["--replication-factor", "1"]].concat();
-        run(async { drop(check_restore("3.5", "killed-idle", 3, &flags).await) });
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
+    let flags = [&SPREAD[..], &["--replication-factor", "1"]].concat();
+    run(async { drop(check_restore("3.5", "killed-idle", 3, &flags).await) });
 }
 
 #[test]
 fn revisions_are_bumped_and_compacted_only_on_request() {
-    if !is_applicable() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let fixture = Fixture::unpack("3.4");
@@ -119,8 +122,8 @@ fn revisions_are_bumped_and_compacted_only_on_request() {
 
 #[test]
 fn restored_leases_expire_but_keys_that_etcd_never_expires_stay() {
-    if !is_applicable() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
@@ -151,8 +154,8 @@ fn restored_leases_expire_but_keys_that_etcd_never_expires_stay() {
 
 #[test]
 fn a_standby_has_the_revisions_and_history_of_either_format_and_refuses_writes() {
-    if !is_applicable() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let fixture = Fixture::unpack("3.5");
@@ -189,59 +192,67 @@ fn a_standby_has_the_revisions_and_history_of_either_format_and_refuses_writes()
 
 #[test]
 fn status_and_get_read_the_files_of_etcd() {
-    if is_reference() {
-        return;
-    }
-    for version in ["3.4", "3.5"] {
-        let fixture = Fixture::unpack(version);
-        let file = fixture.path("snapshot.db");
-        let status: Value = serde_json::from_str(&done(&["snapshot", "status", &file, "-w", "json"])).expect("JSON");
-        assert_eq!(status, fixture.expected["status"]);
-        assert_eq!(done(&["get", "/old/overwritten", "--snapshot", &file]), "/old/overwritten\nversion 4\n");
-        assert_eq!(done(&["get", "/app/099", "--snapshot", &file, "--rev", "138"]), "/app/099\nvalue 99\n");
-        let versions = done(&["get", "/app/010", "--history", "--snapshot", &fixture.path("stopped")]);
-        assert!(["created again", "value 110", "value 10"].iter().all(|value| versions.contains(value)), "{versions}");
-        refused(&["get", "/app/099", "--snapshot", &file, "--rev", "7"], "has been compacted");
-        let output = done(&["snapshot", "restore", &fixture.path("with-v2"), "--data-dir", &fixture.path("target")]);
-        assert!(output.contains("Warning:") && output.contains("v2"), "{output}");
-    }
+    run(async {
+        for version in ["3.4", "3.5"] {
+            let fixture = Fixture::unpack(version);
+            let file = fixture.path("snapshot.db");
+            let status: Value =
+                serde_json::from_str(&done(&["snapshot", "status", &file, "-w", "json"])).expect("JSON");
+            assert_eq!(status, fixture.expected["status"]);
+            assert_eq!(done(&["get", "/old/overwritten", "--snapshot", &file]), "/old/overwritten\nversion 4\n");
+            assert_eq!(done(&["get", "/app/099", "--snapshot", &file, "--rev", "138"]), "/app/099\nvalue 99\n");
+            let versions = done(&["get", "/app/010", "--history", "--snapshot", &fixture.path("stopped")]);
+            assert!(
+                ["created again", "value 110", "value 10"].iter().all(|value| versions.contains(value)),
+                "{versions}"
+            );
+            refused(&["get", "/app/099", "--snapshot", &file, "--rev", "7"], "has been compacted");
+            let output =
+                done(&["snapshot", "restore", &fixture.path("with-v2"), "--data-dir", &fixture.path("target")]);
+            assert!(output.contains("Warning:") && output.contains("v2"), "{output}");
+        }
+    });
 }
 
 #[test]
 fn unusable_files_of_etcd_are_refused_and_leave_nothing_behind() {
-    if is_reference() {
-        return;
-    }
-    let fixture = Fixture::unpack("3.5");
-    let whole = fs::read(fixture.path("snapshot.db")).expect("the snapshot");
-    let mut altered = whole.clone();
-    altered[whole.len() / 2] ^= 1;
-    for (name, contents) in [("cut", &whole[..20_480]), ("bare", &whole[..whole.len() - 32]), ("altered", &altered)] {
-        fs::write(fixture.path(name), contents).expect("a file");
-    }
-    write_etcd_file(&fixture.path("long-key"), [creation(vec![b'k'; 32_001], "v", 2, 0)], Metadata::default());
-    write_etcd_file(&fixture.path("created-twice"), [2, 3].map(|at| creation("k", "v", at, 0)), Metadata::default());
-    fs::create_dir(fixture.path("empty")).expect("a directory");
-    let before = fixture.files();
-    for (name, is_damaged, part) in [
-        ("cut", true, "truncated"),
-        ("bare", true, "--skip-hash-check"),
-        ("altered", true, "checksum"),
-        ("killed-lagging", true, "log"),
-        ("empty", true, "not a data directory of etcd"),
-        ("long-key", false, "the limit is 32000"),
-        ("created-twice", false, "inconsistent"),
-    ] {
-        let input = fixture.path(name);
-        for target in ["new", "empty"] {
-            refused(&["snapshot", "restore", &input, "--data-dir", &fixture.path(target)], part);
+    run(async {
+        let fixture = Fixture::unpack("3.5");
+        let whole = fs::read(fixture.path("snapshot.db")).expect("the snapshot");
+        let mut altered = whole.clone();
+        altered[whole.len() / 2] ^= 1;
+        for (name, contents) in [("cut", &whole[..20_480]), ("bare", &whole[..whole.len() - 32]), ("altered", &altered)]
+        {
+            fs::write(fixture.path(name), contents).expect("a file");
         }
-        assert_eq!(sinew(&["snapshot", "status", &input]).status.success(), !is_damaged, "{name}");
-    }
-    let stopped = fixture.path("stopped");
-    refused(&["snapshot", "restore", &stopped, "--data-dir", &stopped], "not empty");
-    assert!(fixture.files() == before, "something was left behind");
-    done(&["snapshot", "restore", &fixture.path("bare"), "--data-dir", &fixture.path("new"), "--skip-hash-check"]);
+        write_etcd_file(&fixture.path("long-key"), [creation(vec![b'k'; 32_001], "v", 2, 0)], Metadata::default());
+        write_etcd_file(
+            &fixture.path("created-twice"),
+            [2, 3].map(|at| creation("k", "v", at, 0)),
+            Metadata::default(),
+        );
+        fs::create_dir(fixture.path("empty")).expect("a directory");
+        let before = fixture.files();
+        for (name, is_damaged, part) in [
+            ("cut", true, "truncated"),
+            ("bare", true, "--skip-hash-check"),
+            ("altered", true, "checksum"),
+            ("killed-lagging", true, "log"),
+            ("empty", true, "not a data directory of etcd"),
+            ("long-key", false, "the limit is 32000"),
+            ("created-twice", false, "inconsistent"),
+        ] {
+            let input = fixture.path(name);
+            for target in ["new", "empty"] {
+                refused(&["snapshot", "restore", &input, "--data-dir", &fixture.path(target)], part);
+            }
+            assert_eq!(sinew(&["snapshot", "status", &input]).status.success(), !is_damaged, "{name}");
+        }
+        let stopped = fixture.path("stopped");
+        refused(&["snapshot", "restore", &stopped, "--data-dir", &stopped], "not empty");
+        assert!(fixture.files() == before, "something was left behind");
+        done(&["snapshot", "restore", &fixture.path("bare"), "--data-dir", &fixture.path("new"), "--skip-hash-check"]);
+    });
 }
 
 /// Writes a snapshot of etcd with keys in 64 directories, which were created in no order, one per revision.
@@ -277,8 +288,8 @@ async fn interrupt(words: &[&str], directory: &Path, signal: Signal) -> Option<i
 
 #[test]
 fn an_interrupted_restore_or_export_leaves_nothing_behind_and_can_be_repeated() {
-    if !is_applicable() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let (inputs, outputs) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
@@ -353,7 +364,7 @@ fn a_million_keys_are_restored_from_etcd_in_a_minute_and_300_mib() {
         say(&format!("restore into {partitions} partitions: {took:.1?}, {peak_mib} MiB"));
         let (saved, exported) = (path_in(&folder, "sinew.snap"), path_in(&folder, "exported.db"));
         cluster.restart(0);
-        run(async {
+        run_also_on_etcd(async {
             cluster.wait_ready().await;
             let found = cluster.client(0).range(RangeRequest { count_only: true, ..everything(0) }).await;
             assert_eq!(found.expect("a count").count, count);

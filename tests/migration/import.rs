@@ -19,12 +19,12 @@ use crate::support::client::{
     Client, compact, get_request, prefix_request, put, put_op, put_request, revision, with_metadata,
 };
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::http;
 use crate::support::import::{PREFIX, Source, sorted, standby, standby_of};
 use crate::support::metrics::metrics;
 use crate::support::partitions::partition;
-use crate::support::scenario::{between, eventually, run, seed};
+use crate::support::scenario::{between, eventually, run, seed, skip};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions};
 
 /// A key that the source changes at random.
@@ -118,9 +118,6 @@ async fn check_batches(cluster: &Cluster, source: &mut Source) {
 }
 
 fn check_import(layout: &[&str]) {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, mut source) = (standby(1, layout).await, Source::new(1));
         let client = cluster.client(0);
@@ -191,8 +188,8 @@ fn a_standby_with_several_partitions_imports_and_continues() {
 
 #[test]
 fn a_standby_keeps_the_ranges_of_its_snapshot_and_merges_them_only_after_the_import() {
-    if is_reference() || has_partitions() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let empty = Cluster::start(1).await;
@@ -216,9 +213,6 @@ fn a_standby_keeps_the_ranges_of_its_snapshot_and_merges_them_only_after_the_imp
 
 #[test]
 fn a_restart_after_the_finish_continues_above_the_cursor() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, mut source) = (standby(1, &["--partitions=2"]).await, Source::new(2));
         let client = cluster.client(0);
@@ -234,9 +228,6 @@ fn a_restart_after_the_finish_continues_above_the_cursor() {
 /// A write is marked with an index of group 0, in the position where a command has its kind.
 #[test]
 fn a_write_is_not_taken_for_an_import_at_any_index_of_group_0() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--partitions=2"]).await;
         let client = cluster.client(0);
@@ -272,9 +263,6 @@ async fn watch_meanwhile(client: &Client, stream: &mut Stream, last: i64) -> Vec
 
 fn check_failover(size: usize, layout: &[&str]) {
     const BATCHES: usize = 30;
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, mut source) = (standby(size, layout).await, Source::new(3));
         let leader = cluster.leader().await;
@@ -338,9 +326,6 @@ fn an_import_into_remote_partitions_survives_its_leader() {
 
 #[test]
 fn a_batch_that_one_partition_lacks_is_invisible_until_the_finish_completes_it() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, mut source) =
             (standby(3, &["--partitions=2", "--replication-factor=1"]).await, Source::new(7));
@@ -390,9 +375,6 @@ fn a_batch_that_one_partition_lacks_is_invisible_until_the_finish_completes_it()
 
 #[test]
 fn a_member_that_joins_a_standby_takes_over_the_import() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, mut source) =
             (standby(1, &["--partitions=2", "--replication-factor=1"]).await, Source::new(6));
@@ -430,9 +412,6 @@ fn users(auth_revision: u64, bobs_password: &str) -> ImportUsersRequest {
 
 #[test]
 fn imported_users_authenticate_and_only_root_imports() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (cluster, mut source) = (standby(1, &["--partitions=2"]).await, Source::new(5));
         let client = cluster.client(0);
@@ -462,9 +441,6 @@ fn imported_users_authenticate_and_only_root_imports() {
 
 #[test]
 fn steps_are_audited_and_have_their_own_size_limit() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut cluster, mut source) = (standby(1, &["--partitions=2"]).await, Source::new(8));
         let log = cluster.nodes[0].data_dir.with_extension("audit");

@@ -13,16 +13,13 @@ use crate::support::auth::{Admin, sign_in, sign_in_with};
 use crate::support::cli::{check, exits};
 use crate::support::client::{compact, create_request, put, put_op};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::migrate::{Follower, migrate, standby_of, verify, write_and_await};
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, from, prefix};
 
 #[test]
 fn a_standby_follows_through_failures_and_continues_the_revisions() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut source = Cluster::start(3).await;
         let writer = source.client(2);
@@ -73,9 +70,6 @@ fn a_standby_follows_through_failures_and_continues_the_revisions() {
 
 #[test]
 fn users_are_copied_from_a_source_with_gaps_only_when_they_change() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let source = Cluster::start_with(1, &["--partitions", "4", "--bcrypt-cost", "4"]).await;
         put(&source.client(0), "k", "v").await;
@@ -116,9 +110,6 @@ fn users_are_copied_from_a_source_with_gaps_only_when_they_change() {
 
 #[test]
 fn the_finish_refuses_client_writes_but_not_expiring_leases() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let source = Cluster::start(1).await;
         let client = source.client(0);
@@ -161,9 +152,6 @@ fn the_finish_refuses_client_writes_but_not_expiring_leases() {
 
 #[test]
 fn wrong_sources_and_targets_are_refused_and_a_lost_source_needs_force() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (mut source, other) = tokio::join!(Cluster::start(1), Cluster::start(1));
         let client = source.client(0);

@@ -12,7 +12,6 @@ use crate::support::auth::Admin;
 use crate::support::cli::{check, exits};
 use crate::support::client::{Client, compact, prefix_request, put, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::metrics::metrics;
 use crate::support::migrate::{Follower, migrate, standby_of, verify, write_and_await};
 use crate::support::scenario::{eventually, run};
@@ -48,9 +47,6 @@ async fn switch_under_load(source: &Cluster, target: &Cluster, prefix: &str) {
 
 #[test]
 fn a_planned_switch_and_the_way_back_lose_no_acknowledged_write() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut old = Cluster::start_with(3, &["--partitions", "4"]).await;
         let lease = old.client(0).grant(600).await.expect("a lease");
@@ -90,9 +86,6 @@ fn a_fence_stops_expiry_and_can_be_lifted_while_the_target_is_a_standby() {
     use api::sinew::v1::FenceRequest;
     use api::sinew::v1::replication_client::ReplicationClient;
 
-    if is_reference() {
-        return;
-    }
     run(async {
         let (source, other) = (Cluster::start(1).await, Cluster::start(1).await);
         let client = source.client(0);
@@ -140,9 +133,6 @@ fn a_fence_stops_expiry_and_can_be_lifted_while_the_target_is_a_standby() {
 
 #[test]
 fn a_standby_shows_its_lag_and_catches_up_from_an_archive_after_a_compaction() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (archive, source) = (TestArchive::in_directory(), Cluster::start_with(1, &["--bcrypt-cost", "4"]).await);
         let (writer, backup) = (source.client(0), archive.start(&source, ""));

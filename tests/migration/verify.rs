@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use crate::support::cli::{check, exits};
 use crate::support::client::{put, put_op, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::migrate::{standby_of, verify};
 use crate::support::scenario::run;
 
@@ -19,9 +18,6 @@ async fn apply(cluster: &Cluster, lines: &str) {
 
 #[test]
 fn every_kind_of_difference_is_named() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let flags = ["--partitions", "1", "--bcrypt-cost", "4"];
         let (here, there) = tokio::join!(Cluster::start_with(1, &flags), Cluster::start_with(1, &flags));
@@ -83,9 +79,6 @@ The stores DIFFER: 17 differences
 
 #[test]
 fn a_standby_is_compared_at_its_cursor() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let source = Cluster::start(1).await;
         let cursor = put(&source.client(0), "k", "old").await;

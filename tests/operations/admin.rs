@@ -16,7 +16,7 @@ use crate::support::cluster::Cluster;
 use crate::support::environment::{binary, is_reference};
 use crate::support::http;
 use crate::support::metrics::metrics;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -39,7 +39,7 @@ impl Client {
 
 #[test]
 fn members_agree_on_the_hash_of_a_revision() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let clients = cluster.clients();
         let mut last = 0;
@@ -71,7 +71,7 @@ fn members_agree_on_the_hash_of_a_revision() {
 
 #[test]
 fn an_exhausted_quota_refuses_writes_until_space_is_freed() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(3, &["--quota-backend-bytes", "16777216"]).await;
         let client = cluster.client(0);
         let refused = loop {
@@ -125,7 +125,7 @@ fn an_exhausted_quota_refuses_writes_until_space_is_freed() {
 
 #[test]
 fn the_alarm_of_a_full_member_survives_kill_9() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start_with(1, &["--quota-backend-bytes", "16777216"]).await;
         let client = cluster.client(0);
         let put = async |key: u32| client.put(&format!("full/{key}"), vec![7; 500_000]).await;
@@ -193,9 +193,6 @@ async fn alarmed(cluster: &Cluster) -> (u64, AlarmType) {
 /// one at which members are compared, and is not taken for one that lags.
 #[test]
 fn a_member_that_missed_a_write_raises_an_alarm() {
-    if is_reference() {
-        return; // It passes over whoever has not reached the revision.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let cluster = members_apart(folder.path(), &[&["one", "two"], &["one", "two"], &["two"]]).await;
@@ -221,9 +218,6 @@ fn a_member_that_missed_a_write_raises_an_alarm() {
 
 #[test]
 fn a_member_with_different_data_raises_an_alarm_and_nothing_is_served() {
-    if is_reference() {
-        return; // Its snapshots have another tool.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         // As many writes, but not the same ones: states that are whole and differ.
@@ -279,9 +273,6 @@ fn a_member_with_different_data_raises_an_alarm_and_nothing_is_served() {
 
 #[test]
 fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_inspected() {
-    if is_reference() {
-        return; // Its snapshots have another tool.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let cluster = members_apart(folder.path(), &[&["one"], &["two"]]).await;
@@ -322,9 +313,7 @@ fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_inspected() {
 
 #[test]
 fn a_downgrade_is_refused_with_the_errors_of_etcd() {
-    if is_reference() {
-        return; // It has versions to go back to.
-    }
+    // etcd has versions to go back to.
     run(async {
         let cluster = Cluster::start(1).await;
         let mut client = cluster.client(0).maintenance();
@@ -350,7 +339,7 @@ fn a_downgrade_is_refused_with_the_errors_of_etcd() {
 
 #[test]
 fn history_is_compacted_automatically() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(3, &["--auto-compaction-retention", "1s"]).await;
         let client = cluster.client(1);
         let first = revision(client.put("k", "0").await.expect("a put").header.as_ref());
@@ -369,9 +358,6 @@ fn history_is_compacted_automatically() {
 
 #[test]
 fn admin_subcommands_print_what_etcdctl_prints() {
-    if is_reference() {
-        return; // It is not a client.
-    }
     run(async {
         let cluster = Cluster::start(3).await;
         cluster.client(0).put("k", "v").await.expect("a put");

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use crate::support::cli::run_to_end;
 use crate::support::client::{get_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::scenario::{eventually, run, skip};
 
 /// What a client of HTTP/2 says first, with empty settings: a connection that says it stays open.
@@ -63,9 +63,6 @@ async fn write_tables(cluster: &Cluster) {
 
 #[test]
 fn each_large_version_has_one_file_until_it_is_compacted() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(1).await;
         let directory = cluster.nodes[0].data_dir.join("engine/00000001/large");
@@ -96,9 +93,6 @@ fn each_large_version_has_one_file_until_it_is_compacted() {
 
 #[test]
 fn stored_files_are_private_to_their_owner() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name: &str| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
@@ -142,9 +136,6 @@ fn stored_files_are_private_to_their_owner() {
 
 #[test]
 fn a_new_node_is_small() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let data_dir = &cluster.nodes[0].data_dir;
@@ -160,9 +151,6 @@ fn a_new_node_is_small() {
 
 #[test]
 fn clients_cannot_exhaust_the_file_descriptors_of_the_node() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::prepare(1, &[]);
         // Too few for all that come, and fewer still unless the node asks for more.
@@ -210,30 +198,32 @@ fn clients_cannot_exhaust_the_file_descriptors_of_the_node() {
 
 #[test]
 fn cert_syncs_each_file_before_its_rename_and_the_directory_afterwards() {
-    if is_reference() {
-        return;
-    }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let strace = || {
-        let mut command = Command::new("strace");
-        // With -y, each file descriptor is followed by its path in angle brackets.
-        command.args(["-f", "-qqq", "-y", "-e", "trace=/^(fsync|rename.*)$", "-o", "trace"]).current_dir(folder.path());
-        command
-    };
-    if !strace().arg("true").output().is_ok_and(|output| output.status.success()) {
-        return skip("strace is missing or not permitted here, so no fsync can be observed");
-    }
-    let mut command = strace();
-    command.arg(binary()).args(["cert", "certs"]);
-    let ended = run_to_end(command);
-    assert!(ended.status.success(), "{}", ended.output);
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let strace = || {
+            let mut command = Command::new("strace");
+            // With -y, each file descriptor is followed by its path in angle brackets.
+            command
+                .args(["-f", "-qqq", "-y", "-e", "trace=/^(fsync|rename.*)$", "-o", "trace"])
+                .current_dir(folder.path());
+            command
+        };
+        if !strace().arg("true").output().is_ok_and(|output| output.status.success()) {
+            return skip("strace is missing or not permitted here, so no fsync can be observed");
+        }
+        let mut command = strace();
+        command.arg(binary()).args(["cert", "certs"]);
+        let ended = run_to_end(command);
+        assert!(ended.status.success(), "{}", ended.output);
 
-    let trace = fs::read_to_string(folder.path().join("trace")).expect("a trace");
-    let calls: Vec<&str> = trace.lines().collect();
-    for file in ["ca.key", "ca.crt", "server.key", "server.crt", "client.key", "client.crt"] {
-        let target = format!("\"certs/{file}\"");
-        let is_published =
-            |calls: &[&str]| calls[0].contains("/certs/") && calls[1].contains(&target) && calls[2].contains("/certs>");
-        assert!(calls.windows(3).any(is_published), "{file} is not durable: {trace}");
-    }
+        let trace = fs::read_to_string(folder.path().join("trace")).expect("a trace");
+        let calls: Vec<&str> = trace.lines().collect();
+        for file in ["ca.key", "ca.crt", "server.key", "server.crt", "client.key", "client.crt"] {
+            let target = format!("\"certs/{file}\"");
+            let is_published = |calls: &[&str]| {
+                calls[0].contains("/certs/") && calls[1].contains(&target) && calls[2].contains("/certs>")
+            };
+            assert!(calls.windows(3).any(is_published), "{file} is not durable: {trace}");
+        }
+    });
 }

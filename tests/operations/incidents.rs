@@ -4,7 +4,6 @@ use serde_json::Value;
 
 use crate::support::client::put;
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::migrate::Follower;
 use crate::support::scenario::{eventually, run};
 
@@ -20,9 +19,6 @@ async fn until(cluster: &Cluster, at: usize, line: &str, code: i32, expected: &s
 
 #[test]
 fn events_explain_a_failure_outlast_a_restart_and_use_no_revision() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
         let (leader, before) = (cluster.leader().await, put(&cluster.client(0), "k", "v").await);
@@ -54,9 +50,6 @@ fn events_explain_a_failure_outlast_a_restart_and_use_no_revision() {
 
 #[test]
 fn status_names_the_cause_and_says_when_a_node_can_stop() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=4", "--replication-factor=3"]).await;
         until(&cluster, 0, "status --wait --summary", 0, "Status          available, and can lose 1 node").await;

@@ -16,7 +16,6 @@ use crate::support::auth::{Admin, DENIED, sign_in, with};
 use crate::support::cli::{ctl, says, sinew};
 use crate::support::client::{create_request, get_request, prefix_request, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::json_client::{Http, base64};
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
@@ -63,9 +62,6 @@ async fn assert_usage_equals_a_scan(cluster: &Cluster) -> i64 {
 
 #[test]
 fn an_operator_finds_one_of_two_users_at_an_address_and_throttles_it() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let audit = folder.path().join("audit");
@@ -141,9 +137,6 @@ fn an_operator_finds_one_of_two_users_at_an_address_and_throttles_it() {
 
 #[test]
 fn bad_input_changes_nothing_and_no_rate_locks_the_operator_out() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--cache-bytes=64MiB"]).await;
         let client = cluster.client(0);
@@ -215,9 +208,6 @@ fn bad_input_changes_nothing_and_no_rate_locks_the_operator_out() {
 
 #[test]
 fn a_quota_refuses_new_keys_and_equals_a_scan_after_a_split_a_merge_a_move_and_a_restart() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
         let client = cluster.client(0);

@@ -8,7 +8,7 @@ use crate::support::client::{self, get_request, with_metadata};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::metrics::metrics;
-use crate::support::scenario::{eventually, run, seed};
+use crate::support::scenario::{eventually, run_also_on_etcd, seed};
 use crate::support::versions::wait_for_format;
 
 /// What etcd's alert rules and dashboards read (`contrib/mixin` in its repository, `op-guide/grafana.json` in its
@@ -81,7 +81,7 @@ fn everything_that_dashboards_and_alert_rules_read_is_there_and_measured() {
     // Only a managed cluster has the metrics of placement.
     let flags: &[&str] = if is_reference() { &[] } else { &["--replication-factor=all"] };
     assert!(ours.len() >= 15 || is_reference(), "{ours:?}");
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(3, flags).await;
         let leader = cluster.leader().await;
         if !is_reference() {
@@ -149,7 +149,7 @@ fn everything_that_dashboards_and_alert_rules_read_is_there_and_measured() {
 
 #[test]
 fn a_dead_member_shows_in_the_metrics_of_the_others() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         let gone = format!("Remote=\"{:x}\"", cluster.client(2).id().await);
         cluster.kill(2);
@@ -165,7 +165,7 @@ fn a_dead_member_shows_in_the_metrics_of_the_others() {
 
 #[test]
 fn the_size_metric_follows_stored_data_and_no_quota_is_minus_one() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start_with(1, &["--quota-backend-bytes=-1"]).await;
         let client = cluster.client(0);
         let before = client.status().await.expect("a status").db_size;
@@ -186,7 +186,7 @@ fn the_size_metric_follows_stored_data_and_no_quota_is_minus_one() {
 
 #[test]
 fn client_requests_are_counted_by_api_version() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         for _ in 0..2 {
             let request = with_metadata("client-api-version", "3.5", get_request("k"));
@@ -199,7 +199,7 @@ fn client_requests_are_counted_by_api_version() {
 
 #[test]
 fn the_size_in_use_falls_after_a_physical_compaction() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut prng = seed(42);

@@ -20,7 +20,6 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use crate::support::client::{Client, prefix_request, put_request};
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, metric};
-use crate::support::environment::is_reference;
 use crate::support::metrics::resident_bytes;
 use crate::support::scenario::{TIMEOUT, eventually, run};
 
@@ -134,9 +133,6 @@ async fn check_stalled_responses(port: u16) {
 
 #[test]
 fn stalled_responses_are_reset_for_other_connections_on_a_member_without_replicas_and_on_an_edge() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster =
             Cluster::start_with(2, &["--partitions=4", "--replication-factor=1", "--election-timeout=5000"]).await;
@@ -151,9 +147,6 @@ fn stalled_responses_are_reset_for_other_connections_on_a_member_without_replica
 
 #[test]
 fn more_writes_than_a_leader_accepts_at_once_are_delayed_instead_of_refused() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(3, &["--partitions=1", "--election-timeout=5000"]).await;
         let at = cluster.leader().await;
@@ -178,9 +171,7 @@ fn more_writes_than_a_leader_accepts_at_once_are_delayed_instead_of_refused() {
 
 #[test]
 fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
-    if is_reference() {
-        return; // It takes everything, until it is out of memory.
-    }
+    // etcd takes everything, until it is out of memory.
     run(async {
         // A busy machine is not what is tested.
         let cluster = Cluster::start_with(3, &["--election-timeout=5000"]).await;

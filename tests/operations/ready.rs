@@ -11,7 +11,6 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::support::client::{Client, get_request};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::environment::is_reference;
 use crate::support::http;
 use crate::support::members::{renew, votes};
 use crate::support::scenario::{TIMEOUT, eventually, run};
@@ -66,9 +65,7 @@ async fn serving(client: &Client) -> ServingStatus {
 
 #[test]
 fn a_member_says_that_it_is_ready_when_requests_succeed_and_not_before() {
-    if is_reference() {
-        return; // It answers nobody until then.
-    }
+    // etcd answers nobody until then.
     run(async {
         let mut cluster = Cluster::prepare(3, &[]);
         let manager = ServiceManager::of(&mut cluster, 0);
@@ -111,9 +108,7 @@ async fn join(cluster: &mut Cluster, is_learner: bool) -> (MemberAddResponse, Se
 
 #[test]
 fn a_new_member_is_ready_when_it_votes_and_a_learner_when_it_has_the_data() {
-    if is_reference() {
-        return; // Its members vote from the start.
-    }
+    // etcd's members vote from the start.
     run(async {
         let mut cluster = Cluster::start(3).await;
         let old = cluster.client(2).id().await;

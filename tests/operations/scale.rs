@@ -14,7 +14,7 @@ use crate::support::client::{Client, prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::metrics::resident_bytes;
-use crate::support::scenario::{eventually, run, say};
+use crate::support::scenario::{eventually, run_also_on_etcd, say};
 use crate::support::watch::{Stream, key, prefix, revisions};
 
 /// Watches that share a stream, as those of one program do.
@@ -33,24 +33,24 @@ const GRANTERS: usize = 64;
 
 #[test]
 fn stalled_watchers_do_not_affect_other_clients() {
-    run(watchers(1_000, 100));
+    run_also_on_etcd(watchers(1_000, 100));
 }
 
 #[test]
 #[ignore = "takes a minute and prints figures; see the head of this file"]
 fn ten_thousand_watchers_of_which_a_thousand_do_not_read() {
-    run(watchers(10_000, 1_000));
+    run_also_on_etcd(watchers(10_000, 1_000));
 }
 
 #[test]
 fn thousands_of_leases_that_expire_at_once_do_not_block_clients() {
-    run(leases(20_000, 2_000));
+    run_also_on_etcd(leases(20_000, 2_000));
 }
 
 #[test]
 #[ignore = "takes a minute and prints figures; see the head of this file"]
 fn half_a_million_leases_of_which_ten_thousand_end_at_once() {
-    run(leases(500_000, 10_000));
+    run_also_on_etcd(leases(500_000, 10_000));
 }
 
 /// Durations, for their middle and their worst.

@@ -11,7 +11,7 @@ use crate::support::cli::prints;
 use crate::support::cluster::Cluster;
 use crate::support::environment::{has_partitions, is_reference};
 use crate::support::http;
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
 
 /// The others are frozen while a client writes, so that the leader has to wait for them.
 #[test]
@@ -19,7 +19,7 @@ fn a_slow_request_logs_what_it_waited_for() {
     if has_partitions() {
         return skip("the write may wait on another member, which leads its partition");
     }
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(3, &["--warning-unary-request-duration=100ms"]).await;
         let leader = cluster.leader().await;
         let others = (0..3).filter(|at| *at != leader);
@@ -58,9 +58,6 @@ fn a_slow_request_logs_what_it_waited_for() {
 
 #[test]
 fn top_shows_hot_prefixes_large_keys_and_clients_of_all_members() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(3).await;
         let (requests, outgoing) = tokio::sync::mpsc::channel(1);

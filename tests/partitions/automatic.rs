@@ -10,17 +10,12 @@ use crate::support::cli::{restore_words, sinew};
 use crate::support::client::{Client, compact, get_request, prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::edge::Edge;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::http;
 use crate::support::judge::Judge;
 use crate::support::partitions::{partition, partition_of, wait_for_removal};
-use crate::support::scenario::{eventually, run, seed};
+use crate::support::scenario::{eventually, run, seed, skip};
 use crate::support::watch::{assert_complete, watch_everything};
-
-/// Whether the tests cannot choose the partitions.
-fn is_skipped() -> bool {
-    is_reference() || has_partitions()
-}
 
 /// Writes 100 values that do not compress.
 async fn fill(client: &Client, value_bytes: usize) {
@@ -44,8 +39,8 @@ async fn ranges(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn data_spreads_over_nodes_that_join_and_merges_after_they_leave_without_a_client_error() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut cluster = Cluster::start(3).await;
@@ -84,8 +79,8 @@ fn data_spreads_over_nodes_that_join_and_merges_after_they_leave_without_a_clien
 
 #[test]
 fn a_partition_at_80_percent_of_the_quota_is_split_and_merged_without_an_alarm_or_a_client_error() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let cluster = Cluster::start_with(1, &["--quota-backend-bytes=20000000"]).await;
@@ -122,8 +117,8 @@ async fn footprint(cluster: &Cluster) -> (usize, usize) {
 
 #[test]
 fn splits_and_merges_leave_no_replicas_or_metrics_behind_and_an_edge_follows_them() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut cluster = Cluster::start(1).await;
@@ -160,8 +155,8 @@ fn splits_and_merges_leave_no_replicas_or_metrics_behind_and_an_edge_follows_the
 
 #[test]
 fn a_merge_is_checked_first_and_can_be_repeated() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let cluster = Cluster::start(1).await;
@@ -192,8 +187,8 @@ fn a_merge_is_checked_first_and_can_be_repeated() {
 
 #[test]
 fn a_retired_group_that_is_lost_with_its_node_is_removed_after_a_recovery() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--replication-factor=1"]).await;
@@ -230,8 +225,8 @@ async fn settings(cluster: &Cluster) -> Option<api::sinew::v1::AutoSettings> {
 
 #[test]
 fn a_restore_and_a_recovery_keep_the_bounds_and_settings_and_a_restore_converts_a_hashed_cluster() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary directory");
@@ -266,8 +261,8 @@ fn a_restore_and_a_recovery_keep_the_bounds_and_settings_and_a_restore_converts_
 
 #[test]
 fn a_cluster_is_founded_with_automatic_splits_and_the_flag_is_ignored_later() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut cluster = Cluster::start_with(1, &["--partitions=auto"]).await;

@@ -5,7 +5,6 @@ use serde_json::Value;
 
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::scenario::{eventually, run};
 
 async fn json(cluster: &Cluster, arguments: &[&str]) -> Value {
@@ -28,9 +27,6 @@ async fn key_counts(cluster: &Cluster) -> Vec<u64> {
 
 #[test]
 fn a_growth_is_checked_recorded_cancelled_and_repeated() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         for number in 0..40 {
@@ -69,9 +65,6 @@ fn a_growth_is_checked_recorded_cancelled_and_repeated() {
 
 #[test]
 fn the_rule_of_a_cancelled_growth_is_reported_only_for_the_new_partitions() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1"]).await;
         let [at, lost] = cluster.holders().await.leaders[..] else { panic!("two partitions") };
@@ -98,9 +91,6 @@ fn the_rule_of_a_cancelled_growth_is_reported_only_for_the_new_partitions() {
 
 #[test]
 fn status_advises_a_split_that_spreads_a_large_directory() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(1, &["--partitions=4"]).await;
         let value = "v".repeat(150_000);

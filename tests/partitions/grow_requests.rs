@@ -12,7 +12,7 @@ use crate::support::auth::{Admin, DENIED, Session, with};
 use crate::support::cli::{ctl, done, done_at, restore_words, says};
 use crate::support::client::{Client, prefix_request, put_op, put_request, rest_of, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::scenario::{run, skip};
 use crate::support::{files, jobs};
 
@@ -26,13 +26,6 @@ const COUNTERS: usize = 8;
 /// The values exceed the buffers between server and client, so a stream that is not read remains unfinished.
 const LARGE_KEYS: usize = 24;
 const LARGE_VALUE_BYTES: usize = 400_000;
-
-fn is_skipped() -> bool {
-    if has_partitions() {
-        skip("it starts with one partition");
-    }
-    is_reference() || has_partitions()
-}
 
 /// Repeats `round` until `is_done` is set, and once more afterwards.
 async fn repeat(is_done: &Cell<bool>, mut round: impl AsyncFnMut(i64)) {
@@ -124,8 +117,8 @@ async fn confirm_and_hash(root: &Session, other: &Session, is_done: &Cell<bool>)
 
 #[test]
 fn users_see_no_error_and_members_no_corruption_while_partitions_are_split() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let cluster = Cluster::start_with(3, &["--bcrypt-cost=4", "--corrupt-check-time=100ms"]).await;
@@ -178,8 +171,8 @@ async fn check_new_cluster(cluster: &mut Cluster, lease: i64, seen: i64) {
 
 #[test]
 fn streams_jobs_snapshots_and_recoveries_outlast_splits() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -218,8 +211,8 @@ fn streams_jobs_snapshots_and_recoveries_outlast_splits() {
 
 #[test]
 fn a_member_that_stops_during_a_split_is_recovered_with_all_keys() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut cluster = Cluster::start(1).await;

@@ -7,11 +7,11 @@ use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest, Range
 
 use crate::support::client::{Client, prefix_request, put, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::judge::Judge;
 use crate::support::metrics::wait_log_compacted;
 use crate::support::partitions::{partition, partition_of, wait_for_removal};
-use crate::support::scenario::{TIMEOUT, eventually, run, seed};
+use crate::support::scenario::{TIMEOUT, eventually, run, seed, skip};
 
 const KEYS: usize = 40;
 const LEASE: i64 = 7;
@@ -20,11 +20,6 @@ const PHASES: [&str; 3] = ["created a replica of a new partition", "sealed for a
 
 /// The value, the modification revision and the lease of each key.
 type Contents = BTreeMap<Vec<u8>, (Vec<u8>, i64, i64)>;
-
-/// Whether the tests cannot choose the number of partitions.
-fn is_skipped() -> bool {
-    is_reference() || has_partitions()
-}
 
 /// Writes keys in many directories, of which every second one has a lease.
 async fn populate(client: &Client) -> Contents {
@@ -88,8 +83,8 @@ async fn assert_lease_ends(cluster: &Cluster, mut expected: Contents) {
 
 #[test]
 fn a_growth_survives_the_crash_of_any_member_in_each_phase() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut prng = seed(301);
@@ -116,8 +111,8 @@ fn a_growth_survives_the_crash_of_any_member_in_each_phase() {
 /// The third member also misses a merge and the removal of its sources.
 #[test]
 fn a_merge_survives_the_crash_of_any_member_in_each_phase() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut prng = seed(303);
@@ -158,8 +153,8 @@ fn a_merge_survives_the_crash_of_any_member_in_each_phase() {
 
 #[test]
 fn a_growth_survives_the_crash_of_all_members_while_the_source_is_sealed() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let mut cluster = Cluster::start(3).await;
@@ -217,8 +212,8 @@ async fn check_catching_up(missed_megabytes: usize) -> (Cluster, usize) {
 
 #[test]
 fn the_disk_space_of_a_retired_partition_is_freed() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         const STORED_BYTES: i64 = 4_000_000;
@@ -243,8 +238,8 @@ fn the_disk_space_of_a_retired_partition_is_freed() {
 
 #[test]
 fn a_member_that_missed_a_growth_catches_up_by_log_and_a_new_one_joins() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let (mut cluster, behind) = check_catching_up(0).await;
@@ -257,8 +252,8 @@ fn a_member_that_missed_a_growth_catches_up_by_log_and_a_new_one_joins() {
 
 #[test]
 fn a_member_that_missed_a_growth_catches_up_by_snapshot() {
-    if is_skipped() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let (cluster, behind) = check_catching_up(100).await;

@@ -12,8 +12,8 @@ use tokio::task::JoinHandle;
 use crate::support::client::{Client, compact, put, revision};
 use crate::support::cluster::Cluster;
 use crate::support::contention::{Candidate, Contended, observed};
-use crate::support::environment::{has_partitions, is_reference};
-use crate::support::scenario::{TIMEOUT, run};
+use crate::support::environment::has_partitions;
+use crate::support::scenario::{TIMEOUT, run, skip};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions, shorts};
 
 const GROW_TO_4: &[&str] = &["partition", "grow", "--to", "4"];
@@ -184,8 +184,8 @@ async fn check(cluster: &Cluster, commands: &[&[&str]]) {
 
 #[test]
 fn watches_and_waits_continue_from_one_partition_through_growths_and_a_split() {
-    if is_reference() || has_partitions() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     run(async {
         let cluster = Cluster::start_with(3, &["--client-threads=2"]).await;
@@ -195,9 +195,6 @@ fn watches_and_waits_continue_from_one_partition_through_growths_and_a_split() {
 
 #[test]
 fn watches_and_waits_continue_when_the_first_seal_enables_the_feeds() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(3, &["--partitions=2", "--client-threads=2"]).await;
         check(&cluster, &[SPLIT]).await;
@@ -206,9 +203,6 @@ fn watches_and_waits_continue_when_the_first_seal_enables_the_feeds() {
 
 #[test]
 fn watches_and_waits_continue_on_members_that_lack_the_source() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1", "--client-threads=2"]).await;
         check(&cluster, &[GROW_TO_4]).await;

@@ -13,7 +13,6 @@ use base::ClusterVersion;
 use crate::support::cli::{restore_words, sinew};
 use crate::support::client::{Client, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::http;
 use crate::support::metrics::batched;
 use crate::support::scenario::{eventually, run};
@@ -119,9 +118,6 @@ fn choose_loss(cluster: &Cluster, listed: &ListNodesResponse) -> (u32, usize, [u
 
 #[test]
 fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let mut cluster = Cluster::start_with(5, &["--partitions", "8", "--replication-factor", "3"]).await;
         wait_for_format(&cluster, ClusterVersion::EVENTS).await;
@@ -209,9 +205,6 @@ async fn fill(client: &Client) -> (BTreeMap<u32, String>, i64) {
 
 #[test]
 fn a_cluster_that_no_node_holds_is_recovered_restored_and_loses_a_node() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let [file, again] = ["all.snap", "again.snap"].map(|name| folder.path().join(name).display().to_string());
@@ -298,9 +291,6 @@ fn put_both(pair: &[String; 2], number: u64) -> TxnRequest {
 
 #[test]
 fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("all.snap").display().to_string();

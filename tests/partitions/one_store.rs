@@ -9,7 +9,7 @@ use crate::support::cluster::{Cluster, peer_url};
 use crate::support::environment::binary;
 use crate::support::members::{listed, renew, votes};
 use crate::support::metrics::metrics;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run_also_on_etcd};
 
 const FOUR: [&str; 2] = ["--partitions", "4"];
 
@@ -53,7 +53,7 @@ async fn count(client: &Client, request: RangeRequest) -> i64 {
 
 #[test]
 fn keys_of_several_partitions_are_one_store() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start_with(3, &FOUR).await;
         let (client, other) = (cluster.client(0), cluster.client(1));
         let all = || RangeRequest { key: "a".into(), range_end: vec![0].into(), ..Default::default() };
@@ -112,7 +112,7 @@ fn keys_of_several_partitions_are_one_store() {
 
 #[test]
 fn one_floor_for_all_partitions() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(1, &FOUR).await;
         let client = cluster.client(0);
         let first = write_all(&client, 1).await;
@@ -135,7 +135,7 @@ fn one_floor_for_all_partitions() {
 
 #[test]
 fn members_that_disagree_about_partitions_refuse_each_other_by_name() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::prepare(3, &FOUR);
         let at = cluster.nodes[2].flags.iter().position(|flag| flag == "--partitions").expect("the flag") + 1;
         cluster.nodes[2].flags[at] = "8".to_owned();
@@ -158,7 +158,7 @@ fn members_that_disagree_about_partitions_refuse_each_other_by_name() {
 
 #[test]
 fn removing_one_of_two_members_keeps_all_partitions_writable() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start_with(2, &FOUR).await;
         let (stays, leaves) = (cluster.client(0), cluster.client(1).id().await);
         write_all(&stays, 1).await;
@@ -169,7 +169,7 @@ fn removing_one_of_two_members_keeps_all_partitions_writable() {
 
 #[test]
 fn a_new_member_gets_every_partition() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start_with(3, &FOUR).await;
         let client = cluster.client(0);
         write_all(&client, 1).await;
@@ -196,7 +196,7 @@ fn a_new_member_gets_every_partition() {
 
 #[test]
 fn lost_replicas_are_counted_and_the_last_member_reads_what_it_has() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start_with(3, &FOUR).await;
         let leader = cluster.leader().await;
         let client = cluster.client(leader);

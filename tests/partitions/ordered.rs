@@ -4,7 +4,6 @@ use api::etcdserverpb::{DeleteRangeRequest, RangeRequest, WatchCreateRequest};
 
 use crate::support::client::{Client, put};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, events_through, from, revisions};
@@ -53,9 +52,6 @@ async fn split_twice(cluster: &Cluster) {
 
 #[test]
 fn requests_involve_only_the_ranges_that_they_overlap() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
         let mut early = Stream::open(&cluster.client(0)).await;

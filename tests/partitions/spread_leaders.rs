@@ -6,7 +6,7 @@ use crate::support::cli::run_to_end;
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
 use crate::support::files::{file, path};
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run_also_on_etcd};
 
 /// These directories are in all four partitions.
 const DIRECTORIES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -35,7 +35,7 @@ async fn write_all(cluster: &Cluster, at: usize, name: &str) {
 
 #[test]
 fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start_with(3, &["--partitions", "4", "--replication-factor=3"]).await;
         let survivor = cluster.leader().await;
         let (crashed, stopped) = ((survivor + 1) % 3, (survivor + 2) % 3);
@@ -65,7 +65,7 @@ fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
 
 #[test]
 fn the_flag_spread_partitions_is_ignored_with_a_warning() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::prepare(3, &["--partitions", "4"]);
         cluster.nodes[0].flags.push("--spread-partitions".to_owned());
         cluster.nodes[1].wrapper = ["env", "SINEW_SPREAD_PARTITIONS=true"].map(str::to_owned).into();

@@ -12,7 +12,7 @@ use tonic::Code;
 use crate::support::cli::{prints, run_to_end};
 use crate::support::client::{Client, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::http;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
@@ -81,9 +81,6 @@ async fn check_reports(cluster: &Cluster, at: usize, last_write: i64) {
 /// Of the three members, two hold one partition each, and one holds none.
 #[test]
 fn every_member_reports_the_whole_store_whatever_it_holds() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let flags = ["--partitions=2", "--replication-factor=1", "--corrupt-check-time=1s"];
         let mut cluster = Cluster::start_with(3, &[&flags[..], &["--auto-compaction-retention=1s"]].concat()).await;
@@ -148,9 +145,6 @@ fn every_member_reports_the_whole_store_whatever_it_holds() {
 /// A member whose partition has lost its majority starts, is ready, and serves group 0.
 #[test]
 fn a_lost_partition_takes_no_member_out_of_service() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // Group 0 has five voters, so it outlives two of the three holders of a partition.
         let mut cluster = Cluster::start_with(7, &["--partitions=4", "--replication-factor=3"]).await;
@@ -183,9 +177,6 @@ fn a_lost_partition_takes_no_member_out_of_service() {
 
 #[test]
 fn the_corruption_check_names_a_damaged_replica_and_its_partition() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = |value: &str| folder.path().join(value).to_str().expect("a path in UTF-8").to_owned();

@@ -6,7 +6,6 @@ use crate::support::cli::prints;
 use crate::support::client::{Client, compact, prefix_request, rest_of, revision};
 use crate::support::cluster::Cluster;
 use crate::support::contention::Contended;
-use crate::support::environment::is_reference;
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions};
 
@@ -42,9 +41,6 @@ async fn write_during<T>(client: &Client, change: impl Future<Output = T>) -> Ve
 /// The cluster starts unmanaged, so the member also changes from its own replicas to its feed.
 #[test]
 fn watches_locks_and_streams_continue_while_replicas_leave_and_return() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster =
             Cluster::start_with(4, &["--partitions=4", "--client-threads=2", "--corrupt-check-time=1s"]).await;

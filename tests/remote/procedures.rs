@@ -8,7 +8,6 @@ use tonic::Code;
 
 use crate::support::client::{Client, prefix_request, put_request, revision, with_metadata};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::holders::Holders;
 use crate::support::partitions::{ABSENT_REPLICAS, keys};
 use crate::support::scenario::{eventually, run};
@@ -80,9 +79,6 @@ async fn check_alarm_of_one_holder(client: &Client, holder: &Client) {
 
 #[test]
 fn members_without_replicas_serve_transactions_leases_compaction_and_rules() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster =
             Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--quota-backend-bytes=1000000"]].concat()).await;

@@ -11,7 +11,6 @@ use tonic::{Code, Status};
 use crate::support::auth::{Admin, DENIED, sign_in, with};
 use crate::support::client::{Client, get_request, prefix_request, swap_request, with_metadata};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
 
@@ -155,9 +154,6 @@ async fn counter(cluster: &Cluster, at: usize, name: &str) -> f64 {
 
 #[test]
 fn all_kinds_of_read_equal_those_of_one_partition_even_after_a_holder_is_killed() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (single, mut cluster) = tokio::join!(
             Cluster::start_with(1, &["--partitions=1"]),

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use crate::support::cli::{restore_words, sinew};
 use crate::support::client::{Client, prefix_request, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::scenario::{eventually, run, skip};
 
 /// Each directory has one large key, and one that transactions write with a lease.
@@ -73,9 +73,6 @@ async fn check_restored(file: &str, expected: &[KeyValue], lease: i64) {
 
 #[test]
 fn a_member_that_lacks_partitions_saves_all_of_them_or_fails() {
-    if is_reference() {
-        return; // It has one partition.
-    }
     if has_partitions() {
         return skip("it has its own placement");
     }

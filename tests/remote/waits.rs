@@ -12,7 +12,6 @@ use crate::support::cli::{Ended, run_to_end};
 use crate::support::client::{put_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::contention::{Candidate, Contended, available, observed, wait_for_count};
-use crate::support::environment::is_reference;
 use crate::support::files::{file, path};
 use crate::support::jobs::job;
 use crate::support::metrics::metrics;
@@ -20,9 +19,6 @@ use crate::support::scenario::{eventually, run};
 
 #[test]
 fn locks_and_elections_are_handed_over_on_a_member_without_replicas() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(4, &["--partitions=2", "--replication-factor=3"]).await;
         let killed = cluster.set_drained(3, true).await.leaders[1];
@@ -79,9 +75,6 @@ fn locks_and_elections_are_handed_over_on_a_member_without_replicas() {
 
 #[test]
 fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1"]).await;
         let at = cluster.holders().await.empty[0];

@@ -6,7 +6,6 @@ use api::etcdserverpb::TxnRequest;
 
 use crate::support::client::{Client, compact, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions, shorts};
@@ -24,9 +23,6 @@ async fn feed_calls(cluster: &Cluster, at: usize) -> u64 {
 
 #[test]
 fn a_member_without_replicas_serves_watches_while_a_holder_is_killed() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let flags = ["--partitions=2", "--replication-factor=3", "--client-threads=2"];
         let mut cluster = Cluster::start_with(4, &flags).await;
@@ -91,9 +87,6 @@ fn a_member_without_replicas_serves_watches_while_a_holder_is_killed() {
 fn the_calls_between_members_grow_neither_with_the_watching_clients_nor_with_idle_partitions() {
     const CLIENTS: u64 = 100;
     const WRITES: u64 = 20;
-    if is_reference() {
-        return;
-    }
     run(async {
         let flags = ["--partitions=2", "--replication-factor=1", "--client-threads=2"];
         let cluster = Cluster::start_with(3, &flags).await;

@@ -14,7 +14,6 @@ use crate::support::auth::{Admin, DENIED, sign_in, with};
 use crate::support::certificates::{Certificates, PEER_URLS, with_tls};
 use crate::support::client::{Client, get_request, prefix_request, put_request, revision, with_metadata};
 use crate::support::cluster::Cluster;
-use crate::support::environment::is_reference;
 use crate::support::leases::fenced;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
@@ -57,9 +56,6 @@ async fn counters(cluster: &Cluster, name: &str) -> Vec<u64> {
 
 #[test]
 fn every_member_serves_writes_with_leases_fences_and_users() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let (certificates, mut cluster) = (Certificates::new(), Cluster::prepare(4, &FLAGS));
         for node in &mut cluster.nodes {
@@ -126,9 +122,6 @@ fn every_member_serves_writes_with_leases_fences_and_users() {
 
 #[test]
 fn writes_are_applied_at_most_once_when_their_holder_is_killed() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start_with(5, &FLAGS).await;
         // The writers use the two members that lack the first partition, whose leader is killed.

@@ -7,8 +7,9 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::ports::free_ports;
+use crate::support::scenario::run;
 
 /// The line that puts `sinew` where the others look for it.
 const INSTALL: &str = "cargo install --locked --path crates/sinew";
@@ -24,32 +25,33 @@ struct Typed {
 
 #[test]
 fn the_commands_of_the_first_pages_work_in_order() {
-    if is_reference() {
-        return;
-    }
-    let mut lines = typed("README.md");
-    let install = lines.iter().position(|line| line.words.starts_with(INSTALL)).expect("how to install it");
-    assert!(lines[0].words.starts_with(RUN), "the README does not start with {RUN}");
-    let is_cargo = |line: &Typed| line.words.starts_with("cargo ");
-    assert!(lines[..install].iter().all(is_cargo), "`sinew` is typed before it is installed");
-    assert!(xtask::root().join("crates/sinew/Cargo.toml").exists(), "what {INSTALL} installs");
-    lines.drain(..=install);
-    assert!(!lines.is_empty(), "nothing is done with the demonstration");
-    lines.extend(typed("docs/first-steps.md"));
-    lines.extend(typed("docs/troubleshooting.md"));
-    lines.extend(typed("docs/backup.md"));
+    run(async {
+        let mut lines = typed("README.md");
+        let install = lines.iter().position(|line| line.words.starts_with(INSTALL)).expect("how to install it");
+        assert!(lines[0].words.starts_with(RUN), "the README does not start with {RUN}");
+        let is_cargo = |line: &Typed| line.words.starts_with("cargo ");
+        assert!(lines[..install].iter().all(is_cargo), "`sinew` is typed before it is installed");
+        assert!(xtask::root().join("crates/sinew/Cargo.toml").exists(), "what {INSTALL} installs");
+        lines.drain(..=install);
+        assert!(!lines.is_empty(), "nothing is done with the demonstration");
+        lines.extend(typed("docs/first-steps.md"));
+        lines.extend(typed("docs/troubleshooting.md"));
+        lines.extend(typed("docs/backup.md"));
 
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    // What `cargo install` leaves behind: the program under its name, in a folder of the path.
-    symlink(binary(), folder.path().join("sinew")).expect("a link");
-    let demo = Demo::start(folder.path());
-    for line in lines {
-        let output =
-            in_shell(folder.path(), &line.words).env("ETCDCTL_ENDPOINTS", &demo.endpoints).output().expect("a shell");
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "{}\n{out}{err}", line.words);
-        assert!(line.printed.is_empty() || out.trim_end() == line.printed.trim_end(), "{}\n{out}{err}", line.words);
-    }
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        // What `cargo install` leaves behind: the program under its name, in a folder of the path.
+        symlink(binary(), folder.path().join("sinew")).expect("a link");
+        let demo = Demo::start(folder.path());
+        for line in lines {
+            let output = in_shell(folder.path(), &line.words)
+                .env("ETCDCTL_ENDPOINTS", &demo.endpoints)
+                .output()
+                .expect("a shell");
+            let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            assert!(output.status.success(), "{}\n{out}{err}", line.words);
+            assert!(line.printed.is_empty() || out.trim_end() == line.printed.trim_end(), "{}\n{out}{err}", line.words);
+        }
+    });
 }
 
 #[test]

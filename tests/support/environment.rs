@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use crate::support::scenario::skip;
-
 /// The program under test.
 pub(crate) fn binary() -> PathBuf {
     std::env::var_os("SINEW_TEST_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_sinew").into(), PathBuf::from)
@@ -17,12 +15,4 @@ pub(crate) fn is_reference() -> bool {
 /// Whether all members are told to spread their keys over partitions, see `SINEW_TEST_FLAGS`.
 pub(crate) fn has_partitions() -> bool {
     std::env::var("SINEW_TEST_FLAGS").is_ok_and(|flags| flags.contains("--partitions"))
-}
-
-/// Whether the scenarios can run, which choose the partitions themselves.
-pub(crate) fn is_applicable() -> bool {
-    if !is_reference() && has_partitions() {
-        skip("it starts members without partition flags");
-    }
-    !is_reference() && !has_partitions()
 }

@@ -7,12 +7,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use base::Prng;
-use tokio::task::{JoinHandle, LocalSet};
+use tokio::task::JoinHandle;
 
 use crate::support::client::{self, Client, create_request, get_request, prefix_request, swap_request};
 use crate::support::cluster::Cluster;
 use crate::support::history::{History, Kind, Outcome, Read, Stored, Write};
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::eventually;
 
 /// Counters that all clients share.
 const COUNTERS: u64 = 3;
@@ -38,7 +38,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts `count` clients against all nodes of `cluster`. Must run inside a [`LocalSet`]; see [`within`].
+    /// Starts `count` clients against all nodes of `cluster`.
     pub(crate) fn start(cluster: &Cluster, count: usize, prng: &mut Prng) -> Self {
         let shared = Rc::new(Shared::default());
         let clients = (0..count)
@@ -86,11 +86,6 @@ impl Load {
         assert!(problems.is_empty(), "{} problem(s) after {acked} acknowledged writes: {problems:#?}", problems.len());
         assert!(acked > 0 && !history.past.is_empty() && !history.reads.is_empty(), "the load did nothing");
     }
-}
-
-/// Runs a scenario in which [`Load`] may be used.
-pub(crate) fn within(scenario: impl Future<Output = ()>) {
-    run(async { LocalSet::new().run_until(scenario).await });
 }
 
 /// Reads counters at revisions at which they were written: history must not change.

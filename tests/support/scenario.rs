@@ -1,7 +1,12 @@
 //! Runs a scenario: its runtime, its timeouts and its random numbers.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::time::{Duration, Instant};
+
+use tokio::task::LocalSet;
+
+use crate::support::environment::is_reference;
 
 /// How long a scenario may take before it counts as stuck. Far above what it needs: a busy machine is no failure.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
@@ -9,11 +14,24 @@ const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait for something that must happen. Waits end as soon as it has.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs one scenario on a runtime of its own.
+/// Runs a scenario, unless the program under test is etcd.
 pub(crate) fn run(scenario: impl Future<Output = ()>) {
+    if !is_reference() {
+        block_on(Box::pin(scenario));
+    }
+}
+
+/// Runs a scenario that etcd must pass too.
+pub(crate) fn run_also_on_etcd(scenario: impl Future<Output = ()>) {
+    block_on(Box::pin(scenario));
+}
+
+/// Gives the scenario its own runtime, on which it may spawn local tasks. Not generic, so that it is compiled once.
+fn block_on(scenario: Pin<Box<dyn Future<Output = ()> + '_>>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        tokio::time::timeout(SCENARIO_TIMEOUT, scenario).await.expect("the scenario is stuck");
+        let tasks = LocalSet::new();
+        tokio::time::timeout(SCENARIO_TIMEOUT, tasks.run_until(scenario)).await.expect("the scenario is stuck");
     });
 }
 

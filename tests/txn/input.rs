@@ -7,7 +7,7 @@ use crate::support::cli::run_to_end;
 use crate::support::cluster::Cluster;
 use crate::support::environment::{binary, is_reference};
 use crate::support::files::file;
-use crate::support::scenario::run;
+use crate::support::scenario::run_also_on_etcd;
 
 /// Runs a command with at most 1.5 GB of address space.
 const WITH_MEMORY_LIMIT: &str = r#"ulimit -c 0 && ulimit -v 1500000 && exec "$0" "$@""#;
@@ -28,7 +28,7 @@ fn check_file(cluster: &Cluster, line: &str, input: File, code: i32, expected: &
 
 #[test]
 fn only_ascii_white_space_separates_words() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         client.put("rooms/west", "1").await.expect("a put");
@@ -44,7 +44,7 @@ fn only_ascii_white_space_separates_words() {
 
 #[test]
 fn lines_after_the_end_are_reported() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         check(&cluster, "txn begin", "put a 1\ncommit\n\nput b 2\ncommit\n", 2, "line 4 comes after commit");
         let shifted = "create(\"c\") = \"0\"\n\n\nput c 1\n\n\nget c\n\n";
@@ -54,7 +54,7 @@ fn lines_after_the_end_are_reported() {
 
 #[test]
 fn a_byte_order_mark_is_skipped() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         check(&cluster, "txn", "\u{feff}create(\"a\") = \"0\"\r\n\r\n\r\n\r\n", 0, "SUCCESS");
         check(&cluster, "txn begin", "\u{feff}put a 1\ncommit\n\nexit\n", 0, "committed");
@@ -64,7 +64,7 @@ fn a_byte_order_mark_is_skipped() {
 
 #[test]
 fn input_beyond_the_limits_is_rejected_by_name() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         for (line, code, limit) in [("txn", 2, "40 MiB"), ("txn begin", 2, "40 MiB"), ("put a", 1, "10 MiB")] {
             check_file(&cluster, line, File::open("/dev/zero").expect("endless input"), code, limit);
@@ -74,7 +74,7 @@ fn input_beyond_the_limits_is_rejected_by_name() {
 
 #[test]
 fn too_many_operations_or_tasks_are_rejected_by_name() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         // They fit into the memory limit only if they are counted before they are parsed.
         check(&cluster, "job submit a -f -", "1\n".repeat(10_000_001), 2, "at most 10000000 tasks");

@@ -9,12 +9,12 @@ use base::ClusterVersion;
 use tonic::Code;
 
 use crate::support::cluster::Cluster;
-use crate::support::load::{Load, within};
+use crate::support::load::Load;
 use crate::support::partitions::SIXTEEN;
 use crate::support::releases::{
     advice, check_error_texts, check_tools, check_unknown_outcomes, install, program, start_as, start_with_release,
 };
-use crate::support::scenario::{eventually, seed};
+use crate::support::scenario::{eventually, run, seed};
 use crate::support::versions::{check_format, wait_for_format};
 
 /// The releases, with the flags of their clusters.
@@ -25,7 +25,7 @@ const CLUSTERS: [(ClusterVersion, &[&str]); 3] =
 #[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
 fn a_rolling_upgrade_is_refused_and_succeeds_through_the_previous_release() {
     for (old, flags) in CLUSTERS {
-        within(async {
+        run(async {
             let mut cluster = start_with_release(old, 3, flags).await;
             let load = Load::start(&cluster, 4, &mut seed(43));
             load.progress(200).await;
@@ -71,7 +71,7 @@ async fn check_later_features_are_refused(cluster: &Cluster, old: ClusterVersion
 #[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
 fn a_stopped_cluster_is_upgraded_directly_and_a_forgotten_member_stops_no_other() {
     for (old, flags) in CLUSTERS {
-        within(async {
+        run(async {
             let mut cluster = start_with_release(old, 3, flags).await;
             let load = Load::start(&cluster, 4, &mut seed(44));
             load.progress(200).await;

@@ -12,7 +12,7 @@ use crate::support::cli::run_to_end;
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::{Cluster, set_flag};
 use crate::support::judge::Judge;
-use crate::support::load::{Load, within};
+use crate::support::load::Load;
 use crate::support::partitions::SIXTEEN;
 use crate::support::peers::call_all_members;
 use crate::support::placement::assert_even;
@@ -65,13 +65,13 @@ async fn rolling_upgrade(mut cluster: Cluster) {
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn rolling_upgrade_with_one_partition() {
-    within(async { rolling_upgrade(start_with_release(PREVIOUS, 3, &[]).await).await });
+    run(async { rolling_upgrade(start_with_release(PREVIOUS, 3, &[]).await).await });
 }
 
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn rolling_upgrade_with_sixteen_partitions() {
-    within(async {
+    run(async {
         let mut cluster = start_with_release(PREVIOUS, 3, &SIXTEEN).await;
         // With this flag a member of 0.3 pings the others, and calls them for the partitions that they lead. This one
         // is upgraded last, and keeps the flag.
@@ -84,7 +84,7 @@ fn rolling_upgrade_with_sixteen_partitions() {
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn rolling_upgrade_of_a_managed_cluster_with_absent_replicas() {
-    within(async {
+    run(async {
         let flags = ["--partitions=8", "--partition-rule==keys", "--replication-factor=3"];
         let cluster = start_with_release(PREVIOUS, 5, &flags).await;
         assert_even(cluster.settled().await.nodes.iter().map(|node| node.replicas), 24);
@@ -95,7 +95,7 @@ fn rolling_upgrade_of_a_managed_cluster_with_absent_replicas() {
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn members_of_both_releases_call_each_other() {
-    within(async {
+    run(async {
         let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
         for upgraded in 0..3 {
             start_as(&mut cluster, upgraded, None).await;
@@ -112,7 +112,7 @@ fn members_of_both_releases_call_each_other() {
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn after_the_upgrade_one_partition_grows_to_eight_on_five_nodes() {
-    within(async {
+    run(async {
         let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
         let client = cluster.client(0);
         let first = put(&client, "old/0", "").await;

@@ -13,7 +13,6 @@ use base::ClusterVersion;
 use crate::support::client::{Client, get_request, prefix_request, put, put_op, revision};
 use crate::support::cluster::{Cluster, set_flag};
 use crate::support::edge::{Edge, metric};
-use crate::support::environment::is_reference;
 use crate::support::partitions::wait_for_removal;
 use crate::support::scenario::{eventually, run};
 use crate::support::stored::{check_keys, check_leases, pairs, release_path, restore, texts, value_at};
@@ -147,9 +146,6 @@ async fn check_history(client: &Client) {
 
 #[test]
 fn a_managed_cluster_of_release_0_3_opens_whole() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = prepare("cluster", 4);
         start(&mut cluster).await;
@@ -215,9 +211,6 @@ async fn check_transactions(client: &Client, acknowledged: &str, open: &str) {
 
 #[test]
 fn an_open_batch_of_release_0_3_is_committed_whole() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = prepare("batch", 3);
         let [acknowledged, open] =
@@ -251,9 +244,6 @@ async fn wait_for_copy(edge: &Edge, transaction: &str) {
 
 #[test]
 fn an_edge_of_release_0_3_serves_its_copy_and_resumes_following() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = prepare("cluster", 4);
         let mut edge = Edge::prepare(&cluster.nodes[3].endpoint(), &["--prefix=app/", "--auto-compaction-retention=0"]);
@@ -282,9 +272,6 @@ fn an_edge_of_release_0_3_serves_its_copy_and_resumes_following() {
 
 #[test]
 fn a_snapshot_of_release_0_3_is_restored_whole() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // The snapshot records its partitions and rules. A member refuses to start with another number.
         let cluster = Cluster::prepare(1, &["--partitions", "8"]);

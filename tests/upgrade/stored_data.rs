@@ -12,7 +12,7 @@ use crate::support::auth::{DENIED, sign_in};
 use crate::support::cli::{ctl, says};
 use crate::support::client::{get_request, prefix_request, revision};
 use crate::support::cluster::{Cluster, set_flag};
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::jobs;
 use crate::support::scenario::{eventually, run, skip};
 use crate::support::stored::{check_keys, check_leases, release_path, restore, value_at};
@@ -66,9 +66,6 @@ impl Stored {
 
 #[test]
 fn a_directory_of_release_0_1_opens_whole() {
-    if is_reference() {
-        return;
-    }
     if has_partitions() {
         return skip("the stored data has one partition");
     }
@@ -102,9 +99,6 @@ fn a_directory_of_release_0_1_opens_whole() {
 
 #[test]
 fn a_snapshot_of_release_0_1_is_restored_whole() {
-    if is_reference() {
-        return;
-    }
     if has_partitions() {
         return skip("the stored data has one partition");
     }
@@ -161,9 +155,6 @@ async fn check_release_0_2(cluster: &mut Cluster, transaction: &str) {
 
 #[test]
 fn a_directory_of_release_0_2_opens_whole() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = SECOND.open();
         // All partitions had prepared the open transaction, so it is committed.
@@ -179,9 +170,6 @@ fn a_directory_of_release_0_2_opens_whole() {
 
 #[test]
 fn a_snapshot_of_release_0_2_is_restored_whole() {
-    if is_reference() {
-        return;
-    }
     run(async {
         // Snapshots of this release do not record partitions and rules.
         let mut cluster = SECOND.restore(&["--partitions", "16", "--partition-rule", "spread/=keys"]);

@@ -9,10 +9,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::client::put;
 use crate::support::cluster::Cluster;
-use crate::support::environment::{has_partitions, is_reference};
+use crate::support::environment::has_partitions;
 use crate::support::peers::frame;
 use crate::support::releases::advice;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, skip};
 use crate::support::versions::check_format;
 
 /// Accepts a member's hello, and sends what the release `old` sends first.
@@ -63,8 +63,8 @@ async fn mock(cluster: &Cluster, at: usize, old: ClusterVersion) {
 
 #[test]
 fn a_member_stops_if_older_releases_leave_no_majority_and_continues_otherwise() {
-    if is_reference() || has_partitions() {
-        return;
+    if has_partitions() {
+        return skip("it chooses its own partitions");
     }
     for old in [ClusterVersion::FIRST, ClusterVersion::SECOND] {
         run(async {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::support::client::revision;
 use crate::support::cluster::Cluster;
 use crate::support::edge::Edge;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::binary;
 use crate::support::scenario::{TIMEOUT, run};
 
 /// A running `watch`, killed with the test.
@@ -67,9 +67,6 @@ fn lines(pipe: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
 
 #[test]
 fn the_subcommand_prints_all_formats_runs_commands_and_reads_interactive_input() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
@@ -132,9 +129,6 @@ fn the_subcommand_prints_all_formats_runs_commands_and_reads_interactive_input()
 
 #[test]
 fn the_subcommand_resumes_at_another_endpoint_without_a_gap_or_a_repetition() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(3).await;
         let endpoints = cluster.endpoints();
@@ -178,9 +172,6 @@ fn the_subcommand_resumes_at_another_endpoint_without_a_gap_or_a_repetition() {
 
 #[test]
 fn a_watch_backs_off_while_an_edge_refuses_it() {
-    if is_reference() {
-        return;
-    }
     run(async {
         let mut cluster = Cluster::start(1).await;
         let edge = Edge::start(&cluster.nodes[0].endpoint(), &[]).await;

@@ -12,12 +12,12 @@ use crate::support::client::{assert_next, compact, put, put_op, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::http;
-use crate::support::scenario::{TIMEOUT, between, eventually, run, seed};
+use crate::support::scenario::{TIMEOUT, between, eventually, run_also_on_etcd, seed};
 use crate::support::watch::{Stream, from, key, prefix, revisions, shorts};
 
 #[test]
 fn one_stream_carries_many_watches_and_responds_in_order() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let first = put(&client, "w/a", "0").await;
@@ -58,7 +58,7 @@ fn one_stream_carries_many_watches_and_responds_in_order() {
 
 #[test]
 fn invalid_requests_are_refused_and_the_stream_continues() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut stream = Stream::open(&client).await;
@@ -86,7 +86,7 @@ fn invalid_requests_are_refused_and_the_stream_continues() {
 
 #[test]
 fn a_watch_starts_in_the_past_the_present_or_the_future() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut last = 0;
@@ -114,7 +114,7 @@ fn a_watch_starts_in_the_past_the_present_or_the_future() {
 
 #[test]
 fn filters_omit_puts_or_deletes() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut stream = Stream::open(&client).await;
@@ -132,7 +132,7 @@ fn filters_omit_puts_or_deletes() {
 
 #[test]
 fn progress_is_sent_on_request_and_periodically() {
-    run(async {
+    run_also_on_etcd(async {
         let flag = "--experimental-watch-progress-notify-interval=200ms";
         let cluster = Cluster::start_with(1, &[flag]).await;
         let client = cluster.client(0);
@@ -160,7 +160,7 @@ fn progress_is_sent_on_request_and_periodically() {
 
 #[test]
 fn large_responses_are_fragmented_for_clients_that_allow_it() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let both = || {
@@ -185,7 +185,7 @@ fn large_responses_are_fragmented_for_clients_that_allow_it() {
 
 #[test]
 fn a_watch_of_compacted_history_ends_with_the_compact_revision() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         put(&client, "c", "1").await;
@@ -206,7 +206,7 @@ fn a_watch_of_compacted_history_ends_with_the_compact_revision() {
 
 #[test]
 fn every_member_serves_watches_of_everything() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
         let clients = cluster.clients();
         let start = put(&clients[0], "m/0", "x").await;
@@ -233,7 +233,7 @@ fn every_member_serves_watches_of_everything() {
 
 #[test]
 fn a_watch_resumes_elsewhere_without_a_gap_when_its_node_is_killed() {
-    run(async {
+    run_also_on_etcd(async {
         let mut prng = seed(71);
         let mut cluster = Cluster::start(3).await;
         let start = put(&cluster.client(0), "k/start", "x").await + 1;
@@ -304,7 +304,7 @@ fn note(seen: &mut Vec<(String, i64)>, events: &[Event]) {
 
 #[test]
 fn a_stalled_client_blocks_no_other_and_misses_nothing() {
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut slow = Vec::new();
@@ -353,7 +353,7 @@ fn a_stalled_client_blocks_no_other_and_misses_nothing() {
 #[test]
 fn thousands_of_watches_receive_only_their_own_keys() {
     const WATCHES: usize = 10_000;
-    run(async {
+    run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let mut stream = Stream::open(&client).await;
@@ -375,7 +375,7 @@ fn thousands_of_watches_receive_only_their_own_keys() {
 
 #[test]
 fn a_stream_that_needs_a_leader_ends_without_one() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(3).await;
         let client = cluster.client(0);
         let mut needy = Stream::try_open(&client, true).await.expect("there is a leader");
@@ -402,7 +402,7 @@ fn a_stream_that_needs_a_leader_ends_without_one() {
 
 #[test]
 fn a_stopping_node_ends_its_streams() {
-    run(async {
+    run_also_on_etcd(async {
         let mut cluster = Cluster::start(1).await;
         let mut stream = Stream::open(&cluster.client(0)).await;
         stream.created(key("z")).await;
