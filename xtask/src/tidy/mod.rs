@@ -15,6 +15,7 @@ pub mod markdown;
 pub mod named_paths;
 pub mod paths;
 pub mod purity;
+pub mod scenarios;
 pub mod shape;
 pub mod source;
 pub mod words;
@@ -69,6 +70,7 @@ pub fn run(root: &Path) -> Result<(), String> {
             violations.extend(purity::check(&file));
             violations.extend(attest::check(&file));
             violations.extend(identifiers::check(&file));
+            violations.extend(scenarios::check(&file));
             sources.push(file);
         }
     }
