@@ -1,7 +1,6 @@
 //! Passwords are stored as given, and tokens and watches survive changes that do not affect their user.
 
 use std::io::{Seek as _, Write as _};
-use std::process::Command;
 use std::time::Duration;
 
 use api::authpb::permission::Type;
@@ -15,10 +14,10 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::support::auth::{Admin, DENIED, sign_in, sign_in_with, with};
-use crate::support::cli::{ctl, run_to_end, says};
+use crate::support::cli::Cli;
 use crate::support::client::{get_request, put_op, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
+use crate::support::commands::{ctl, says};
 use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 /// The bcrypt hash of "U*U", in base64.
@@ -32,9 +31,7 @@ fn a_piped_password_is_the_whole_line() {
         let add_piped = |name: &str, input: &str| {
             let mut file = tempfile::tempfile().expect("a temporary file");
             file.write_all(input.as_bytes()).and_then(|()| file.rewind()).expect("a write");
-            let mut command = Command::new(binary());
-            command.args(["user", "add", name, "--interactive=false", "--endpoints", endpoint]).stdin(file);
-            run_to_end(command)
+            Cli::new(["user", "add", name, "--interactive=false", "--endpoints", endpoint]).stdin(file).run()
         };
         says(add_piped("ann", "green tea\r\n"), true, "created");
         let blank = add_piped("blank", "\ntea\n");
@@ -117,9 +114,8 @@ fn a_restricted_user_can_explain_and_see_the_status_but_not_list_transactions_or
         let mut file = tempfile::tempfile().expect("a temporary file");
         let input = b"\nput a1/x v\nput a2/x v\nput a3/x v\nput a4/x v\n\n\n";
         file.write_all(input).and_then(|()| file.rewind()).expect("a write");
-        let mut command = Command::new(binary());
-        command.args(["explain", "--user", "alice:alice", "--endpoints", endpoint]).stdin(file);
-        says(run_to_end(command), true, "spanned several partitions");
+        let command = Cli::new(["explain", "--user", "alice:alice", "--endpoints", endpoint]).stdin(file);
+        says(command.run(), true, "spanned several partitions");
         says(ctl(endpoint, "alice:alice", &["txn", "list"]), false, DENIED);
         says(ctl(endpoint, "alice:alice", &["status", "-w", "json"]), true, r#""partitions":4"#);
         says(ctl(endpoint, "alice:alice", &["node", "list"]), false, DENIED);

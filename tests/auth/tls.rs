@@ -3,11 +3,12 @@
 
 use std::cell::Cell;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use crate::support::auth::Admin;
+use crate::support::background::Ran;
 use crate::support::certificates::{CLIENT_URLS, Certificates, PEER_URLS, with_tls};
+use crate::support::cli::Cli;
 use crate::support::client::{Client, prefix_request};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
@@ -16,9 +17,9 @@ use crate::support::ports::{free_port, free_ports};
 use crate::support::scenario::{eventually, run};
 
 #[track_caller]
-fn says(output: &Output, code: i32, expected: &str) {
-    let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
-    assert!(output.status.code() == Some(code) && text.contains(expected), "no `{expected}` in {text}");
+fn says(output: &Ran, code: i32, expected: &str) {
+    let text = format!("{}{}", output.out, output.err);
+    assert!(output.code == Some(code) && text.contains(expected), "no `{expected}` in {text}");
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn clients_need_a_valid_certificate_and_both_sides_report_the_reason() {
         std::fs::write(&revoked, list).expect("written");
         eventually("a revoked client is refused", || async {
             let output = verb(&["get", "a"], "client");
-            if output.status.success() { Err("it is still served".to_owned()) } else { Ok(()) }
+            if output.code == Some(0) { Err("it is still served".to_owned()) } else { Ok(()) }
         })
         .await;
         for expected in [
@@ -92,7 +93,7 @@ fn a_client_without_a_token_is_the_user_that_its_certificate_names() {
         let verb = |words: &[&str], name: &str| certificates.verb(words, &address, name);
         let first = || async {
             let output = verb(&["user", "add", "root:top"], "client");
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+            if output.code == Some(0) { Ok(()) } else { Err(format!("{output:?}")) }
         };
         eventually("the first user", first).await;
         says(&verb(&["auth", "enable"], "client"), 0, "Authentication Enabled");
@@ -105,7 +106,7 @@ fn a_client_without_a_token_is_the_user_that_its_certificate_names() {
         cluster.restart(0);
         let add = || async {
             let output = verb(&["user", "add", "alice", "--no-password"], "root");
-            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+            if output.code == Some(0) { Ok(()) } else { Err(format!("{output:?}")) }
         };
         eventually("root by its certificate", add).await;
         says(&verb(&["role", "add", "app"], "root"), 0, "Role app created");
@@ -186,7 +187,7 @@ async fn change(cluster: &mut Cluster, certificates: &Certificates, at: usize) {
     let endpoint = format!("http://{}", cluster.nodes[other].endpoint());
     eventually("the others are told", || async {
         let output = certificates.verb(&["member", "update", &format!("{id:x}"), &url], &endpoint, "client");
-        if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+        if output.code == Some(0) { Ok(()) } else { Err(output.err) }
     })
     .await;
     cluster.terminate(at);
@@ -273,13 +274,14 @@ fn members_that_make_their_own_certificates_find_each_other() {
         }
         (0..3).for_each(|at| cluster.restart(at));
         let verb = |cluster: &Cluster, words: &[&str], at: usize| {
-            let mut command = Command::new(binary());
-            command.args(words).args(["--insecure-skip-tls-verify", "--endpoints"]);
-            command.arg(format!("https://{}", cluster.nodes[at].endpoint())).output().expect("the program runs")
+            Cli::new(words)
+                .args(["--insecure-skip-tls-verify", "--endpoints"])
+                .arg(format!("https://{}", cluster.nodes[at].endpoint()))
+                .run_split()
         };
         let put = || async {
             let output = verb(&cluster, &["put", "a", "1"], 0);
-            if output.status.success() { Ok(()) } else { Err(cluster.output(0)) }
+            if output.code == Some(0) { Ok(()) } else { Err(cluster.output(0)) }
         };
         eventually("a put", put).await;
         assert!(cluster.output(0).contains("--auto-tls accepts any client"), "as in etcd, but not silently");
@@ -290,7 +292,7 @@ fn members_that_make_their_own_certificates_find_each_other() {
         cluster.restart(1);
         let get = || async {
             let output = verb(&cluster, &["get", "a", "--print-value-only"], 1);
-            if output.stdout == b"1\n" { Ok(()) } else { Err(cluster.output(1)) }
+            if output.out == "1\n" { Ok(()) } else { Err(cluster.output(1)) }
         };
         eventually("a get after a restart", get).await;
         assert_eq!(made(), before, "it is made once");
@@ -304,9 +306,9 @@ async fn save(values: &[&str], file: &Path) {
         cluster.client(0).put("a", *value).await.expect("a put");
     }
     Admin::new(cluster.client(0).channel()).enable().await;
-    let mut command = Command::new(binary());
-    command.args(["snapshot", "save", "--user=root:root", "--endpoints", &cluster.nodes[0].endpoint()]).arg(file);
-    says(&command.output().expect("the program runs"), 0, "Snapshot saved");
+    let command =
+        Cli::new(["snapshot", "save", "--user=root:root", "--endpoints", &cluster.nodes[0].endpoint()]).arg(file);
+    says(&command.run_split(), 0, "Snapshot saved");
 }
 
 #[test]
@@ -321,8 +323,8 @@ fn restored_members_compare_their_data_whatever_clients_need() {
             with_tls(&mut node.flags, &[&CLIENT_URLS[..], &PEER_URLS, &["--initial-cluster"]].concat());
             let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
             let flags = node.flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
-            let restored = Command::new(binary()).args(["snapshot", "restore"]).arg(file).args(flags).output();
-            says(&restored.expect("the program runs"), 0, "Restored member");
+            let restored = Cli::new(["snapshot", "restore"]).arg(file).args(flags).run_split();
+            says(&restored, 0, "Restored member");
             node.flags.extend([certificates.flags(""), certificates.flags("peer-")].concat());
         }
         (0..3).for_each(|at| cluster.restart(at));
@@ -332,9 +334,9 @@ fn restored_members_compare_their_data_whatever_clients_need() {
         let done = async |words: &[&str]| {
             eventually(words[0], || async {
                 let output = verb(words);
-                let is_corrupt = String::from_utf8_lossy(&output.stderr).contains("corrupt cluster");
-                if output.status.success() || is_corrupt {
-                    Ok((!is_corrupt).then_some(output.stdout))
+                let is_corrupt = output.err.contains("corrupt cluster");
+                if output.code == Some(0) || is_corrupt {
+                    Ok((!is_corrupt).then_some(output.out.into_bytes()))
                 } else {
                     Err(format!("{output:?}"))
                 }
@@ -351,42 +353,26 @@ fn restored_members_compare_their_data_whatever_clients_need() {
         }
         eventually("an alarm about the member that lacks something", || async {
             let output = certificates.verb(&["alarm", "list", "--user=root:root"], &endpoint, "client");
-            let text = String::from_utf8_lossy(&output.stdout).into_owned();
+            let text = &output.out;
             if text.contains("alarm:CORRUPT") { Ok(()) } else { Err(format!("{output:?}")) }
         })
         .await;
     });
 }
 
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Already gone is what we want.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn the_demo_serves_tls_and_prints_what_clients_need() {
     run(async {
         let folder = tempfile::tempdir().expect("a folder");
-        let output = folder.path().join("output");
-        let log = std::fs::File::create(&output).expect("a file");
-        let mut command = Command::new(binary());
-        command.args(["demo", "--tls", "--nodes=1", "--data-dir=data"]).current_dir(folder.path());
-        command.arg(format!("--base-port={}", free_ports(2)));
-        let _demo = Running(command.stdin(Stdio::null()).stdout(log).spawn().expect("the program starts"));
-        let said = eventually("the demonstration runs", || async {
-            let said = std::fs::read_to_string(&output).expect("output");
-            if said.contains("Ctrl-C stops it") { Ok(said) } else { Err(said) }
-        })
-        .await;
+        let demo = Cli::new(["demo", "--tls", "--nodes=1", "--data-dir=data"])
+            .current_dir(folder.path())
+            .arg(format!("--base-port={}", free_ports(2)))
+            .spawn_split();
+        demo.rest_of_line("Ctrl-C stops it").await;
+        let said = demo.stdout();
         let exports: Vec<&str> = said.lines().filter(|line| line.trim_start().starts_with("export ")).collect();
         let typed = format!("{}\n\"$0\" put greeting hello", exports.join("\n"));
-        let output = Command::new("sh").args(["-c", &typed]).arg(binary()).output().expect("a shell");
+        let output = Cli::program("sh").args(["-c", &typed]).arg(binary()).run_split();
         says(&output, 0, "OK");
     });
 }

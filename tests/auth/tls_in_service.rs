@@ -1,14 +1,10 @@
 //! TLS in operation: commands that outlive their certificate, and flags that must not prevent startup.
 
-use std::process::Command;
-
 use crate::support::auth::{Admin, sign_in, with};
-use crate::support::background::Background;
 use crate::support::certificates::{CLIENT_URLS, Certificates, PEER_URLS, with_tls};
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::get_request;
 use crate::support::cluster::{Cluster, set_flag};
-use crate::support::environment::binary;
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
 
@@ -39,31 +35,32 @@ fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
             .await
         };
         let command = |words: &[&str]| {
-            let mut command = Command::new(binary());
-            command.args(words).env("ETCDCTL_ENDPOINTS", &address).env("ETCDCTL_CACERT", certificates.file("ca.crt"));
-            command.env("ETCDCTL_CERT", &own.certificate).env("ETCDCTL_KEY", &own.key);
-            command.env("ETCDCTL_DIAL_TIMEOUT", "60s").env("ETCDCTL_COMMAND_TIMEOUT", "60s");
-            command
+            Cli::new(words)
+                .env("ETCDCTL_ENDPOINTS", &address)
+                .env("ETCDCTL_CACERT", certificates.file("ca.crt"))
+                .env("ETCDCTL_CERT", &own.certificate)
+                .env("ETCDCTL_KEY", &own.key)
+                .env("ETCDCTL_DIAL_TIMEOUT", "60s")
+                .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
         };
         put("first").await;
         // The task ends when the file appears, or when the worker is gone.
         let gate = certificates.file("gate");
         let script = r#"echo started >&2; until [ -e "$0" ]; do kill -0 $PPID || exit 1; sleep 0.1; done"#;
         let start_worker = |job: &str, flags: &[&str]| {
-            let submitted = run_to_end(command(&["job", "submit", job, "--from-keys", "a"]));
+            let submitted = command(&["job", "submit", job, "--from-keys", "a"]).run();
             assert!(submitted.status.success(), "{}", submitted.output);
-            let mut work = command(&["job", "work", job]);
-            work.args(flags).args(["--", "sh", "-c", script]).arg(&gate);
-            Background::start(work, certificates.file(&format!("{job}.log")))
+            command(&["job", "work", job]).args(flags).args(["--", "sh", "-c", script]).arg(&gate).spawn()
         };
         // With a free slot, the second worker keeps reading while its task runs.
         let workers = [start_worker("one", &[]), start_worker("two", &["--direct", "--parallel=2", "--ttl=3600"])];
         let backups = tempfile::tempdir().expect("a temporary folder");
-        let mut save = command(&["snapshot", "save", "--every=1s", "--keep=1"]);
         // It reports a failure only after the dial timeout.
-        save.arg(backups.path()).env("ETCDCTL_DIAL_TIMEOUT", "2s");
-        let series = Background::start(save, certificates.file("series.log"));
-        let watch = Background::start(command(&["watch", "a", "--rev=1"]), certificates.file("watch.log"));
+        let series = command(&["snapshot", "save", "--every=1s", "--keep=1"])
+            .arg(backups.path())
+            .env("ETCDCTL_DIAL_TIMEOUT", "2s")
+            .spawn();
+        let watch = command(&["watch", "a", "--rev=1"]).spawn();
         for worker in &workers {
             worker.prints("started").await;
         }
@@ -205,10 +202,11 @@ fn status_reports_a_member_with_a_failed_handshake_as_running() {
         // The first error occurs during the handshake, the second after it.
         for (trusted, reason) in [(&foreign, "not signed by a trusted"), (&certificates, "requires a client")] {
             eventually(reason, || async {
-                let mut status = Command::new(binary());
-                status.args(["status", "--dial-timeout=200ms", "--endpoints", &format!("http://{plain}"), "--cacert"]);
-                status.arg(trusted.file("ca.crt"));
-                let output = run_to_end(status).output;
+                let output =
+                    Cli::new(["status", "--dial-timeout=200ms", "--endpoints", &format!("http://{plain}"), "--cacert"])
+                        .arg(trusted.file("ca.crt"))
+                        .run()
+                        .output;
                 if output.contains(reason) && output.contains("n0 runs") { Ok(()) } else { Err(output) }
             })
             .await;

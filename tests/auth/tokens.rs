@@ -4,16 +4,15 @@
 //! when it is issued.
 
 use std::path::PathBuf;
-use std::process::Command;
 
 use tonic::Code;
 
 use crate::support::auth::{Admin, sign_in, with};
 use crate::support::background::Background;
-use crate::support::cli::{run_to_end, says};
+use crate::support::cli::Cli;
 use crate::support::client::get_request;
 use crate::support::cluster::{Cluster, set_flag};
-use crate::support::environment::binary;
+use crate::support::commands::says;
 use crate::support::scenario::{eventually, run};
 
 /// A task that ends when the file `gate` appears, or when its worker is gone.
@@ -69,20 +68,19 @@ impl Fixture {
     }
 
     /// `sinew LINE` as root, where `line` is split at spaces.
-    fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(binary());
-        command.args(line.split(' ')).current_dir(&self.directory);
-        command.env("ETCDCTL_ENDPOINTS", self.cluster.nodes[0].endpoint()).env("ETCDCTL_USER", "root:root");
-        command.env("ETCDCTL_DIAL_TIMEOUT", "60s").env("ETCDCTL_COMMAND_TIMEOUT", "60s");
-        command
+    fn command(&self, line: &str) -> Cli {
+        Cli::new(line.split(' '))
+            .current_dir(&self.directory)
+            .env("ETCDCTL_ENDPOINTS", self.cluster.nodes[0].endpoint())
+            .env("ETCDCTL_USER", "root:root")
+            .env("ETCDCTL_DIAL_TIMEOUT", "60s")
+            .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
     }
 
     /// Submits a job with one task, and returns its worker once the task runs.
     async fn start_worker(&self, job: &str, flags: &[&str]) -> Background {
-        says(run_to_end(self.command(&format!("job submit {job} --from-keys a"))), true, job);
-        let mut work = self.command(&format!("job work {job}"));
-        work.args(flags).args(["--", "sh", "-c", TASK]);
-        let worker = Background::start(work, self.path(&format!("{job}.log")));
+        says(self.command(&format!("job submit {job} --from-keys a")).run(), true, job);
+        let worker = self.command(&format!("job work {job}")).args(flags).args(["--", "sh", "-c", TASK]).spawn();
         worker.prints("started").await;
         worker
     }
@@ -94,19 +92,17 @@ fn running_commands_continue_when_their_token_becomes_invalid() {
         let fixture = Fixture::start().await;
         let workers =
             [fixture.start_worker("one", &[]).await, fixture.start_worker("two", &["--direct", "--ttl=3600"]).await];
-        let watch = Background::start(fixture.command("watch a --rev=1"), fixture.path("watch.log"));
+        let watch = fixture.command("watch a --rev=1").spawn();
         let backups = tempfile::tempdir().expect("a directory");
-        let mut save = fixture.command("snapshot save --every=1s --keep=1");
-        save.arg(backups.path());
-        let series = Background::start(save, fixture.path("series.log"));
+        let series = fixture.command("snapshot save --every=1s --keep=1").arg(backups.path()).spawn();
         watch.prints("first").await;
         series.prints("saved a snapshot").await;
 
         fixture.invalidate_tokens().await;
 
         // A change of roles makes the member authorize open watches again.
-        says(run_to_end(fixture.command("role add unrelated")), true, "created");
-        says(run_to_end(fixture.command("put a second")), true, "OK");
+        says(fixture.command("role add unrelated").run(), true, "created");
+        says(fixture.command("put a second").run(), true, "OK");
         watch.prints("second").await;
         fixture.write("gate", b"");
         for worker in workers {
@@ -121,13 +117,13 @@ fn running_commands_continue_when_their_token_becomes_invalid() {
 fn a_watch_can_be_added_interactively_after_the_token_became_invalid() {
     run(async {
         let fixture = Fixture::start().await;
-        let watch = Background::start_interactive(fixture.command("watch -i"), fixture.path("watch.log"));
+        let watch = fixture.command("watch -i").interactive().spawn();
         watch.send("watch a --rev=1");
         watch.prints("first").await;
         fixture.invalidate_tokens().await;
         watch.send("watch b --rev=1");
         for (key, value) in [("b", "second"), ("a", "third")] {
-            says(run_to_end(fixture.command(&format!("put {key} {value}"))), true, "OK");
+            says(fixture.command(&format!("put {key} {value}")).run(), true, "OK");
             watch.prints(value).await;
         }
         assert_eq!(watch.output().matches("PUT").count(), 3, "{}", watch.output());
@@ -139,7 +135,7 @@ fn running_commands_report_a_token_that_expires_before_its_first_use_and_authent
     run(async {
         let mut fixture = Fixture::start().await;
         let worker = fixture.start_worker("one", &[]).await;
-        let watch = Background::start(fixture.command("watch a --rev=1"), fixture.path("watch.log"));
+        let watch = fixture.command("watch a --rev=1").spawn();
         watch.prints("first").await;
         // Expiry times are whole seconds, so these tokens have expired when they are issued.
         fixture.cluster.kill(0);
@@ -152,7 +148,7 @@ fn running_commands_report_a_token_that_expires_before_its_first_use_and_authent
         fixture.write("gate", b"");
         worker.prints("all tasks are done").await;
         worker.succeeds().await;
-        says(run_to_end(fixture.command("put a second")), true, "OK");
+        says(fixture.command("put a second").run(), true, "OK");
         watch.prints("second").await;
     });
 }

@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::support::auth::{Admin, DENIED, sign_in, sign_in_with, with};
-use crate::support::cli::{ctl, says};
 use crate::support::client::{get_request, prefix_request, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{ctl, says};
 use crate::support::scenario::{TIMEOUT, eventually, run};
 
 #[test]

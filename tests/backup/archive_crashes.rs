@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::fs;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use api::etcdserverpb::TxnRequest;
@@ -13,6 +12,8 @@ use archive::{Encoded, Segment};
 use tempfile::TempDir;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
+use crate::support::background::Background;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, put, put_op, revision, swap_request};
 use crate::support::cluster::Cluster;
 use crate::support::http;
@@ -25,8 +26,8 @@ const SECRET: &str = "the-secret-key";
 /// MinIO on loopback, with the bucket `backups`.
 struct Minio {
     port: u16,
+    process: Option<Background>,
     data: TempDir,
-    process: Option<Child>,
 }
 
 impl Minio {
@@ -38,11 +39,12 @@ impl Minio {
     }
 
     async fn restart(&mut self) {
-        let mut command = Command::new(std::env::var_os("SINEW_TEST_MINIO").expect("SINEW_TEST_MINIO"));
-        command.args(["server", "data", "--quiet", &format!("--address=127.0.0.1:{}", self.port)]);
-        command.envs([("MINIO_ROOT_USER", "tester"), ("MINIO_ROOT_PASSWORD", SECRET)]).env("HOME", self.data.path());
-        command.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
-        self.process = Some(command.current_dir(self.data.path()).stdout(Stdio::null()).spawn().expect("MinIO starts"));
+        let command = Cli::program(std::env::var_os("SINEW_TEST_MINIO").expect("SINEW_TEST_MINIO"))
+            .args(["server", "data", "--quiet", &format!("--address=127.0.0.1:{}", self.port)])
+            .envs([("MINIO_ROOT_USER", "tester"), ("MINIO_ROOT_PASSWORD", SECRET)])
+            .env("HOME", self.data.path())
+            .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
+        self.process = Some(command.current_dir(self.data.path()).spawn());
         eventually("MinIO is ready", || async {
             let response = http::get(self.port, "/minio/health/cluster").map_err(|error| error.to_string())?;
             if response.0 == 200 { Ok(()) } else { Err(response.1) }
@@ -51,15 +53,7 @@ impl Minio {
     }
 
     fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            process.kill().and_then(|()| process.wait()).expect("a child process");
-        }
-    }
-}
-
-impl Drop for Minio {
-    fn drop(&mut self) {
-        self.kill();
+        self.process = None;
     }
 }
 

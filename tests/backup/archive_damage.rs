@@ -4,12 +4,11 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::Command;
 
 use rustix::process::Signal;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::{compact, put};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
@@ -150,10 +149,12 @@ fn damage_is_named_with_the_last_restorable_point_and_never_skipped() {
 
         // A full disk leaves nothing behind.
         fs::write(&segment, whole).expect("a segment");
-        let mut limited = Command::new("sh");
-        limited.args(["-c", r#"trap '' XFSZ; ulimit -f 100; exec "$0" backup extract "$1" x"#]).arg(binary());
-        limited.arg(&archive.url).current_dir(archive.folder.path());
-        let ended = run_to_end(limited);
+        let ended = Cli::program("sh")
+            .args(["-c", r#"trap '' XFSZ; ulimit -f 100; exec "$0" backup extract "$1" x"#])
+            .arg(binary())
+            .arg(&archive.url)
+            .current_dir(archive.folder.path())
+            .run();
         assert!(ended.status.code() == Some(1) && ended.output.contains("too large"), "{}", ended.output);
         assert_eq!(fs::read_dir(archive.folder.path()).expect("a directory").count(), 1);
 

@@ -7,9 +7,9 @@ use archive::time;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::auth::{Admin, sign_in};
-use crate::support::cli::restore_words;
 use crate::support::client::{compact, put, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::restore_words;
 use crate::support::environment::has_partitions;
 use crate::support::http;
 use crate::support::metrics::metrics;

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use api::etcdserverpb::{LeaseRevokeRequest, RangeRequest};
 use api::mvccpb::KeyValue;
 
-use crate::support::cli::{done, restore_words};
 use crate::support::client::{Client, prefix_request, revision};
 use crate::support::cluster::{Cluster, peer_url};
+use crate::support::commands::{done, restore_words};
 use crate::support::members::{listed, renew, votes};
 use crate::support::scenario::{eventually, run};
 

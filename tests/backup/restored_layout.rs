@@ -1,14 +1,13 @@
 //! A cluster keeps its partitions and rules across an election, a restore and a recovery, and its revisions neither
 //! decrease nor jump far.
 
-use std::process::Command;
-
 use api::etcdserverpb::TxnRequest;
 use serde_json::{Value, json};
 
-use crate::support::cli::{done, done_at, restore_words, run_to_end};
+use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{done, done_at, restore_words};
 use crate::support::environment::{binary, has_partitions};
 use crate::support::scenario::{run, skip};
 
@@ -75,10 +74,11 @@ fn partitions_rules_and_revisions_survive_a_restore() {
 
         // From a pipe, as after decompression.
         let mut piped = Cluster::prepare(1, &[]);
-        let mut command = Command::new("sh");
-        command.args(["-c", r#"cat "$0" | "$@""#, file.as_str()]).arg(binary());
-        command.args(restore_words("/dev/stdin", &piped.nodes[0]));
-        let ended = run_to_end(command);
+        let ended = Cli::program("sh")
+            .args(["-c", r#"cat "$0" | "$@""#, file.as_str()])
+            .arg(binary())
+            .args(restore_words("/dev/stdin", &piped.nodes[0]))
+            .run();
         assert!(ended.status.success(), "{}", ended.output);
         check(&mut piped, &expected, seen).await;
     });

@@ -1,18 +1,16 @@
 //! `sinew revert`, and `get --history` for a range.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::process::{Command, Stdio};
-
 use api::authpb::permission::Type;
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest};
 use serde_json::Value;
 
 use crate::support::auth::{Admin, DENIED};
-use crate::support::cli::{ctl, says, sinew};
+use crate::support::background::Ran;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, prefix_request, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
+use crate::support::commands::{ctl, says, sinew};
 use crate::support::scenario::{eventually, run};
 
 /// Runs a command line that must end with this exit code and print `expected`.
@@ -69,19 +67,16 @@ fn a_deleted_prefix_is_reverted_except_for_locks_and_concurrent_changes() {
         check(&cluster, &revert, 1, "not confirmed");
         assert_eq!(contents(&client, "app/").await, damaged);
 
-        let mut command = Command::new(binary());
-        command.args(revert.split(' ')).env("SINEW_ENDPOINTS", &cluster.endpoints()[0]);
-        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut process = command.spawn().expect("the program starts");
-        let mut lines = BufReader::new(process.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
-        let undo = lines.find_map(|line| Some(line.split_once("--to-revision ")?.1.replace('.', ""))).expect("a plan");
+        let mut process =
+            Cli::new(revert.split(' ')).env("SINEW_ENDPOINTS", &cluster.endpoints()[0]).interactive().spawn_split();
+        let undo = process.rest_of_line("--to-revision ").await.replace('.', "");
         client.put("app/123", "concurrent").await.expect("a put");
-        process.stdin.take().expect("a pipe").write_all(b"y\n").expect("a confirmation");
-        let mut errors = String::new();
-        process.stderr.take().expect("a pipe").read_to_string(&mut errors).expect("text");
-        assert_eq!(process.wait().expect("an exit code").code(), Some(1), "{errors}");
+        process.send("y");
+        process.close_input();
+        let Ran { code, out, err: errors } = process.ended_split().await;
+        assert_eq!(code, Some(1), "{errors}");
         assert!(errors.contains("\"app/123\" was changed by another client"), "{errors}");
-        assert!(lines.any(|line| line.starts_with("Reverted 300 keys")));
+        assert!(out.lines().any(|line| line.starts_with("Reverted 300 keys")));
         expected[123] = "app/123=concurrent".to_owned();
         assert_eq!(expected.pop().as_deref(), Some("app/lock=held"));
         assert_eq!(contents(&client, "app/").await, expected);

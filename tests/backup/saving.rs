@@ -1,15 +1,15 @@
 //! Backups: saving from an up-to-date member, periodic snapshots, and restoring a single key.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::fs;
+use std::path::PathBuf;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::support::cli::{done, refused};
+use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, has_partitions};
+use crate::support::commands::{done, refused};
+use crate::support::environment::has_partitions;
 use crate::support::scenario::{eventually, run};
 
 async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
@@ -67,47 +67,12 @@ fn a_member_without_a_leader_saves_although_the_oracle_is_ahead_of_the_last_writ
     });
 }
 
-/// A program that saves regularly, and what it says.
-struct Series {
-    process: Child,
-    log: PathBuf,
-}
-
-impl Series {
-    fn start(directory: &Path, log: &Path, words: &[&str]) -> Self {
-        let file = File::create(log).expect("a log file");
-        let process = Command::new(binary()).args(["snapshot", "save"]).arg(directory).args(words).stderr(file).spawn();
-        Self { process: process.expect("the program starts"), log: log.to_owned() }
-    }
-
-    async fn says(&self, times: usize, what: &str) {
-        eventually(what, || async {
-            let said = fs::read_to_string(&self.log).expect("a log file");
-            if said.matches(what).count() >= times { Ok(()) } else { Err(said) }
-        })
-        .await;
-    }
-
-    /// Asks it to stop, and gives its exit code.
-    fn stop(&mut self, signal: Signal) -> Option<i32> {
-        kill_process(Pid::from_child(&self.process), signal).expect("a signal");
-        self.process.wait().expect("a child process").code()
-    }
-}
-
-impl Drop for Series {
-    fn drop(&mut self) {
-        // Already gone is what we want.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 #[test]
 fn regular_snapshots_replace_the_oldest_and_outlive_failures_and_restarts() {
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let (directory, log) = (folder.path().join("new/backups"), folder.path().join("log"));
+        let directory = folder.path().join("new/backups");
+        let start = |flags: &[&str]| Cli::new(["snapshot", "save"]).arg(&directory).args(flags).spawn_split();
         let foreign = directory.join("sinew-20000229T000000Z-r7-00000000000000ab.snap");
         let files = || {
             let names = fs::read_dir(&directory).expect("a folder").map(|entry| entry.expect("an entry").path());
@@ -119,26 +84,26 @@ fn regular_snapshots_replace_the_oldest_and_outlive_failures_and_restarts() {
         cluster.client(0).put("k", "v").await.expect("a put");
         let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());
         let often = ["--every=1s", "--keep=2", &endpoint];
-        let mut series = Series::start(&directory, &log, &often);
-        series.says(1, "saving snapshots").await;
+        let mut series = start(&often);
+        series.prints("saving snapshots").await;
         fs::write(&foreign, "of another cluster").expect("a file");
-        series.says(2, "removed an old snapshot").await;
+        series.prints_times(2, "removed an old snapshot").await;
         refused(&[&["snapshot", "save", directory.to_str().expect("text")], &often[..]].concat(), "another");
         cluster.kill(0);
-        series.says(1, "no snapshot was saved").await;
+        series.prints("no snapshot was saved").await;
         cluster.restart(0);
-        let before = fs::read_to_string(&log).expect("a log").matches("saved a snapshot").count();
-        series.says(before + 1, "saved a snapshot").await;
-        assert_eq!(series.stop(Signal::TERM), Some(0));
+        let before = series.output().matches("saved a snapshot").count();
+        series.prints_times(before + 1, "saved a snapshot").await;
+        assert_eq!(series.stop(Signal::TERM).await.code(), Some(0));
         let left = files();
         assert!(left.len() == 2 && foreign.exists(), "{left:?}");
         for file in &left {
             done(&["snapshot", "status", file.to_str().expect("text")]);
         }
 
-        let mut series = Series::start(&directory, &log, &["--every=1h", "--keep=1", &endpoint]);
-        series.says(1, "recent enough").await;
-        assert_eq!((series.stop(Signal::INT), files()), (Some(0), left));
+        let mut series = start(&["--every=1h", "--keep=1", &endpoint]);
+        series.prints("recent enough").await;
+        assert_eq!((series.stop(Signal::INT).await.code(), files()), (Some(0), left));
     });
 }
 

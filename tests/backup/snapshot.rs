@@ -9,9 +9,10 @@ use api::v3lockpb::{LockRequest, UnlockRequest};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::support::cli::{Ended, restore_words, sinew};
+use crate::support::background::Ended;
 use crate::support::client::{Client, assert_next, prefix_request, revision};
 use crate::support::cluster::{Cluster, peer_url};
+use crate::support::commands::{restore_words, sinew};
 use crate::support::environment::has_partitions;
 use crate::support::members::renew;
 use crate::support::scenario::{eventually, run, skip};

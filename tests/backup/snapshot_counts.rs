@@ -1,7 +1,5 @@
 //! Key counts: snapshots with valid checksums but incorrect counts, and counts of thousands of keys in a transaction.
 
-use std::process::Command;
-
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{RangeRequest, RequestOp, SnapshotResponse, TxnRequest};
@@ -11,11 +9,10 @@ use mvcc::{Batch, Engine as _, MemEngine};
 use prost::Message as _;
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
-use crate::support::background::Background;
-use crate::support::cli::{restore_words, sinew};
+use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
+use crate::support::commands::{restore_words, sinew};
 use crate::support::scenario::{eventually, run};
 
 const KEYS: u8 = 10;
@@ -104,10 +101,9 @@ fn a_periodic_backup_does_not_keep_a_snapshot_that_would_not_start() {
         });
 
         std::fs::create_dir(&series).expect("a directory");
-        let mut command = Command::new(binary());
-        command.args(["snapshot", "save", &series, "--every=1h", "--keep=1", "--endpoints", &member.await]);
-        command.args(["--dial-timeout=60s", "--command-timeout=60s"]);
-        let backups = Background::start(command, folder.path().join("log"));
+        let backups = Cli::new(["snapshot", "save", &series, "--every=1h", "--keep=1", "--endpoints", &member.await])
+            .args(["--dial-timeout=60s", "--command-timeout=60s"])
+            .spawn();
         backups.prints("10 keys exist and 12 are counted").await;
         assert_eq!(std::fs::read_dir(&series).expect("a directory").count(), 0, "{}", backups.output());
     });

@@ -1,16 +1,15 @@
 //! `sinew check`: verdicts on history files, and on a cluster in which a node is killed during the run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
-use std::process::{Child, Command, Output, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
+use crate::support::background::Ran;
+use crate::support::cli::Cli;
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{SCENARIO_TIMEOUT, eventually, run};
 
 const HEADER: &str = r#"{"format":"sinew-history","version":1,"start_revision":1,"numbering":"dense"}"#;
 const PUT: &str = r#"{"id":1,"client":1,"node":0,"invoked":1,"returned":2,"request":{"put":{"key":"a","value":"1"}},"outcome":{"done":{"revision":2,"response":{"put":{}}}}}"#;
@@ -18,43 +17,30 @@ const TRUE_READ: &str = r#"{"id":2,"client":2,"node":0,"invoked":3,"returned":4,
 const STALE_READ: &str = r#"{"id":2,"client":2,"node":0,"invoked":3,"returned":4,"request":{"range":{"key":"a"}},"outcome":{"done":{"revision":1,"response":{"range":{"count":0}}}}}"#;
 
 /// Judges `lines`, given on standard input.
-fn check(lines: &[&str], flags: &[&str]) -> Output {
-    let mut command = Command::new(binary());
-    command.args(["check", "-"]).args(flags);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut process = command.spawn().expect("the program starts");
-    let mut stdin = process.stdin.take().expect("a pipe");
-    // A program that refuses the first line may be gone already.
-    let _ = stdin.write_all(lines.join("\n").as_bytes());
-    drop(stdin);
-    process.wait_with_output().expect("the program ends")
-}
-
-fn texts(output: &Output) -> (String, String) {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (text(&output.stdout), text(&output.stderr))
+fn check(lines: &[&str], flags: &[&str]) -> Ran {
+    Cli::new(["check", "-"]).args(flags).input(&lines.join("\n")).run_split()
 }
 
 #[test]
 fn the_exit_code_reports_the_verdict_on_a_file() {
     run(async {
         let good = check(&[HEADER, PUT, TRUE_READ], &[]);
-        let (out, err) = texts(&good);
-        assert_eq!(good.status.code(), Some(0), "{out}{err}");
+        let Ran { out, err, .. } = &good;
+        assert_eq!(good.code, Some(0), "{out}{err}");
         assert!(out.contains("Verdict: possible") && out.contains("nothing to judge"), "{out}");
 
         let bad = check(&[HEADER, PUT, STALE_READ], &[]);
-        let (out, err) = texts(&bad);
-        assert_eq!(bad.status.code(), Some(1), "{out}{err}");
+        let Ran { out, err, .. } = &bad;
+        assert_eq!(bad.code, Some(1), "{out}{err}");
         assert!(out.contains("Verdict: impossible"), "{out}");
         assert!(out.contains("revision 2 was known before it was invoked") && out.contains("#2 client 2"), "{out}");
 
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = folder.path().join("history.jsonl");
         std::fs::write(&path, [HEADER, PUT, STALE_READ].join("\n")).expect("a file");
-        let output = Command::new(binary()).arg("check").arg(&path).args(["-w", "json"]).output().expect("the program");
-        assert_eq!(output.status.code(), Some(1));
-        let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        let output = Cli::new(["check"]).arg(&path).args(["-w", "json"]).run_split();
+        assert_eq!(output.code, Some(1));
+        let json: serde_json::Value = serde_json::from_str(&output.out).expect("JSON");
         assert_eq!(json["verdict"], "impossible");
         assert_eq!(json["properties"][0]["property"], "revision-order");
         assert_eq!(json["properties"][0]["operations"], serde_json::json!([2, 1]));
@@ -78,7 +64,7 @@ fn violations_of_watches_leases_and_locks_are_reported() {
         let header = HEADER.replace("dense", "rising");
         let judge = |lines: &[&str]| {
             let output = check(lines, &[]);
-            (output.status.code(), texts(&output).0)
+            (output.code, output.out)
         };
         let (whole, torn) = (WATCH.replace("EVENTS", EVENTS), WATCH.replace("EVENTS", ""));
         let (late, early) = (GONE.replace("NOW", "1961000000"), GONE.replace("NOW", "1959000000"));
@@ -115,16 +101,16 @@ fn a_malformed_history_is_refused_with_line_and_reason() {
         ];
         for (lines, words) in cases {
             let output = check(lines, &[]);
-            let (out, err) = texts(&output);
-            assert_eq!(output.status.code(), Some(2), "{lines:?}: {out}{err}");
+            let Ran { out, err, .. } = &output;
+            assert_eq!(output.code, Some(2), "{lines:?}: {out}{err}");
             assert!(err.contains(words) && out.is_empty(), "no `{words}` in {err}{out}");
         }
-        let missing = Command::new(binary()).args(["check", "no/such/file"]).output().expect("the program");
-        assert_eq!(missing.status.code(), Some(2));
-        assert!(texts(&missing).1.contains("no/such/file"));
-        let nothing = Command::new(binary()).arg("check").output().expect("the program");
-        assert_eq!(nothing.status.code(), Some(2));
-        assert!(texts(&nothing).1.contains("Examples:"), "help that teaches");
+        let missing = Cli::new(["check", "no/such/file"]).run_split();
+        assert_eq!(missing.code, Some(2));
+        assert!(missing.err.contains("no/such/file"));
+        let nothing = Cli::new(["check"]).run_split();
+        assert_eq!(nothing.code, Some(2));
+        assert!(nothing.err.contains("Examples:"), "help that teaches");
     });
 }
 
@@ -134,15 +120,15 @@ fn without_a_verdict_the_exit_code_is_not_that_of_a_violation() {
         let endpoint = format!("127.0.0.1:{}", free_port());
         let words =
             ["check", "cluster", "--endpoints", &endpoint, "--dial-timeout", "200ms", "--command-timeout", "1s"];
-        let nobody = Command::new(binary()).args(words).output().expect("the program");
-        let (out, err) = texts(&nobody);
-        assert_eq!(nobody.status.code(), Some(2), "{out}{err}");
+        let nobody = Cli::new(words).run_split();
+        let Ran { out, err, .. } = &nobody;
+        assert_eq!(nobody.code, Some(2), "{out}{err}");
         assert!(err.contains(&endpoint) && out.is_empty(), "{out}{err}");
         // A history that nothing can be said about is no history that is fine.
         let watch = r#"{"id":1,"client":1,"node":0,"invoked":1,"returned":9,"request":{"watch":{"key":"a"}},"outcome":"unknown"}"#;
         let unjudged = check(&[HEADER, watch], &[]);
-        let (out, err) = texts(&unjudged);
-        assert_eq!(unjudged.status.code(), Some(1), "{out}{err}");
+        let Ran { out, err, .. } = &unjudged;
+        assert_eq!(unjudged.code, Some(1), "{out}{err}");
         assert!(out.contains("Verdict: undecided"), "{out}");
     });
 }
@@ -155,14 +141,15 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
         cluster.client(0).put("other/key", "stays").await.expect("a put");
         let folder = tempfile::tempdir().expect("a temporary folder");
         let record = folder.path().join("history.jsonl");
-        let mut command = Command::new(binary());
         // The test ends the load as soon as the history is long enough.
-        command.args(["check", "cluster", "--duration", "1h", "--rate", "300", "-w", "json", "--seed", "7"]);
         // A request to a node that was killed must not hold its client until the end.
-        command.args(["--command-timeout", "2s", "--dial-timeout", "1s"]);
-        command.args(["--endpoints", &endpoints.join(",")]).arg("--record").arg(&record);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let process = Running(Some(command.spawn().expect("the program starts")));
+        let process = Cli::new(["check", "cluster", "--duration", "1h", "--rate", "300", "-w", "json", "--seed", "7"])
+            .args(["--command-timeout", "2s", "--dial-timeout", "1s"])
+            .args(["--endpoints", &endpoints.join(",")])
+            .arg("--record")
+            .arg(&record)
+            .timeout(SCENARIO_TIMEOUT)
+            .spawn_split();
         eventually("the check writes", || async {
             let found = cluster.client(0).range(prefix_request("sinew-check")).await;
             let count = found.map_err(|status| status.to_string())?.count;
@@ -176,10 +163,11 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
         cluster.wait_ready().await;
         let before = recorded(&record).lines().count();
         eventually("the history is long enough", || async { is_long_enough(&recorded(&record), before) }).await;
-        let output = tokio::task::spawn_blocking(|| process.interrupt()).await.expect("a thread");
-        let (out, err) = texts(&output);
-        assert_eq!(output.status.code(), Some(0), "{out}\n{err}");
-        let json: serde_json::Value = serde_json::from_str(&out).expect("JSON");
+        process.signal(Signal::INT);
+        let output = process.ended_split().await;
+        let Ran { out, err, .. } = &output;
+        assert_eq!(output.code, Some(0), "{out}\n{err}");
+        let json: serde_json::Value = serde_json::from_str(out).expect("JSON");
         assert_eq!(json["verdict"], "possible", "{out}");
         assert!(json["run"]["writes"].as_u64() > Some(100), "{out}");
         assert_eq!(json["run"]["came_back"], true, "{out}");
@@ -200,51 +188,30 @@ fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
         let left = cluster.client(0).range(everything).await.expect("a range");
         assert_eq!(left.kvs.iter().map(|pair| &pair.key[..]).collect::<Vec<_>>(), [b"other/key"]);
         // The same history, judged again from the file, and no more once an acknowledged write is taken out of it.
-        let again = Command::new(binary()).arg("check").arg(&record).output().expect("the program");
-        assert_eq!(again.status.code(), Some(0), "{}", texts(&again).0);
+        let check_record = || Cli::new(["check"]).arg(&record).timeout(SCENARIO_TIMEOUT).run_split();
+        let again = check_record();
+        assert_eq!(again.code, Some(0), "{}", again.out);
         let text = std::fs::read_to_string(&record).expect("the history");
         // One event that a watch delivered is taken out of it: somebody lies, and it is said who.
         let (least, most) = lying_watch(&text).expect("a watch that delivered three revisions");
         std::fs::write(&record, text.replace(&least, &most)).expect("a file");
-        let broken = Command::new(binary()).arg("check").arg(&record).output().expect("the program");
-        let (out, err) = texts(&broken);
-        assert_eq!(broken.status.code(), Some(1), "{out}{err}");
+        let broken = check_record();
+        let Ran { out, err, .. } = &broken;
+        assert_eq!(broken.code, Some(1), "{out}{err}");
         assert!(out.contains("was not delivered") && out.contains("watch            IMPOSSIBLE"), "{out}{err}");
         // Somebody is told a token that another holder of the lock was told before.
         let (true_line, lying_line) = lying_lock(&text).expect("a lock that was granted twice");
         std::fs::write(&record, text.replace(&true_line, &lying_line)).expect("a file");
-        let broken = Command::new(binary()).arg("check").arg(&record).output().expect("the program");
-        let (out, err) = texts(&broken);
-        assert_eq!(broken.status.code(), Some(1), "{out}{err}");
+        let broken = check_record();
+        let Ran { out, err, .. } = &broken;
+        assert_eq!(broken.code, Some(1), "{out}{err}");
         assert!(out.contains("lock             IMPOSSIBLE") && out.contains("is granted to"), "{out}{err}");
         let is_seen = |line: &&str| line.contains("{\"put\":{\"key\":\"sinew-check/") && line.contains("\"done\"");
         let lost = text.lines().filter(is_seen).find(|line| is_read_later(&text, line)).expect("a put that was read");
         std::fs::write(&record, text.replace(&format!("{lost}\n"), "")).expect("a file");
-        let broken = Command::new(binary()).arg("check").arg(&record).output().expect("the program");
-        assert_eq!(broken.status.code(), Some(1), "{}", texts(&broken).0);
+        let broken = check_record();
+        assert_eq!(broken.code, Some(1), "{}", broken.out);
     });
-}
-
-/// A `sinew check cluster` that is killed if the test fails before it is interrupted.
-struct Running(Option<Child>);
-
-impl Running {
-    /// Ends the load as Ctrl-C does, and waits for the verdict.
-    fn interrupt(mut self) -> Output {
-        let process = self.0.take().expect("it is running");
-        kill_process(Pid::from_child(&process), Signal::INT).expect("a signal");
-        process.wait_with_output().expect("the program ends")
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some(mut process) = self.0.take() {
-            // It may have exited already.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
 }
 
 /// The complete lines of a history that is still being written.
@@ -330,9 +297,9 @@ fn check_perf_runs_an_etcdctl_load_and_deletes_its_keys() {
         let cluster = Cluster::start(1).await;
         let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());
         let perf = |flags: &[&str]| {
-            let mut command = Command::new(binary());
-            command.args(["check", "perf", &endpoint, "--duration=2s"]).args(flags);
-            texts_of(command.output().expect("the program ends"))
+            let Ran { code, out, err } =
+                Cli::new(["check", "perf", &endpoint, "--duration=2s"]).args(flags).run_split();
+            (code, out, err)
         };
         let (code, out, err) = perf(&["--load=s", "--auto-compact", "--auto-defrag=true"]);
         // How fast this machine is, is not the question; the exit code says what the last line says.
@@ -355,9 +322,4 @@ fn check_perf_runs_an_etcdctl_load_and_deletes_its_keys() {
         assert!(err.contains("has keys"), "{err}");
         assert_eq!(client.get("perf/old").await.expect("a get").count, 1);
     });
-}
-
-fn texts_of(output: Output) -> (Option<i32>, String, String) {
-    let (out, err) = texts(&output);
-    (output.status.code(), out, err)
 }

@@ -1,57 +1,45 @@
 //! `sinew demo` adds, drains, kills and removes nodes on commands from its standard input.
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::support::cli::prints;
-use crate::support::environment::binary;
+use crate::support::background::Background;
+use crate::support::cli::Cli;
+use crate::support::commands::prints;
 use crate::support::ports::free_ports;
 use crate::support::scenario::{eventually, run};
 
 struct Demo {
-    process: Child,
-    output: PathBuf,
+    process: Background,
     /// The length of the output that has been matched.
     matched_bytes: usize,
 }
 
 impl Demo {
     fn start(folder: &Path, base_port: u16) -> Self {
-        let output = folder.join("output");
-        let log = std::fs::File::create(&output).expect("a file");
-        let mut command = Command::new(binary());
-        command.args(["demo", "--partitions=16", "--base-port", &base_port.to_string()]);
-        command.arg("--data-dir").arg(folder.join("data"));
-        command.stdin(Stdio::piped()).stdout(log.try_clone().expect("a handle")).stderr(log);
-        Self { process: command.spawn().expect("the program starts"), output, matched_bytes: 0 }
+        let command = Cli::new(["demo", "--partitions=16", "--base-port", &base_port.to_string()])
+            .arg("--data-dir")
+            .arg(folder.join("data"));
+        Self { process: command.interactive().spawn(), matched_bytes: 0 }
     }
 
     /// Enters a line, and waits until these texts have appeared in this order.
     async fn check(&mut self, line: &str, texts: &[&str]) {
-        writeln!(self.process.stdin.as_mut().expect("a pipe"), "{line}").expect("the demo reads its input");
+        self.process.send(line);
         for text in texts {
             let end = eventually(text, || async {
-                let output = std::fs::read_to_string(&self.output).expect("the output");
+                let output = self.process.output();
                 output[self.matched_bytes..].find(text).map(|at| at + text.len()).ok_or(output)
             });
             self.matched_bytes += end.await;
         }
     }
 
-    fn interrupt(mut self) {
-        kill_process(Pid::from_child(&self.process), Signal::INT).expect("Ctrl-C");
-        assert!(self.process.wait().expect("the demo ends").success());
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        // It may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+    async fn interrupt(mut self) {
+        self.process.signal(Signal::INT);
+        self.process.close_input();
+        self.process.succeeds().await;
     }
 }
 
@@ -68,11 +56,11 @@ fn the_demo_shows_partitions_moving_and_resumes_with_its_new_nodes() {
         demo.check("start node2", &["node2 is serving"]).await;
         demo.check("drain node2", &["node2 is drained"]).await;
         demo.check("remove node2", &["node2 is removed"]).await;
-        demo.interrupt();
+        demo.interrupt().await;
 
         let mut demo = Demo::start(folder.path(), base_port);
         demo.check("list", &["A cluster of 3 is running", "node1", "node3", "node4", "replication factor 3"]).await;
         assert_eq!(prints(&format!("127.0.0.1:{}", base_port + 6), &["get", "greeting"], ""), "greeting\nhello\n");
-        demo.interrupt();
+        demo.interrupt().await;
     });
 }

@@ -2,28 +2,27 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::support::background::Background;
 use crate::support::certificates::Certificates;
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::Client;
 use crate::support::cluster::serve;
 use crate::support::http::get;
 use crate::support::scenario::{eventually, run};
 
 /// A member that logs to a file in JSON; it is killed when the test ends.
-struct Running {
-    process: Child,
+struct Member {
+    process: Background,
     log: PathBuf,
 }
 
-impl Running {
-    fn start(mut command: Command, log: PathBuf) -> Self {
-        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the program starts");
-        Self { process, log }
+impl Member {
+    fn start(command: Cli, log: PathBuf) -> Self {
+        Self { process: command.spawn(), log }
     }
 
     /// The first line of the log with this message.
@@ -34,14 +33,6 @@ impl Running {
             lines.into_iter().find(|line| line["msg"] == message).ok_or(text.clone())
         })
         .await
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Already gone is what we want.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 
@@ -68,9 +59,8 @@ fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
             text(&path("log")),
         );
         std::fs::write(path("etcd.yml"), settings).expect("a file");
-        let mut command = serve();
-        command.args(["--config-file", text(&path("etcd.yml"))]);
-        let member = Running::start(command, path("log"));
+        let command = serve().args(["--config-file", text(&path("etcd.yml"))]);
+        let member = Member::start(command, path("log"));
 
         let ports = member.says("serving").await;
         let clients = address(&ports, "clients");
@@ -87,7 +77,7 @@ fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
         }
 
         std::fs::rename(path("log"), path("log.1")).expect("the log is moved away");
-        kill_process(Pid::from_child(&member.process), Signal::HUP).expect("a signal");
+        member.process.signal(Signal::HUP);
         member.says("reopened the log file").await;
         client.put("a", "2").await.expect("the member goes on");
     });
@@ -111,11 +101,9 @@ fn a_configuration_file_with_a_merge_key_requires_client_certificates() {
                 file("server.key"),
             );
             std::fs::write(file("etcd.yml"), settings).expect("a file");
-            let mut command = serve();
-            command.args(["--config-file", &file("etcd.yml")]);
-            command
+            serve().args(["--config-file", &file("etcd.yml")])
         };
-        let member = Running::start(start("<<: *tls"), certificates.file("log"));
+        let member = Member::start(start("<<: *tls"), certificates.file("log"));
         let clients = address(&member.says("serving").await, "clients").to_string();
         let members = async |name: &str| {
             let client = certificates.client_as(name, &clients).await?;
@@ -130,7 +118,7 @@ fn a_configuration_file_with_a_merge_key_requires_client_certificates() {
         assert_eq!(listed[0].name, "01");
         drop(member);
 
-        let ended = run_to_end(start("client-cert-auht: true"));
+        let ended = start("client-cert-auht: true").run();
         assert!(!ended.status.success() && ended.output.contains("client-cert-auht"), "{}", ended.output);
     });
 }
@@ -141,18 +129,19 @@ fn variables_may_have_quotes_and_the_log_stays_on_its_own_disk() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = |name: &str| folder.path().join(name);
         let start = |log: &str, flags: &[&str]| {
-            let mut command = serve();
-            command.args(["--data-dir", text(&path("data")), "--log-format=json", "--debug=false"]).args(flags);
-            command
+            serve()
+                .args(["--data-dir", text(&path("data")), "--log-format=json", "--debug=false"])
+                .args(flags)
                 .env("ETCD_LISTEN_CLIENT_URLS", "\"http://127.0.0.1:0\"")
-                .env("ETCD_LISTEN_PEER_URLS", "http://127.0.0.1:0\r");
-            command.env("ETCD_LOG_LEVEL", "INFO").env("ETCD_ENABLE_V2", "true");
-            command.env("ETCD_QUOTA_BACKEND_BYTES", "0x100000000").env("ETCD_LOG_OUTPUTS", path(log));
-            command
+                .env("ETCD_LISTEN_PEER_URLS", "http://127.0.0.1:0\r")
+                .env("ETCD_LOG_LEVEL", "INFO")
+                .env("ETCD_ENABLE_V2", "true")
+                .env("ETCD_QUOTA_BACKEND_BYTES", "0x100000000")
+                .env("ETCD_LOG_OUTPUTS", path(log))
         };
         let fast = path("fast/wal");
         for (log, flags) in [("first", &["--wal-dir", text(&fast)][..]), ("second", &[])] {
-            let member = Running::start(start(log, flags), path(log));
+            let member = Member::start(start(log, flags), path(log));
             let client = Client::new(&address(&member.says("serving").await, "clients").to_string());
             if log == "first" {
                 eventually("a put", || async { client.put("a", "1").await.map_err(|status| status.to_string()) }).await;
@@ -164,7 +153,7 @@ fn variables_may_have_quotes_and_the_log_stays_on_its_own_disk() {
         assert!(std::fs::read_dir(&fast).expect("a directory").count() > 0);
 
         std::fs::rename(path("fast"), path("unmounted")).expect("the disk is gone");
-        let ended = run_to_end(start("third", &[]));
+        let ended = start("third", &[]).run();
         assert!(!ended.status.success() && ended.output.contains("mount the disk"), "{}", ended.output);
     });
 }

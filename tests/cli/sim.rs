@@ -1,6 +1,7 @@
 //! The command line of `sinew sim` and `sinew compare-protocols`.
 
-use crate::support::cli::{Ended, sinew};
+use crate::support::background::Ended;
+use crate::support::commands::sinew;
 use crate::support::scenario::run;
 
 /// The part of the output that depends on the seed alone.

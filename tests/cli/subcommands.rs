@@ -1,24 +1,20 @@
 //! The command line: starting a cluster with one command, and the output and exit codes of subcommands.
 
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use rustix::process::Signal;
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::cli::{self, prints, verb};
+use crate::support::background::Ran;
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
+use crate::support::commands::{self, prints};
 use crate::support::ports::{free_port, free_ports};
-use crate::support::scenario::{TIMEOUT, run};
+use crate::support::scenario::run;
 
 /// The verb must fail with this exit code and say `words_said`.
 fn fails(endpoints: &str, words: &[&str], code: i32, words_said: &str) {
-    let output = verb(endpoints, words, "");
-    let err = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{words:?} said\n{err}");
+    let Ran { code: found, out, err } = Cli::new(words).env("ETCDCTL_ENDPOINTS", endpoints).input("").run_split();
+    assert_eq!(found, Some(code), "{words:?} said\n{err}");
     assert!(err.contains(words_said), "no `{words_said}` in\n{err}");
-    assert!(output.stdout.is_empty(), "an error belongs on standard error");
+    assert!(out.is_empty(), "an error belongs on standard error");
 }
 
 #[test]
@@ -78,62 +74,17 @@ fn a_range_too_large_for_one_request_is_deleted_in_parts() {
 #[test]
 fn demo_says_where_it_listens_works_at_once_and_leaves_nothing_behind() {
     run(async {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let output: PathBuf = folder.path().join("output");
-        let log = std::fs::File::create(&output).expect("a file");
-        let scratch = folder.path().join("scratch");
-        std::fs::create_dir(&scratch).expect("a folder");
-        let mut command = Command::new(binary());
-        command.args(["demo", "--base-port", &free_ports(6).to_string()]).env("TMPDIR", &scratch);
-        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a handle")).stderr(log);
-        let mut demo = command.spawn().expect("the program starts");
-        let said = || std::fs::read_to_string(&output).expect("output");
-
-        let outcome = std::panic::catch_unwind(|| {
-            let endpoints = wait_for(|| {
-                let line = said()
-                    .lines()
-                    .find_map(|line| line.split_once("ETCDCTL_ENDPOINTS=").map(|(_, all)| all.to_owned()));
-                line.ok_or_else(said)
-            });
-            assert_eq!(endpoints.split(',').count(), 3, "{endpoints}");
-            assert_eq!(prints(&endpoints, &["put", "greeting", "hello"], ""), "OK\n");
-            for endpoint in endpoints.split(',') {
-                assert_eq!(prints(endpoint, &["get", "greeting"], ""), "greeting\nhello\n");
-            }
-        });
-        kill_process(Pid::from_child(&demo), Signal::INT).expect("Ctrl-C");
-        let deadline = Instant::now() + TIMEOUT;
-        let status = loop {
-            if let Some(status) = demo.try_wait().expect("a child process") {
-                break Some(status);
-            }
-            if Instant::now() > deadline {
-                demo.kill().expect("kill -9");
-                demo.wait().expect("a dead process");
-                break None;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        };
-        if let Err(panic) = outcome {
-            std::panic::resume_unwind(panic);
+        let command = Cli::new(["demo", "--base-port", &free_ports(6).to_string()]);
+        let demo = command.isolate_temporary_files().spawn_split();
+        let endpoints = demo.rest_of_line("ETCDCTL_ENDPOINTS=").await;
+        assert_eq!(endpoints.split(',').count(), 3, "{endpoints}");
+        assert_eq!(prints(&endpoints, &["put", "greeting", "hello"], ""), "OK\n");
+        for endpoint in endpoints.split(',') {
+            assert_eq!(prints(endpoint, &["get", "greeting"], ""), "greeting\nhello\n");
         }
-        assert_eq!(status.and_then(|status| status.code()), Some(0), "after Ctrl-C, having said\n{}", said());
-        let left = std::fs::read_dir(&scratch).expect("a folder").count();
-        assert_eq!(left, 0, "the demo left its data behind");
+        demo.signal(Signal::INT);
+        demo.succeeds().await;
     });
-}
-
-/// Asks until there is an answer.
-fn wait_for<T>(attempt: impl Fn() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt() {
-            Ok(found) => return found,
-            Err(reason) => assert!(Instant::now() < deadline, "not after {TIMEOUT:?}: {reason}"),
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }
 
 #[test]
@@ -142,6 +93,6 @@ fn a_write_skips_an_endpoint_that_closes_the_connection_before_it_is_sent() {
         let stopping = fake_server::start(|_, _| fake_server::Reply::HangUp).await;
         let healthy = fake_server::start(|_, _| fake_server::Reply::Message(Vec::new())).await;
         let line = format!("put k v --endpoints {stopping},{healthy} --dial-timeout 30s --command-timeout 30s");
-        cli::check(0, &line, "OK").await;
+        commands::check(0, &line, "OK").await;
     });
 }

@@ -1,31 +1,22 @@
 //! Members and commands that use only Unix sockets. All of them run in one temporary directory, which holds the files.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, Command};
 
 use ::tls::issue::{Subject, write};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
+use crate::support::background::{Background, Ended};
 use crate::support::certificates::Certificates;
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::cli::Cli;
 use crate::support::environment::binary;
 use crate::support::http::{HEALTH, PUT, exchange};
 use crate::support::scenario::{eventually, run};
 
 /// A working directory.
 struct Directory(tempfile::TempDir);
-
-/// A member, which is killed when this is dropped.
-struct Member(Child);
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).expect("a child process");
-    }
-}
 
 impl Directory {
     fn new() -> Self {
@@ -37,23 +28,23 @@ impl Directory {
     }
 
     /// The program with these arguments, in which `$DIR` is this directory, and a umask that admits the group.
-    fn command(&self, args: &str) -> Command {
+    fn command(&self, args: &str) -> Cli {
         let args = args.replace("$DIR", self.0.path().to_str().expect("a path in UTF-8"));
-        let mut command = Command::new("sh");
-        command.args(["-c", r#"umask 007 && exec "$0" "$@""#]).arg(binary()).args(args.split_whitespace());
-        command.current_dir(&self.0);
-        command
+        Cli::program("sh")
+            .args(["-c", r#"umask 007 && exec "$0" "$@""#])
+            .arg(binary())
+            .args(args.split_whitespace())
+            .current_dir(&self.0)
     }
 
-    fn start(&self, name: &str, flags: &str) -> Member {
-        let log = File::create(self.path(&format!("{name}.log"))).expect("a log file");
-        Member(self.command(&format!("serve --name={name} {flags}")).stderr(log).spawn().expect("the program starts"))
+    fn start(&self, name: &str, flags: &str) -> Background {
+        self.command(&format!("serve --name={name} {flags}")).spawn()
     }
 
     /// Repeats a command until it succeeds with `expected` in its output, and returns that.
     async fn until(&self, args: &str, expected: &str) -> String {
         eventually(args, || async {
-            match run_to_end(self.command(&format!("--dial-timeout=200ms {args}"))) {
+            match self.command(&format!("--dial-timeout=200ms {args}")).run() {
                 Ended { status, output } if status.success() && output.contains(expected) => Ok(output),
                 Ended { output, .. } => Err(output),
             }
@@ -62,7 +53,7 @@ impl Directory {
     }
 
     fn fails(&self, args: &str, expected: &str) {
-        let Ended { status, output } = run_to_end(self.command(args));
+        let Ended { status, output } = self.command(args).run();
         assert!(!status.success() && output.contains(expected), "{args}: {output}");
     }
 
@@ -110,8 +101,7 @@ fn socket_files_are_replaced_only_if_stale_and_removed_at_shutdown() {
         assert_eq!(directory.sockets(), all, "a killed member leaves its files, and one that failed to start does not");
         let mut member = directory.start("one", flags);
         directory.until("--endpoints=unix://$DIR/Client get k", "kept").await;
-        kill_process(Pid::from_child(&member.0), Signal::TERM).expect("a signal");
-        assert!(member.0.wait().expect("a child process").success());
+        assert!(member.stop(Signal::TERM).await.success());
         assert_eq!(directory.sockets(), [""; 0]);
         directory.fails("--endpoints=unix://Client --dial-timeout=100ms get k", "No such file");
     });

@@ -7,9 +7,9 @@ use tonic::Code;
 
 use crate::support::auth::{Admin, DENIED, sign_in, with};
 use crate::support::certificates::{CLIENT_URLS, Certificates, with_tls};
-use crate::support::cli::{ctl, run_to_end, says};
 use crate::support::client::{get_request, put, put_request};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{ctl, says};
 use crate::support::edge::{Edge, Mode, Relay, metric, read, read_at};
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
@@ -118,9 +118,8 @@ fn a_certificate_admits_to_the_copy_and_is_never_lent() {
             [format!("--forward-cert={}", pair.certificate.display()), format!("--forward-key={}", pair.key.display())]
         };
         edge.kill();
-        let mut same = edge.command(&edge.data_dir());
-        same.args(forward("server"));
-        says(run_to_end(same), false, "--forward-cert is the certificate with which the edge follows");
+        let same = edge.command(&edge.data_dir()).args(forward("server"));
+        says(same.run(), false, "--forward-cert is the certificate with which the edge follows");
         certificates.issue("forward", 1);
         edge.flags.extend(forward("forward"));
         edge.restart();

@@ -16,9 +16,9 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::support::cli::{ctl, run_to_end, says};
 use crate::support::client::{Client, compact, get_request, prefix_request, put, put_op, put_request, with_metadata};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{ctl, says};
 use crate::support::edge::{Edge, Mode, Relay, metric, read, read_at};
 use crate::support::json_client::{Http, base64};
 use crate::support::scenario::{eventually, run};
@@ -370,8 +370,8 @@ fn wrong_directories_flags_and_loops_are_reported() {
     run(async {
         let cluster = Cluster::start(1).await;
         let mut edge = Edge::start(&cluster.nodes[0].endpoint(), &["--prefix=a/"]).await;
-        says(run_to_end(edge.command(&edge.data_dir())), false, "in use by another process");
-        says(run_to_end(edge.command(&cluster.nodes[0].data_dir)), false, "belongs to a cluster member");
+        says(edge.command(&edge.data_dir()).run(), false, "in use by another process");
+        says(edge.command(&cluster.nodes[0].data_dir).run(), false, "belongs to a cluster member");
         edge.kill();
         for (flag, problem) in [
             ("--prefix=b/", "has the keys of --prefix \"a/\""),
@@ -381,9 +381,7 @@ fn wrong_directories_flags_and_loops_are_reported() {
             ("--upstream=http://edge:secret@127.0.0.1:1", "use --upstream-user"),
             ("--upstream=edge:secret,secret@127.0.0.1:1", "use --upstream-user"),
         ] {
-            let mut command = edge.command(&edge.data_dir());
-            command.arg(flag);
-            let ended = run_to_end(command);
+            let ended = edge.command(&edge.data_dir()).arg(flag).run();
             assert!(!ended.output.contains("secret"), "{}", ended.output);
             says(ended, false, problem);
         }

@@ -1,6 +1,5 @@
 //! Each of the four consensus protocols under kill -9, and a cluster whose members are configured with different ones.
 
-use crate::support::cli::run_to_end;
 use crate::support::cluster::{Cluster, serve};
 use crate::support::load::Load;
 use crate::support::scenario::{between, eventually, run, seed};
@@ -57,9 +56,7 @@ fn a_cluster_keeps_the_protocol_it_was_created_with() {
         let mut cluster = Cluster::start_with(1, &["--consensus", "zab"]).await;
         cluster.kill(0);
         let kept = cluster.nodes[0].flags.len() - 2;
-        let mut other = serve();
-        other.args(&cluster.nodes[0].flags[..kept]).args(["--consensus", "raft"]);
-        let ended = run_to_end(other);
+        let ended = serve().args(&cluster.nodes[0].flags[..kept]).args(["--consensus", "raft"]).run();
         assert!(!ended.status.success(), "{}", ended.output);
         for word in ["zab", "raft", "--consensus"] {
             assert!(ended.output.contains(word), "no `{word}` in the complaint:\n{}", ended.output);

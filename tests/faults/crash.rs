@@ -1,12 +1,12 @@
 //! kill -9 and paused processes under load: no acknowledged write is lost, none is applied twice, no read is stale, and
 //! the cluster recovers without intervention.
 
-use std::process::Command;
 use std::time::Duration;
 
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::background::Ended;
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, has_partitions};
+use crate::support::environment::has_partitions;
 use crate::support::load::Load;
 use crate::support::metrics::wait_log_compacted;
 use crate::support::scenario::{between, eventually, run, run_also_on_etcd, seed, skip};
@@ -110,9 +110,7 @@ fn a_client_fails_over_from_a_frozen_node() {
         endpoints.rotate_left(still);
         cluster.pause(still);
         for words in [&["put", "a", "1"][..], &["get", "a"], &["lease", "grant", "60"]] {
-            let mut command = Command::new(binary());
-            command.args(words).arg("--endpoints").arg(endpoints.join(","));
-            let Ended { status, output } = run_to_end(command);
+            let Ended { status, output } = Cli::new(words).arg("--endpoints").arg(endpoints.join(",")).run();
             assert!(status.success(), "{words:?}: {output}");
         }
         cluster.resume(still);

@@ -3,16 +3,14 @@
 use std::cell::Cell;
 use std::fs;
 use std::io::Write as _;
-use std::process::Command;
 use std::time::Duration;
 
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::{create_request, prefix_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::disk::SmallDisk;
-use crate::support::environment::binary;
 use crate::support::http;
 use crate::support::placement::listed;
 use crate::support::scenario::{eventually, run, skip};
@@ -93,9 +91,7 @@ async fn fill_until_reported(cluster: &Cluster, prefix: &str) -> usize {
 }
 
 async fn check_reports_reads_only(cluster: &Cluster) -> Result<(), String> {
-    let mut status = Command::new(binary());
-    status.args(["status", "--endpoints", &cluster.endpoints().join(",")]);
-    let status = tokio::task::spawn_blocking(|| run_to_end(status)).await.expect("a thread");
+    let status = Cli::new(["status", "--endpoints", &cluster.endpoints().join(",")]).spawn().ended().await;
     let parts = ["Available       FOR READS ONLY, 3 of 3", "has a disk that is nearly full"];
     if status.status.code() != Some(1) || !parts.iter().all(|part| status.output.contains(part)) {
         return Err(status.output);

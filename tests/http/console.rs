@@ -10,9 +10,9 @@ use tokio::net::TcpStream;
 
 use crate::support::auth::Admin;
 use crate::support::certificates::{CLIENT_URLS, Certificates, with_tls};
-use crate::support::cli::ctl;
 use crate::support::client::{Client, put_request, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::ctl;
 use crate::support::edge::Edge;
 use crate::support::json_client::{Http, Reply, base64};
 use crate::support::ports::free_port;

@@ -2,15 +2,14 @@
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 use serde_json::{Value, json};
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::client_binary;
 use crate::support::files::{file, path};
 use crate::support::jobs::{MODES, start};
 use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
@@ -27,15 +26,16 @@ impl Fixture {
     }
 
     /// `sinew job LINE MORE`, where `line` is split at spaces.
-    fn job(&self, line: &str, more: &[&str]) -> Command {
-        let mut command = Command::new(if is_reference() { env!("CARGO_BIN_EXE_sinew").into() } else { binary() });
-        command.arg("job").args(line.split(' ')).args(more).current_dir(&self.directory).stdin(Stdio::null());
-        command.env("SINEW_ENDPOINTS", self.cluster.endpoints().join(","));
-        command
+    fn job(&self, line: &str, more: &[&str]) -> Cli {
+        Cli::new(["job"])
+            .args(line.split(' '))
+            .args(more)
+            .current_dir(&self.directory)
+            .env("SINEW_ENDPOINTS", self.cluster.endpoints().join(","))
     }
 
     fn check(&self, line: &str, more: &[&str], succeeds: bool, expected: &str) -> String {
-        let ended = run_to_end(self.job(line, more));
+        let ended = self.job(line, more).run();
         assert_eq!(ended.status.success(), succeeds, "{line}: {}", ended.output);
         assert!(ended.output.contains(expected), "{line}: {}", ended.output);
         ended.output
@@ -62,7 +62,7 @@ impl Fixture {
 
 /// Whether a shell command succeeds here. If not, the calling test is reported as skipped.
 fn has_tools(probe: &str) -> bool {
-    let works = Command::new("sh").args(["-c", probe]).output().is_ok_and(|output| output.status.success());
+    let works = Cli::program("sh").args(["-c", probe]).run().status.success();
     if !works {
         skip(&format!("a tool is missing: `{probe}` fails"));
     }
@@ -244,16 +244,12 @@ fn a_hangup_kills_the_session_of_the_command() {
         jobs.submit("a", "1");
         // `timeout` makes a process group of its own.
         let script = "echo $$ >shell; timeout 100 sh -c 'echo $$ >inner; exec sleep 100' & wait";
-        let mut command = Command::new("env");
         let work = jobs.job("work a -- sh -c", &[script]);
         // The tests themselves may run under nohup.
-        command.arg("--default-signal=HUP").arg(work.get_program()).args(work.get_args());
-        command.current_dir(&jobs.directory).env("SINEW_ENDPOINTS", jobs.cluster.endpoints().join(","));
-        let mut worker = start(command);
+        let mut worker = start(work.wrapped_in(&["env", "--default-signal=HUP"]));
         let (shell, inner) = (jobs.pid("shell").await, jobs.pid("inner").await);
         let session = rustix::process::getsid(Some(shell)).expect("it runs");
-        kill_process(Pid::from_child(&worker), Signal::HUP).expect("it runs");
-        assert!(worker.wait().expect("an exit status").success());
+        assert!(worker.stop(Signal::HUP).await.success());
         wait_for_exit(inner, true).await;
         assert_eq!(session, shell, "only a new session keeps a command from the terminal");
     });
@@ -268,11 +264,12 @@ fn a_command_that_prompts_on_the_terminal_fails_instead_of_hanging() {
     run_also_on_etcd(async {
         let jobs = Fixture::start().await;
         jobs.submit("a --timeout=30s", "1");
-        let mut command = Command::new("script");
-        command.args(["-qec", r#""$PROGRAM" job work a -- sh -c 'read password </dev/tty'"#, "/dev/null"]);
-        command.env("PROGRAM", jobs.job("work a", &[]).get_program()).env("SHELL", "/bin/sh").stdin(Stdio::null());
-        command.env("SINEW_ENDPOINTS", jobs.cluster.endpoints().join(","));
-        let ended = run_to_end(command);
+        let ended = Cli::program("script")
+            .args(["-qec", r#""$PROGRAM" job work a -- sh -c 'read password </dev/tty'"#, "/dev/null"])
+            .env("PROGRAM", client_binary())
+            .env("SHELL", "/bin/sh")
+            .env("SINEW_ENDPOINTS", jobs.cluster.endpoints().join(","))
+            .run();
         assert!(ended.status.success(), "{}", ended.output);
         jobs.check("status a", &[], false, "/dev/tty");
     });
@@ -290,15 +287,14 @@ fn a_worker_that_adopts_orphans_reaps_them() {
         // Orphans go to a subreaper as they go to process 1, and becoming one needs no privilege.
         #[expect(unsafe_code, reason = "getpid and prctl are plain system calls")]
         unsafe {
-            command.pre_exec(|| Ok(set_child_subreaper(Some(getpid()))?));
+            command.as_std_mut().pre_exec(|| Ok(set_child_subreaper(Some(getpid()))?));
         }
         let mut worker = start(command);
         let orphan = jobs.pid("orphan").await;
         assert!(Path::new(&format!("/proc/{}", orphan.as_raw_nonzero())).exists());
         kill_process(orphan, Signal::KILL).expect("it runs");
         wait_for_exit(orphan, false).await;
-        kill_process(Pid::from_child(&worker), Signal::TERM).expect("it runs");
-        assert!(worker.wait().expect("an exit status").success());
+        assert!(worker.stop(Signal::TERM).await.success());
     });
 }
 

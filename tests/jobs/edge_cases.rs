@@ -1,7 +1,5 @@
 //! Edge cases of jobs: unusual commands, schedules, missing permissions, and workers that reconnect on a new stream.
 
-use std::process::Command;
-
 use api::etcdserverpb::{ResponseOp, TxnResponse, response_op};
 use api::sinew::v1 as pb;
 use api::sinew::v1::jobs_client::JobsClient;
@@ -14,8 +12,9 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::support::cli::{self, run_to_end};
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
+use crate::support::commands;
 use crate::support::environment::has_partitions;
 use crate::support::files::{file, path};
 use crate::support::jobs::{MODES, done, job, refused, start};
@@ -28,10 +27,7 @@ fn words(line: &str) -> Vec<&str> {
 
 /// Runs `sinew LINE` and expects it to succeed.
 fn sinew(cluster: &Cluster, line: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sinew"));
-    command.args(words(line)).env("SINEW_ENDPOINTS", cluster.endpoints().join(","));
-    let ended = run_to_end(command);
-    assert!(ended.status.success(), "{line}: {}", ended.output);
+    Cli::new(words(line)).env("SINEW_ENDPOINTS", cluster.endpoints().join(",")).succeeds();
 }
 
 /// Expects `sinew job LINE` to fail for this reason.
@@ -159,7 +155,7 @@ fn a_worker_waits_for_a_schedule_and_gets_every_missed_time() {
         sinew(&cluster, &miss_three_hours("s"));
         wait_for_list(&cluster, "1 of 1, ended", 3).await;
         sinew(&cluster, "job schedule s --remove");
-        assert!(worker.wait().expect("it ends with its schedule").success());
+        assert!(worker.wait().await.success());
     });
 }
 
@@ -239,7 +235,7 @@ fn a_step_whose_response_was_dropped_is_not_reported_as_refused() {
             _ => Reply::HeadersOnly("11", "the request was executed at revision 7, but its response is too large"),
         });
         let line = format!("job pause one --endpoints {} --command-timeout 30s", server.await);
-        cli::check(1, &line, "it is unknown whether the job was changed").await;
+        commands::check(1, &line, "it is unknown whether the job was changed").await;
     });
 }
 
@@ -305,6 +301,6 @@ fn a_worker_reconnects_if_the_server_dies_before_it_reports_the_time() {
             _ => Reply::Message(Vec::new()),
         });
         let flags = format!("--endpoints {0},{0} --dial-timeout 30s --command-timeout 30s", server.await);
-        cli::check(1, &format!("job work {flags} one -- cat"), "the worker has reconnected").await;
+        commands::check(1, &format!("job work {flags} one -- cat"), "the worker has reconnected").await;
     });
 }

@@ -1,9 +1,8 @@
 //! `sinew job` with real workers: every task is committed exactly once, even when workers are killed.
 
 use std::collections::BTreeMap;
-use std::process::Child;
 
-use crate::support::cli::run_to_end;
+use crate::support::background::Background;
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
 use crate::support::files::{file, path};
@@ -14,27 +13,21 @@ use crate::support::scenario::{between, eventually, run, run_also_on_etcd, seed}
 /// Kills workers at random moments and starts others, until the job has ended.
 async fn kill_until_ended(cluster: &Cluster, name: &str, work: &[&str], scenario: u64) -> u32 {
     let mut prng = seed(scenario);
-    let mut workers: Vec<Child> = (0..3).map(|_| start(job(cluster, work))).collect();
+    let mut workers: Vec<Background> = (0..3).map(|_| start(job(cluster, work))).collect();
     let mut kills = 0;
     loop {
         tokio::time::sleep(between(&mut prng, 200, 700)).await;
-        let status = run_to_end(job(cluster, &["status", name])).output;
+        let status = job(cluster, &["status", name]).run().output;
         if status.contains(" ended at ") {
             break;
         }
         // Not for ever: a lost task waits for the end of a session.
         if kills < 12 {
             let at = usize::try_from(prng.below(3)).expect("small");
-            workers[at].kill().expect("kill -9");
-            workers[at].wait().expect("a dead process");
+            workers[at].kill();
             workers[at] = start(job(cluster, work));
             kills += 1;
         }
-    }
-    for mut worker in workers {
-        // It ends by itself as well.
-        let _ = worker.kill();
-        worker.wait().expect("a dead process");
     }
     kills
 }
@@ -121,7 +114,7 @@ fn workers_outlive_the_death_of_the_server() {
             cluster.wait_ready().await;
         }
         for mut worker in workers {
-            let ended = worker.wait().expect("a worker that ends by itself");
+            let ended = worker.wait().await;
             assert!(ended.success(), "{ended}");
         }
         assert_eq!(done(&cluster, &["result", "numbers"]), tasks);
@@ -175,9 +168,9 @@ fn a_cancelled_job_stops_its_workers_and_limits_hold() {
         let tasks: String = (0..40).map(|at| format!("{{\"payload\": {at}, \"key\": \"k{}\"}}\n", at % 2)).collect();
         done(&cluster, &["submit", "long", "-f", path(&file(tasks)), "--limit", "3"]);
         done(&cluster, &["submit", "next", "-f", path(&file("1")), "--after-any", "long"]);
-        let worker = start(job(&cluster, &["work", "long", "--parallel", "8", "--", "sleep", "60"]));
+        let mut worker = job(&cluster, &["work", "long", "--parallel", "8", "--", "sleep", "60"]).spawn();
         eventually("two tasks run: one for each key", || async {
-            let status = run_to_end(job(&cluster, &["status", "long"])).output;
+            let status = job(&cluster, &["status", "long"]).run().output;
             if status.contains("running 2 ") { Ok(()) } else { Err(status) }
         })
         .await;
@@ -188,12 +181,7 @@ fn a_cancelled_job_stops_its_workers_and_limits_hold() {
         for words in [&["list"][..], &["work", "long", "--", "cat"]] {
             assert!(done(&cluster, words).contains(": cancelled because a test"), "{words:?}");
         }
-        let worker = std::cell::RefCell::new(worker);
-        eventually("the worker has nothing more to do", || async {
-            let ended = worker.borrow_mut().try_wait().map_err(|error| error.to_string())?;
-            ended.map(drop).ok_or_else(|| "it runs".to_owned())
-        })
-        .await;
+        worker.wait().await;
         done(&cluster, &["work", "next", "--", "cat"]);
         assert_eq!(done(&cluster, &["result", "next"]), "1\n");
     });
@@ -249,7 +237,7 @@ fn a_schedule_makes_one_job_for_the_times_that_it_missed() {
         let last = format!("{{\"time_ms\":{},\"skipped\":0}}", now - 300_000);
         cluster.client(0).put("sinew-jobs/-/cron/s/last", last).await.expect("a put");
         let list = eventually("a job of the schedule", || async {
-            let list = run_to_end(job(&cluster, &["list"])).output;
+            let list = job(&cluster, &["list"]).run().output;
             if list.contains("0 of 2, running") { Ok(list) } else { Err(list) }
         })
         .await;

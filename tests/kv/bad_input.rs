@@ -2,12 +2,12 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
 use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::background::Ended;
+use crate::support::cli::Cli;
 use crate::support::client::{create_request, get_request, prefix_request, put_op, put_request};
 use crate::support::cluster::{Cluster, serve};
 use crate::support::environment::{binary, is_reference};
@@ -45,9 +45,7 @@ fn with(flags: &[String], flag: &str, value: &str) -> Vec<String> {
 
 /// Starts a node that must refuse to run.
 fn refused(flags: &[String]) -> Ended {
-    let mut command = serve();
-    command.args(flags);
-    let ended = run_to_end(command);
+    let ended = serve().args(flags).run();
     assert!(!ended.status.success(), "{flags:?} was accepted:\n{}", ended.output);
     assert!(!ended.output.contains("panicked at"), "an error of the user is no panic:\n{}", ended.output);
     ended
@@ -266,9 +264,7 @@ fn unknown_service_or_method_is_unimplemented() {
 
 #[test]
 fn unknown_subcommand_is_refused_with_a_hint() {
-    let mut command = Command::new(binary());
-    command.arg("no-such-verb");
-    let ended = run_to_end(command);
+    let ended = Cli::program(binary()).arg("no-such-verb").run();
     assert!(!ended.status.success());
     complains(&ended, &["no-such-verb", "--help"]);
 }

@@ -4,10 +4,10 @@ use api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op};
 use tonic::{Code, Status};
 
 use crate::support::auth::Admin;
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::background::Ended;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, put_op, put_request, revision, with_metadata};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::environment::binary;
 use crate::support::members::renew;
 use crate::support::ports::unused_url;
 use crate::support::scenario::{eventually, run};
@@ -15,9 +15,7 @@ use crate::support::scenario::{eventually, run};
 const SPREAD: [&str; 4] = ["--partitions", "4", "--partition-rule", "=keys"];
 
 fn sinew(cluster: &Cluster, at: usize, words: &str) -> Ended {
-    let mut command = std::process::Command::new(binary());
-    command.args(words.split(' ')).arg(format!("--endpoints={}", cluster.endpoints()[at]));
-    run_to_end(command)
+    Cli::new(words.split(' ')).arg(format!("--endpoints={}", cluster.endpoints()[at])).run()
 }
 
 fn all_keys() -> RangeRequest {

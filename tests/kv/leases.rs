@@ -3,7 +3,6 @@
 //! Expiry is measured with this process's clock, starting before the last renewal was sent. A lease that disappears
 //! sooner than its TTL after that has expired early, however busy the machine was.
 
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,7 @@ use api::v3electionpb::election_client::ElectionClient;
 use api::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use tonic::{Code, Status};
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, prefix_request, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
@@ -359,9 +358,7 @@ fn lease_lock_and_elect_work_from_the_command_line() {
         let cluster = Cluster::start(1).await;
         let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());
         let ctl = |words: &[&str]| {
-            let mut command = Command::new(binary());
-            command.arg(&endpoint).args(words);
-            let ended = run_to_end(command);
+            let ended = Cli::new([&endpoint]).args(words).run();
             (ended.status.code().expect("an exit code"), ended.output)
         };
         let (code, granted) = ctl(&["lease", "grant", "60"]);

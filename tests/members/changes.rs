@@ -4,7 +4,6 @@ use api::etcdserverpb::MoveLeaderRequest;
 use api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::Code;
 
-use crate::support::cli::run_to_end;
 use crate::support::client::prefix_request;
 use crate::support::cluster::{Cluster, peer_url, serve, set_flag};
 use crate::support::members::{NOT_ENOUGH, listed, renew, votes};
@@ -186,19 +185,16 @@ fn a_member_without_its_data_cannot_restart_under_its_old_identity() {
         cluster.kill(1);
         std::fs::remove_dir_all(&cluster.nodes[1].data_dir).expect("the data is lost");
         set_flag(&mut cluster.nodes[1].flags, "--initial-cluster-state", "existing");
-        let mut command = serve();
-        command.args(&cluster.nodes[1].flags);
-        let ended = tokio::task::spawn_blocking(|| run_to_end(command)).await.expect("a thread");
+        let ended = serve().args(&cluster.nodes[1].flags).spawn().ended().await;
         assert_eq!(ended.status.code(), Some(1), "{}", ended.output);
         assert!(ended.output.contains("has started before with a different data directory"), "{}", ended.output);
         assert!(ended.output.contains("member remove"), "{}", ended.output);
         // Somebody who was not added is told how.
         let port = free_ports(2);
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let mut command = serve();
         let members = format!("n0={},stranger={}", peer_url(&cluster, 0), url(port));
         let folder = cluster.nodes[1].data_dir.with_file_name("stranger");
-        command.args(["--name", "stranger", "--data-dir"]).arg(folder).args([
+        let command = serve().args(["--name", "stranger", "--data-dir"]).arg(folder).args([
             "--listen-client-urls",
             &url(port + 1),
             "--advertise-client-urls",
@@ -212,7 +208,7 @@ fn a_member_without_its_data_cannot_restart_under_its_old_identity() {
             "--initial-cluster-state",
             "existing",
         ]);
-        let ended = tokio::task::spawn_blocking(|| run_to_end(command)).await.expect("a thread");
+        let ended = command.spawn().ended().await;
         assert!(ended.output.contains("sinew member add"), "{}", ended.output);
     });
 }

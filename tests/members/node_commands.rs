@@ -1,16 +1,14 @@
 //! `sinew node` against real clusters: its output, its refusals, and the effects of its settings.
 
-use std::process::Stdio;
-
 use api::sinew::v1::ListNodesResponse;
 use api::sinew::v1::node::{Role, State};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::placement::{assert_even, listed};
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::run;
 
 /// The number of directories, which is enough to put some in every partition.
 const DIRECTORIES: i64 = 32;
@@ -38,19 +36,12 @@ async fn assert_written(cluster: &Cluster, at: usize, times: i64) {
 
 /// Starts a drain while moves are paused, and interrupts it once it has said why it waits.
 async fn interrupt_a_blocked_drain(cluster: &Cluster, name: &str) {
-    let log = tempfile::NamedTempFile::new().expect("a temporary file");
-    let mut command = cluster.client_command(0, &["node", "drain", name]);
-    command.stdout(Stdio::null()).stderr(log.reopen().expect("a handle"));
-    let mut drain = command.spawn().expect("the program starts");
-    let printed = || std::fs::read_to_string(log.path()).expect("the output");
-    eventually("the drain says why it waits", || async {
-        let text = printed();
-        if text.contains("waiting: ") && text.contains("paused") { Ok(()) } else { Err(text) }
-    })
-    .await;
-    kill_process(Pid::from_child(&drain), Signal::INT).expect("Ctrl-C");
-    assert_eq!(drain.wait().expect("the program ends").code(), Some(130));
-    assert!(printed().contains("0 of ") && printed().contains("the change continues"), "{}", printed());
+    let mut drain = cluster.client_command(0, &["node", "drain", name]).spawn_split();
+    drain.prints("waiting: ").await;
+    drain.prints("paused").await;
+    assert_eq!(drain.stop(Signal::INT).await.code(), Some(130));
+    let printed = drain.output();
+    assert!(printed.contains("0 of ") && printed.contains("the change continues"), "{printed}");
 }
 
 #[test]

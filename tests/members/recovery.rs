@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use api::etcdserverpb::RangeRequest;
 
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::background::Ended;
+use crate::support::cli::Cli;
 use crate::support::client::{assert_next, prefix_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
 use crate::support::files::copy;
 use crate::support::scenario::{eventually, run};
 
@@ -17,9 +16,7 @@ use crate::support::scenario::{eventually, run};
 const BUMP: i64 = 1_000_000_000;
 
 fn recover(words: &[&str], data_dir: &Path) -> Ended {
-    let mut command = Command::new(binary());
-    command.arg("recover").args(words).arg(data_dir);
-    run_to_end(command)
+    Cli::new(["recover"]).args(words).arg(data_dir).run()
 }
 
 /// Writes keys that all members acknowledge; the last revision.

@@ -1,11 +1,10 @@
 //! Members that restart, join or leave while the configured member lists are outdated or use equivalent addresses.
 
 use std::fs;
-use std::process::Command;
 
-use crate::support::cli::{restore_words, run_to_end};
+use crate::support::cli::Cli;
 use crate::support::cluster::{Cluster, Node, peer_url, serve, set_flag};
-use crate::support::environment::binary;
+use crate::support::commands::restore_words;
 use crate::support::members::{NOT_ENOUGH, listed, renew, votes};
 use crate::support::ports::{free_port, unused_url};
 use crate::support::scenario::{eventually, run};
@@ -71,9 +70,7 @@ fn three_members_start_with_a_list_that_names_a_fourth() {
         // Two nodes that speak as one member would break every promise.
         let mut copied = cluster.nodes[1].flags.clone();
         set_flag(&mut copied, "--data-dir", cluster.nodes[0].data_dir.to_str().expect("a path in UTF-8"));
-        let mut command = serve();
-        command.args(copied);
-        let ended = tokio::task::spawn_blocking(|| run_to_end(command)).await.expect("a thread");
+        let ended = serve().args(copied).spawn().ended().await;
         assert!(ended.output.contains("needs its own directory"), "{}", ended.output);
         forget_first_members(&cluster.nodes[2]);
         for at in 0..3 {
@@ -94,11 +91,7 @@ fn a_restore_fills_an_empty_volume_and_a_start_needs_only_listen_addresses() {
         let file = folder.path().join("backup.snap");
         let old = Cluster::start(1).await;
         old.client(0).put("restart", "v").await.expect("a put");
-        let sinew = |words: &[&str]| {
-            let mut command = Command::new(binary());
-            command.args(words);
-            run_to_end(command)
-        };
+        let sinew = |words: &[&str]| Cli::new(words).run();
         let file = file.to_str().expect("a path in UTF-8");
         let saved = sinew(&["snapshot", "save", file, "--endpoints", &old.nodes[0].endpoint()]);
         assert!(saved.status.success(), "{}", saved.output);

@@ -9,9 +9,9 @@ use base::Revision;
 use etcd_files::{Metadata, Options, Source};
 use mvcc::Event;
 
-use crate::support::cli::{ctl, done, refused, says};
 use crate::support::client::{compact, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{ctl, done, refused, says};
 use crate::support::environment::has_partitions;
 use crate::support::etcd_files::{
     Fixture, History, check_leases, check_users, everything, files_in, path_in, start_restored, wait_for_root,

@@ -4,21 +4,20 @@
 //! `cargo test --release -p sinew --test black_box etcd_restore:: -- --ignored --nocapture`
 
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb::RangeRequest;
 use base::{LeaseId, Revision};
 use etcd_files::{Lease, Metadata};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::cli::{ctl, done, refused, restore_words, says, sinew};
+use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, has_partitions};
+use crate::support::commands::{ctl, done, refused, restore_words, says, sinew};
+use crate::support::environment::has_partitions;
 use crate::support::etcd_files::{
     Fixture, History, check_leases, check_users, creation, everything, files_in, path_in, start_restored,
     wait_for_root, write_etcd_file,
@@ -268,22 +267,16 @@ fn write_many_keys(file: &str, count: i64, value_bytes: usize) {
     );
 }
 
-fn spawn(words: &[&str]) -> Child {
-    Command::new(binary()).args(words).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("the program starts")
-}
-
 /// Sends a signal once the command has created something in `directory`, and returns its exit code.
 async fn interrupt(words: &[&str], directory: &Path, signal: Signal) -> Option<i32> {
-    let mut child = spawn(words);
+    let mut child = Cli::new(words).interactive().spawn();
     // A pipe that has not ended yet.
-    let mut input = child.stdin.take().expect("a pipe");
-    input.write_all(b"SINEW").expect("the pipe is open");
+    child.write("SINEW");
     eventually("the command begins to write", || async {
         fs::read_dir(directory).expect("a directory").next().map(drop).ok_or_else(String::new)
     })
     .await;
-    kill_process(Pid::from_child(&child), signal).expect("a signal");
-    child.wait().expect("a child process").code()
+    child.stop(signal).await.code()
 }
 
 #[test]
@@ -329,14 +322,14 @@ fn an_interrupted_restore_or_export_leaves_nothing_behind_and_can_be_repeated() 
 
 /// Runs a command, and returns its duration and its peak resident memory in MiB.
 fn measure(words: &[&str]) -> (Duration, u64) {
-    let (begun, mut child, mut peak_kib) = (Instant::now(), spawn(words), 0);
+    let (begun, mut child, mut peak_kib) = (Instant::now(), Cli::new(words).spawn(), 0);
     loop {
-        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+        let status = fs::read_to_string(format!("/proc/{}/status", child.pid().as_raw_nonzero())).unwrap_or_default();
         let peak =
             status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse().ok());
         peak_kib = peak.unwrap_or(peak_kib);
-        if let Some(exit) = child.try_wait().expect("a child process") {
-            assert!(exit.success(), "{words:?}: {exit}");
+        if let Some(exit) = child.exited() {
+            assert!(exit.success(), "{words:?}: {exit}: {}", child.output());
             return (begun.elapsed(), peak_kib >> 10);
         }
         std::thread::sleep(Duration::from_millis(10));

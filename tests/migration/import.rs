@@ -14,11 +14,11 @@ use api::sinew::v1::{
 use tonic::{Code, Status};
 
 use crate::support::auth::{sign_in, sign_in_with, with};
-use crate::support::cli::sinew;
 use crate::support::client::{
     Client, compact, get_request, prefix_request, put, put_op, put_request, revision, with_metadata,
 };
 use crate::support::cluster::Cluster;
+use crate::support::commands::sinew;
 use crate::support::environment::has_partitions;
 use crate::support::http;
 use crate::support::import::{PREFIX, Source, sorted, standby, standby_of};

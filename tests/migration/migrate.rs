@@ -1,6 +1,5 @@
 //! `sinew migrate` with Sinew as the source: following, failures, the finish, and sources that it must refuse.
 
-use std::process::Command;
 use std::time::Duration;
 
 use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, TxnRequest};
@@ -10,11 +9,12 @@ use api::sinew::v1::import_client::ImportClient;
 use rustix::process::Signal;
 
 use crate::support::auth::{Admin, sign_in, sign_in_with};
-use crate::support::cli::{check, exits};
+use crate::support::cli::Cli;
 use crate::support::client::{compact, create_request, put, put_op};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{check, exits};
 use crate::support::environment::binary;
-use crate::support::migrate::{Follower, migrate, standby_of, verify, write_and_await};
+use crate::support::migrate::{migrate, standby_of, start_follower, verify, write_and_await};
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, from, prefix};
 
@@ -36,14 +36,14 @@ fn a_standby_follows_through_failures_and_continues_the_revisions() {
         let delete = DeleteRangeRequest { key: "a/big/".into(), range_end: "a/big0".into(), prev_kv: false };
         assert_eq!(writer.kv().delete_range(delete).await.expect("a delete").into_inner().deleted, 300);
         put(&writer, "a/largest", vec![7; 1_572_000]).await;
-        let follower = Follower::start(&migrate(&source, &target), &[]);
+        let follower = start_follower(&migrate(&source, &target), &[]);
         follower.prints("Caught up at revision").await;
         follower.signal(Signal::INT);
-        follower.succeeds("Interrupted").await;
+        follower.finishes("Interrupted").await;
 
         let lease = writer.grant(600).await.expect("a lease");
         writer.put_leased("a/leased", lease).await;
-        let follower = Follower::start(&migrate(&source, &target), &[]);
+        let follower = start_follower(&migrate(&source, &target), &[]);
         write_and_await(&writer, &target.client(2), "a/resumed").await;
         source.kill(0);
         target.kill(0);
@@ -51,7 +51,7 @@ fn a_standby_follows_through_failures_and_continues_the_revisions() {
         check(0, &verify(&source, &target), "The stores match").await;
 
         check(0, &format!("{} --finish", migrate(&source, &target)), "The import is finished").await;
-        follower.succeeds("The import is finished").await;
+        follower.finishes("The import is finished").await;
         let mut histories = Vec::new();
         for cluster in [&source, &target] {
             let mut stream = Stream::open(&cluster.client(2)).await;
@@ -79,7 +79,7 @@ fn users_are_copied_from_a_source_with_gaps_only_when_they_change() {
         // A failed transaction may consume a revision without an event.
         source.client(0).txn(create_request("k", "w")).await.expect("a transaction");
         let line = migrate(&source, &target);
-        let follower = Follower::start(&line, &[("SINEW_USER", "root:root"), ("SINEW_FROM_USER", "root:root")]);
+        let follower = start_follower(&line, &[("SINEW_USER", "root:root"), ("SINEW_FROM_USER", "root:root")]);
         follower.prints("Caught up at revision").await;
         assert!(!follower.output().contains("snapshot"), "{}", follower.output());
 
@@ -94,15 +94,17 @@ fn users_are_copied_from_a_source_with_gaps_only_when_they_change() {
 
         // Only the hash changes.
         let at_source = format!("--user root:root --endpoints {}", source.nodes[0].endpoint());
-        let mut change = Command::new("sh");
-        change.arg("-c").arg(format!("echo secret | \"$0\" user passwd alice --interactive=false {at_source}"));
-        assert!(change.arg(binary()).output().expect("a shell").status.success());
+        Cli::program("sh")
+            .arg("-c")
+            .arg(format!("echo secret | \"$0\" user passwd alice --interactive=false {at_source}"))
+            .arg(binary())
+            .succeeds();
         let line = format!("{line} --user root:root --from-user root:root");
-        let follower = Follower::start(&line, &[]);
+        let follower = start_follower(&line, &[]);
         follower.prints("Copied the users and roles").await;
         let output = exits(0, &format!("{line} --finish")).await;
         assert!(!output.contains("snapshot"), "{output}");
-        follower.succeeds("The import is finished").await;
+        follower.finishes("The import is finished").await;
         sign_in_with(copy.channel(), "alice", "secret".to_owned()).await.expect("the new password");
         assert!(sign_in(copy.channel(), "alice").await.is_err());
     });
@@ -119,7 +121,7 @@ fn the_finish_refuses_client_writes_but_not_expiring_leases() {
             client.put_leased(&format!("leased/{number}"), leases[number]).await;
         }
         let target = standby_of(&source, 1, &["--partitions", "4"]).await;
-        let follower = Follower::start(&migrate(&source, &target), &[]);
+        let follower = start_follower(&migrate(&source, &target), &[]);
         let finish = format!("{} --finish", migrate(&source, &target));
         let write = async {
             loop {
@@ -140,7 +142,7 @@ fn the_finish_refuses_client_writes_but_not_expiring_leases() {
             }
         };
         tokio::join!(check(0, &finish, "The import is finished"), expire);
-        follower.succeeds("The import is finished").await;
+        follower.finishes("The import is finished").await;
         let copy = target.client(0);
         assert_eq!(copy.keep_alive(leases[0]).await.expect("a renewal"), 600);
         assert_eq!(copy.keep_alive(leases[1]).await.expect("a renewal"), 0);

@@ -9,11 +9,11 @@ use tonic::Code;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::auth::Admin;
-use crate::support::cli::{check, exits};
 use crate::support::client::{Client, compact, prefix_request, put, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{check, exits};
 use crate::support::metrics::metrics;
-use crate::support::migrate::{Follower, migrate, standby_of, verify, write_and_await};
+use crate::support::migrate::{migrate, standby_of, start_follower, verify, write_and_await};
 use crate::support::scenario::{eventually, run};
 
 /// Switches to `target` while every member of `source` is written to. Each acknowledged write must arrive.
@@ -52,10 +52,10 @@ fn a_planned_switch_and_the_way_back_lose_no_acknowledged_write() {
         let lease = old.client(0).grant(600).await.expect("a lease");
         old.client(0).put_leased("lock", lease).await;
         let new = standby_of(&old, 1, &["--partitions", "1"]).await;
-        let follower = Follower::start(&migrate(&old, &new), &[]);
+        let follower = start_follower(&migrate(&old, &new), &[]);
         follower.prints("Caught up").await;
         switch_under_load(&old, &new, "there").await;
-        follower.succeeds("The import is finished").await;
+        follower.finishes("The import is finished").await;
         assert_eq!(new.client(0).keep_alive(lease).await.expect("a renewal"), 600);
 
         // The fence outlasts a restart, whose election raises the revision, but not to one that the target uses.
@@ -145,10 +145,10 @@ fn a_standby_shows_its_lag_and_catches_up_from_an_archive_after_a_compaction() {
             let is_current = output.contains("s behind the source\n") && output.contains("Trouble         none");
             if is_current { Ok(()) } else { Err(output) }
         };
-        let follower = Follower::start(&migrate(&source, &target), &[]);
+        let follower = start_follower(&migrate(&source, &target), &[]);
         eventually("a report of the lag", is_current).await;
         follower.signal(Signal::INT);
-        follower.succeeds("Interrupted").await;
+        follower.finishes("Interrupted").await;
         eventually("an old report", || async {
             target.client(0).report_progress("", 300_000).await;
             let output = exits(0, &status).await;
@@ -174,7 +174,7 @@ fn a_standby_shows_its_lag_and_catches_up_from_an_archive_after_a_compaction() {
         let from = |archive: &TestArchive| format!("migrate --from {} {}", archive.url, endpoints(&target));
         check(1, &from(&other), "not a copy").await;
 
-        let follower = Follower::start(&from(&archive), &[]);
+        let follower = start_follower(&from(&archive), &[]);
         write_and_await(&writer, &target.client(0), "d").await;
         eventually("a report of the lag", is_current).await;
         eventually("the users and leases arrive", || async {

@@ -3,9 +3,9 @@
 use api::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest};
 use serde_json::{Value, json};
 
-use crate::support::cli::{check, exits};
 use crate::support::client::{put, put_op, put_request};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{check, exits};
 use crate::support::migrate::{standby_of, verify};
 use crate::support::scenario::run;
 

@@ -1,6 +1,5 @@
 //! Administration: hashes, the quota and alarms, automatic compaction, and leadership transfer.
 
-use std::process::Command;
 use std::time::Duration;
 
 use api::etcdserverpb::lease_client::LeaseClient;
@@ -10,10 +9,10 @@ use api::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::is_reference;
 use crate::support::http;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run, run_also_on_etcd};
@@ -162,15 +161,12 @@ async fn members_apart(folder: &std::path::Path, states: &[&[&str]]) -> Cluster 
             for value in state {
                 old.client(0).put("k", *value).await.expect("a put");
             }
-            let mut save = Command::new(binary());
-            save.args(["snapshot", "save", &path(state), &format!("--endpoints={}", old.nodes[0].endpoint())]);
-            assert_eq!(run_to_end(save).status.code(), Some(0));
+            Cli::new(["snapshot", "save", &path(state), &format!("--endpoints={}", old.nodes[0].endpoint())])
+                .succeeds();
         }
         let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
         let flags = node.flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
-        let mut restore = Command::new(binary());
-        restore.args(["snapshot", "restore", &path(state)]).args(flags);
-        assert_eq!(run_to_end(restore).status.code(), Some(0));
+        Cli::new(["snapshot", "restore", &path(state)]).args(flags).succeeds();
     }
     for at in 0..states.len() {
         cluster.restart(at);
@@ -244,9 +240,8 @@ fn a_member_with_different_data_raises_an_alarm_and_nothing_is_served() {
         })
         .await;
         eventually("the alarm is cleared", || async {
-            let mut disarm = Command::new(binary());
-            disarm.args(["alarm", "disarm", &format!("--endpoints={}", cluster.nodes[0].endpoint())]);
-            let output = run_to_end(disarm).output;
+            let output =
+                Cli::new(["alarm", "disarm", &format!("--endpoints={}", cluster.nodes[0].endpoint())]).run().output;
             if output == format!("memberID:{wrong} alarm:CORRUPT \n") { Ok(()) } else { Err(output) }
         })
         .await;
@@ -277,11 +272,7 @@ fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_inspected() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let cluster = members_apart(folder.path(), &[&["one"], &["two"]]).await;
         assert_eq!(alarmed(&cluster).await, (0, AlarmType::Corrupt), "the number of the whole cluster");
-        let sinew = |words: &[&str], endpoints: &[String]| {
-            let mut command = Command::new(binary());
-            command.args(words).arg(format!("--endpoints={}", endpoints.join(",")));
-            run_to_end(command)
-        };
+        let sinew = |words: &[&str], endpoints: &[String]| Cli::new(words).endpoints(endpoints).run();
         let endpoints = cluster.endpoints();
         eventually("the status says what is known", || async {
             let said = sinew(&["status"], &endpoints).output;
@@ -296,9 +287,8 @@ fn of_two_members_that_differ_neither_is_blamed_and_both_can_be_inspected() {
             let file = folder.path().join(format!("{value}.snap")).to_str().expect("a path in UTF-8").to_owned();
             let saved = sinew(&["snapshot", "save", &file], std::slice::from_ref(endpoint));
             assert_eq!(saved.status.code(), Some(0), "{}", saved.output);
-            let mut look = Command::new(binary());
-            look.args(["get", "k", "--snapshot", &file]);
-            assert_eq!(run_to_end(look).output, format!("k\n{value}\n"));
+            let look = Cli::new(["get", "k", "--snapshot", &file]);
+            assert_eq!(look.run().output, format!("k\n{value}\n"));
         }
         let wrong = cluster.client(1).id().await;
         cluster.client(0).remove(wrong).await.expect("a member is removed");
@@ -329,9 +319,8 @@ fn a_downgrade_is_refused_with_the_errors_of_etcd() {
             let refused = client.downgrade(request).await.expect_err("a refusal");
             assert_eq!((refused.code(), refused.message()), (code, text), "{action} {version}");
         }
-        let mut verb = Command::new(binary());
-        verb.args(["downgrade", "validate", "3.6", &format!("--endpoints={}", cluster.nodes[0].endpoint())]);
-        let ended = run_to_end(verb);
+        let ended =
+            Cli::new(["downgrade", "validate", "3.6", &format!("--endpoints={}", cluster.nodes[0].endpoint())]).run();
         assert_eq!(ended.status.code(), Some(1));
         assert!(ended.output.contains("invalid downgrade target version"), "{}", ended.output);
     });
@@ -364,9 +353,7 @@ fn admin_subcommands_print_what_etcdctl_prints() {
         let list = cluster.endpoints();
         let endpoints = format!("--endpoints={}", list.join(","));
         let ctl = |words: &[&str]| {
-            let mut command = Command::new(binary());
-            command.arg(&endpoints).args(words);
-            let ended = run_to_end(command);
+            let ended = Cli::new([&endpoints]).args(words).run();
             (ended.status.code().expect("an exit code"), ended.output)
         };
         let hash = cluster.client(0).hash(2).await.expect("a hash").hash;

@@ -3,14 +3,13 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use api::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::{get_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
@@ -113,10 +112,7 @@ fn stored_files_are_private_to_their_owner() {
             &["snapshot", "restore", &backup, "--data-dir", &restored],
             &["sim", "--seed", "1", "--duration", "2s", "--history", &history, "--report", &report],
         ] {
-            let mut command = Command::new("sh");
-            command.args(&after("umask 0")[1..]).arg(binary()).args(words);
-            let ended = run_to_end(command);
-            assert!(ended.status.success(), "{words:?}: {}", ended.output);
+            Cli::program("sh").args(&after("umask 0")[1..]).arg(binary()).args(words).succeeds();
         }
         for made in [log, backup, restored, history, report] {
             assert_eq!(open_to_others(Path::new(&made)), Vec::<PathBuf>::new(), "{made}");
@@ -201,19 +197,15 @@ fn cert_syncs_each_file_before_its_rename_and_the_directory_afterwards() {
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let strace = || {
-            let mut command = Command::new("strace");
             // With -y, each file descriptor is followed by its path in angle brackets.
-            command
+            Cli::program("strace")
                 .args(["-f", "-qqq", "-y", "-e", "trace=/^(fsync|rename.*)$", "-o", "trace"])
-                .current_dir(folder.path());
-            command
+                .current_dir(folder.path())
         };
-        if !strace().arg("true").output().is_ok_and(|output| output.status.success()) {
+        if !strace().arg("true").as_std_mut().output().is_ok_and(|output| output.status.success()) {
             return skip("strace is missing or not permitted here, so no fsync can be observed");
         }
-        let mut command = strace();
-        command.arg(binary()).args(["cert", "certs"]);
-        let ended = run_to_end(command);
+        let ended = strace().arg(binary()).args(["cert", "certs"]).run();
         assert!(ended.status.success(), "{}", ended.output);
 
         let trace = fs::read_to_string(folder.path().join("trace")).expect("a trace");

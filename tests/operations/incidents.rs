@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::support::client::put;
 use crate::support::cluster::Cluster;
-use crate::support::migrate::Follower;
+use crate::support::migrate::start_follower;
 use crate::support::scenario::{eventually, run};
 
 /// Runs a command line until it ends with this exit code and prints `expected`, and returns what it has printed.
@@ -24,8 +24,7 @@ fn events_explain_a_failure_outlast_a_restart_and_use_no_revision() {
         let (leader, before) = (cluster.leader().await, put(&cluster.client(0), "k", "v").await);
         let other = (leader + 1) % 3;
         until(&cluster, other, "events", 0, "the list of events begins (the nodes are n").await;
-        let follower =
-            Follower::start(&format!("events --follow --endpoints={}", cluster.nodes[other].endpoint()), &[]);
+        let follower = start_follower(&format!("events --follow --endpoints={}", cluster.nodes[other].endpoint()), &[]);
         cluster.succeeds(other, &["limit", "set", "flood", "--prefix=f/", "--writes-per-second=10"]).await;
         follower.prints("a limit was set: ").await;
         cluster.kill(leader);
@@ -72,10 +71,10 @@ fn status_names_the_cause_and_says_when_a_node_can_stop() {
         until(&cluster, 0, "status", 0, "Available       AT RISK, 2 of 3 voters answer").await;
         until(&cluster, 0, "status --wait --timeout=2s", 1, "after 2s, the cluster cannot lose a node").await;
 
-        let waiting = Follower::start(&format!("status --wait --endpoints={}", cluster.nodes[2].endpoint()), &[]);
+        let waiting = start_follower(&format!("status --wait --endpoints={}", cluster.nodes[2].endpoint()), &[]);
         waiting.prints("waiting: ").await;
         cluster.restart(2);
-        waiting.succeeds("Can still lose  1 member").await;
+        waiting.finishes("Can still lose  1 member").await;
 
         (1..3).for_each(|at| cluster.pause(at));
         until(&cluster, 0, "put k v --command-timeout=1s", 1, "exceeded\nThe write may still take effect").await;

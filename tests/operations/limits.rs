@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use crate::support::auth::{Admin, DENIED, sign_in, with};
-use crate::support::cli::{ctl, says, sinew};
 use crate::support::client::{create_request, get_request, prefix_request, put_request};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{ctl, says, sinew};
 use crate::support::json_client::{Http, base64};
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};

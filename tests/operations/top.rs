@@ -7,8 +7,8 @@ use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
-use crate::support::cli::prints;
 use crate::support::cluster::Cluster;
+use crate::support::commands::prints;
 use crate::support::environment::{has_partitions, is_reference};
 use crate::support::http;
 use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};

@@ -6,9 +6,9 @@ use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
 use api::sinew::v1::ListNodesResponse;
 
-use crate::support::cli::{restore_words, sinew};
 use crate::support::client::{Client, compact, get_request, prefix_request, put};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{restore_words, sinew};
 use crate::support::edge::Edge;
 use crate::support::environment::has_partitions;
 use crate::support::http;

@@ -9,9 +9,9 @@ use api::etcdserverpb as pb;
 use serde_json::{Value, json};
 
 use crate::support::auth::{Admin, DENIED, Session, with};
-use crate::support::cli::{ctl, done, done_at, restore_words, says};
 use crate::support::client::{Client, prefix_request, put_op, put_request, rest_of, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{ctl, done, done_at, restore_words, says};
 use crate::support::environment::has_partitions;
 use crate::support::scenario::{run, skip};
 use crate::support::{files, jobs};

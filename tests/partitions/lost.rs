@@ -10,9 +10,9 @@ use api::sinew::v1::partitions_client::PartitionsClient;
 use api::sinew::v1::{ListNodesResponse, LocateRequest};
 use base::ClusterVersion;
 
-use crate::support::cli::{restore_words, sinew};
 use crate::support::client::{Client, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{restore_words, sinew};
 use crate::support::http;
 use crate::support::metrics::batched;
 use crate::support::scenario::{eventually, run};

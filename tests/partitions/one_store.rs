@@ -3,10 +3,9 @@
 use api::etcdserverpb::{LeaseLeasesRequest, RangeRequest, TxnRequest};
 use tonic::Code;
 
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request, put_op, revision};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::environment::binary;
 use crate::support::members::{listed, renew, votes};
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run_also_on_etcd};
@@ -22,11 +21,7 @@ fn key(directory: &str, number: usize) -> String {
 
 /// `sinew partition WORDS` at a cluster.
 fn partition(cluster: &Cluster, words: &[&str]) -> String {
-    let mut command = std::process::Command::new(binary());
-    command.arg("partition").args(words).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
-    let Ended { status, output } = run_to_end(command);
-    assert!(status.success(), "{words:?}: {output}");
-    output
+    Cli::new(["partition"]).args(words).endpoints(&cluster.endpoints()).succeeds()
 }
 
 /// Writes one key in each directory; the revisions ascend.
@@ -222,15 +217,14 @@ fn lost_replicas_are_counted_and_the_last_member_reads_what_it_has() {
         cluster.kill((leader + 1) % 3);
         lacking(&cluster, 4.0).await;
         eventually("a follower's list of missing replicas", || async {
-            let mut command = std::process::Command::new(binary());
-            command.args([
+            let command = Cli::new([
                 "partition",
                 "list",
                 "--write-out=json",
                 "--endpoints",
                 &cluster.nodes[(leader + 2) % 3].endpoint(),
             ]);
-            let listed: serde_json::Value = serde_json::from_str(&run_to_end(command).output).expect("JSON");
+            let listed: serde_json::Value = serde_json::from_str(&command.run().output).expect("JSON");
             let lacks_one =
                 |at: usize| listed["partitions"][at]["missing"].as_array().is_some_and(|ids| ids.len() == 1);
             if (0..4).all(lacks_one) { Ok(()) } else { Err(listed.to_string()) }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use api::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op};
 
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::background::Ended;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
 use crate::support::scenario::{eventually, run_also_on_etcd};
 use crate::support::watch::{Stream, prefix, revisions};
 
@@ -16,9 +16,7 @@ const SIXTEEN: [&str; 2] = ["--partitions", "16"];
 
 /// `sinew partition WORDS` at a cluster.
 fn partition(cluster: &Cluster, words: &[&str]) -> Ended {
-    let mut command = std::process::Command::new(binary());
-    command.arg("partition").args(words).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
-    run_to_end(command)
+    Cli::new(["partition"]).args(words).endpoints(&cluster.endpoints()).run()
 }
 
 fn key(number: usize) -> String {
@@ -132,10 +130,9 @@ fn keys_written_while_a_rule_is_added_stay_readable() {
                     eventually("a put", put).await;
                 }
             };
-            let mut command = std::process::Command::new(binary());
-            command.args(["partition", "rule", "add", &format!("busy{round}/=keys"), "--endpoints"]);
-            command.arg(&cluster.endpoints()[round as usize % 3]);
-            let add = tokio::task::spawn_blocking(|| run_to_end(command));
+            let command = Cli::new(["partition", "rule", "add", &format!("busy{round}/=keys"), "--endpoints"])
+                .arg(&cluster.endpoints()[round as usize % 3]);
+            let add = tokio::task::spawn_blocking(|| command.run());
             let (.., ended) = tokio::join!(write(0), write(1), write(2), add);
             let Ended { status, output } = ended.expect("a command");
             assert!(status.success() || output.contains("would move keys"), "{output}");

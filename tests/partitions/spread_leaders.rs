@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
 use crate::support::files::{file, path};
 use crate::support::scenario::{eventually, run_also_on_etcd};
 
@@ -14,9 +13,9 @@ const DIRECTORIES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 /// Waits until the member `at` sees `count` different leaders of the partitions.
 async fn wait_for_leaders(cluster: &Cluster, at: usize, count: usize) {
     eventually("the leaders of the partitions", || async {
-        let mut command = std::process::Command::new(binary());
-        command.args(["partition", "list", "--write-out=json", "--endpoints", &cluster.nodes[at].endpoint()]);
-        let output = run_to_end(command).output;
+        let output = Cli::new(["partition", "list", "--write-out=json", "--endpoints", &cluster.nodes[at].endpoint()])
+            .run()
+            .output;
         let listed: serde_json::Value = serde_json::from_str(&output).map_err(|_| output.clone())?;
         let partitions = listed["partitions"].as_array().expect("the partitions");
         let leaders: BTreeSet<u64> = partitions.iter().map(|row| row["leader"].as_u64().expect("a leader")).collect();

@@ -1,6 +1,5 @@
 //! Hashes, the corruption check, statistics and automatic compaction on members that lack replicas.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, MoveLeaderRequest};
@@ -9,10 +8,10 @@ use api::sinew::v1::insight_client::InsightClient;
 use serde_json::Value;
 use tonic::Code;
 
-use crate::support::cli::{prints, run_to_end};
+use crate::support::cli::Cli;
 use crate::support::client::{Client, revision};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
+use crate::support::commands::prints;
 use crate::support::http;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
@@ -190,10 +189,7 @@ fn the_corruption_check_names_a_damaged_replica_and_its_partition() {
         for (at, value) in ["right", "right", "wrong"].into_iter().enumerate() {
             let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
             let own = cluster.nodes[at].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
-            let mut restore = Command::new(binary());
-            restore.args(["snapshot", "restore", &path(value), flags[0], flags[1]]).args(own);
-            let ended = run_to_end(restore);
-            assert!(ended.status.success(), "{}", ended.output);
+            Cli::new(["snapshot", "restore", &path(value), flags[0], flags[1]]).args(own).succeeds();
             cluster.restart(at);
         }
         let client = cluster.client(0);

@@ -2,9 +2,9 @@
 
 use api::etcdserverpb::{AlarmRequest, RangeRequest};
 
-use crate::support::cli::prints;
 use crate::support::client::{Client, compact, prefix_request, rest_of, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::prints;
 use crate::support::contention::Contended;
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions};

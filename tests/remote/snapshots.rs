@@ -9,9 +9,9 @@ use api::mvccpb::KeyValue;
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use crate::support::cli::{restore_words, sinew};
 use crate::support::client::{Client, prefix_request, put_request};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{restore_words, sinew};
 use crate::support::environment::has_partitions;
 use crate::support::scenario::{eventually, run, skip};
 

@@ -8,7 +8,7 @@ use api::v3electionpb::LeaderRequest;
 use api::v3electionpb::election_client::ElectionClient;
 use tonic::Status;
 
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::background::Ended;
 use crate::support::client::{put_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::contention::{Candidate, Contended, available, observed, wait_for_count};
@@ -95,9 +95,8 @@ fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
         .await;
 
         let done = |words: &[&str]| {
-            let mut command = job(&cluster, words);
-            command.env("SINEW_ENDPOINTS", cluster.nodes[at].endpoint());
-            let Ended { status, output } = run_to_end(command);
+            let Ended { status, output } =
+                job(&cluster, words).env("SINEW_ENDPOINTS", cluster.nodes[at].endpoint()).run();
             assert!(status.success(), "{words:?}: {output}");
             output
         };

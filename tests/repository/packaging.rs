@@ -1,9 +1,8 @@
 //! The maintainer script and the unit of the Debian package.
 
 use std::fs;
-use std::process::Command;
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 
 fn read(name: &str) -> String {
     fs::read_to_string(xtask::root().join("packaging").join(name)).expect("a file of the package")
@@ -14,9 +13,7 @@ fn an_upgrade_restarts_only_a_member_that_runs() {
     // Shell functions replace every command that could change the system.
     let mocks = "getent() { :; }; install() { :; }; systemctl() { :; }; timeout() { shift; echo \"$@\"; }";
     let script = read("debian/postinst").replace("/run/systemd/system", "/");
-    let mut command = Command::new("sh");
-    command.args(["-c", &format!("{mocks}\n{script}"), "postinst", "configure", "0.1.0"]);
-    let ended = run_to_end(command);
+    let ended = Cli::program("sh").args(["-c", &format!("{mocks}\n{script}"), "postinst", "configure", "0.1.0"]).run();
     assert!(ended.status.success(), "{}", ended.output);
     assert_eq!(
         ended.output,

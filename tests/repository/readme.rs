@@ -1,15 +1,13 @@
 //! Runs the example commands of the README, the first steps and the operator pages exactly as they are written.
 
-use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
-
+use crate::support::background::Ran;
+use crate::support::cli::Cli;
 use crate::support::environment::binary;
 use crate::support::ports::free_ports;
-use crate::support::scenario::run;
+use crate::support::scenario::{SCENARIO_TIMEOUT, run};
 
 /// The line that puts `sinew` where the others look for it.
 const INSTALL: &str = "cargo install --locked --path crates/sinew";
@@ -41,14 +39,14 @@ fn the_commands_of_the_first_pages_work_in_order() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         // What `cargo install` leaves behind: the program under its name, in a folder of the path.
         symlink(binary(), folder.path().join("sinew")).expect("a link");
-        let demo = Demo::start(folder.path());
+        // With `exec`, the demo is the process that is killed at the end.
+        let words = format!("exec {DEMO} --base-port {}", free_ports(6));
+        let demo = in_shell(folder.path(), &words).isolate_temporary_files().spawn_split();
+        let endpoints = demo.rest_of_line("ETCDCTL_ENDPOINTS=").await;
         for line in lines {
-            let output = in_shell(folder.path(), &line.words)
-                .env("ETCDCTL_ENDPOINTS", &demo.endpoints)
-                .output()
-                .expect("a shell");
-            let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-            assert!(output.status.success(), "{}\n{out}{err}", line.words);
+            let command = in_shell(folder.path(), &line.words).env("ETCDCTL_ENDPOINTS", &endpoints);
+            let Ran { code, out, err } = command.timeout(SCENARIO_TIMEOUT).run_split();
+            assert_eq!(code, Some(0), "{}\n{out}{err}", line.words);
             assert!(line.printed.is_empty() || out.trim_end() == line.printed.trim_end(), "{}\n{out}{err}", line.words);
         }
     });
@@ -83,38 +81,7 @@ fn typed(page: &str) -> Vec<Typed> {
     commands.collect()
 }
 
-fn in_shell(path: &Path, words: &str) -> Command {
+fn in_shell(path: &Path, words: &str) -> Cli {
     let others = std::env::var("PATH").unwrap_or_default();
-    let mut command = Command::new("sh");
-    command
-        .current_dir(path)
-        .args(["-c", words])
-        .env("PATH", format!("{}:{others}", path.display()))
-        .stdin(Stdio::null());
-    command
-}
-
-/// The first terminal.
-struct Demo {
-    process: Child,
-    endpoints: String,
-}
-
-impl Demo {
-    fn start(path: &Path) -> Self {
-        // Ports of its own, since others may run on this machine; `exec`, so that Ctrl-C reaches it.
-        let words = format!("exec {DEMO} --base-port {}", free_ports(6));
-        let mut process = in_shell(path, &words).stdout(Stdio::piped()).spawn().expect("a shell");
-        let said = BufReader::new(process.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
-        let endpoints = said.into_iter().find_map(|line| Some(line.split_once("ETCDCTL_ENDPOINTS=")?.1.to_owned()));
-        Self { process, endpoints: endpoints.expect("the demonstration says where it listens") }
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        // Its data goes with it, however this ended.
-        let _ = kill_process(Pid::from_child(&self.process), Signal::INT);
-        let _ = self.process.wait();
-    }
+    Cli::program("sh").current_dir(path).args(["-c", words]).env("PATH", format!("{}:{others}", path.display()))
 }

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use api::sinew::v1::replication_client::ReplicationClient;
 use api::sinew::v1::{CopyProgress, ReportProgressRequest};
@@ -10,11 +9,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::cli::{Ended, run_to_end};
+use crate::support::background::{Background, Ended};
+use crate::support::cli::Cli;
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
-use crate::support::migrate::Follower;
+use crate::support::migrate::start_follower;
 use crate::support::scenario::eventually;
 
 /// What `backup run` logs once a snapshot is stored.
@@ -47,10 +46,13 @@ impl TestArchive {
 
     /// Runs a command line, in which `ARCHIVE` stands for the URL. Files are relative to the directory.
     pub(crate) async fn command(&self, line: &str) -> Ended {
-        let mut command = Command::new(binary());
-        command.args(line.replace("ARCHIVE", &self.url).split(' ')).envs(self.variables.clone());
-        command.current_dir(self.folder.path()).env("TMPDIR", self.folder.path());
-        tokio::task::spawn_blocking(move || run_to_end(command)).await.expect("the command ends")
+        Cli::new(line.replace("ARCHIVE", &self.url).split(' '))
+            .envs(self.variables.clone())
+            .current_dir(self.folder.path())
+            .env("TMPDIR", self.folder.path())
+            .spawn()
+            .ended()
+            .await
     }
 
     /// Runs a command line that must end with this exit code and print `expected`.
@@ -64,10 +66,10 @@ impl TestArchive {
     }
 
     /// Starts `backup run`.
-    pub(crate) fn start(&self, cluster: &Cluster, flags: &str) -> Follower {
+    pub(crate) fn start(&self, cluster: &Cluster, flags: &str) -> Background {
         let line = format!("backup run {} --flush-every=100ms {} {flags}", self.url, endpoints(cluster));
         let variables: Vec<_> = self.variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        Follower::start(line.trim_end(), &variables)
+        start_follower(line.trim_end(), &variables)
     }
 
     /// The output of `backup list`, if it succeeds.
@@ -117,10 +119,10 @@ pub(crate) fn endpoints(cluster: &Cluster) -> String {
 }
 
 /// Stops `backup run`, which must store the last changes and leave no temporary file.
-pub(crate) async fn stop(backup: Follower) {
+pub(crate) async fn stop(backup: Background) {
     backup.prints(RESTORABLE).await;
     backup.signal(Signal::INT);
-    backup.succeeds("stopped").await;
+    backup.finishes("stopped").await;
 }
 
 impl Client {

@@ -1,7 +1,6 @@
 //! A certificate authority for one scenario, and the flags and clients that use its certificates.
 
 use std::path::PathBuf;
-use std::process::{Command, Output};
 use std::sync::Arc;
 
 use ::tls::issue::{Authority, Subject, write};
@@ -11,8 +10,9 @@ use tokio::net::TcpStream;
 use tonic::codegen::http::Uri;
 use tonic::transport::Endpoint;
 
+use crate::support::background::Ran;
+use crate::support::cli::Cli;
 use crate::support::client::Client;
-use crate::support::environment::binary;
 
 pub(crate) const CLIENT_URLS: [&str; 2] = ["--listen-client-urls", "--advertise-client-urls"];
 pub(crate) const PEER_URLS: [&str; 2] = ["--listen-peer-urls", "--initial-advertise-peer-urls"];
@@ -59,12 +59,14 @@ impl Certificates {
     }
 
     /// Runs a verb with this certificate.
-    pub(crate) fn verb(&self, words: &[&str], endpoint: &str, name: &str) -> Output {
+    pub(crate) fn verb(&self, words: &[&str], endpoint: &str, name: &str) -> Ran {
         let Pair { certificate, key } = self.pair(name);
-        let mut command = Command::new(binary());
-        command.args(words).env("ETCDCTL_ENDPOINTS", endpoint);
-        command.env("ETCDCTL_CACERT", self.file("ca.crt")).env("ETCDCTL_CERT", certificate).env("ETCDCTL_KEY", key);
-        command.output().expect("the program runs")
+        Cli::new(words)
+            .env("ETCDCTL_ENDPOINTS", endpoint)
+            .env("ETCDCTL_CACERT", self.file("ca.crt"))
+            .env("ETCDCTL_CERT", certificate)
+            .env("ETCDCTL_KEY", key)
+            .run_split()
     }
 
     /// A connection that stays.

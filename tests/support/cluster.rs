@@ -3,13 +3,15 @@
 //! Each cluster has its own directory and ports. A node's output is written to a file and printed if the test fails.
 //! Dropping the cluster kills the remaining processes.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use rustix::process::{Signal, WaitId, WaitIdOptions, waitid};
 
+use crate::support::background::Background;
+use crate::support::cli::Cli;
 use crate::support::client::Client;
 use crate::support::environment::{binary, is_reference};
 use crate::support::ports::free_port;
@@ -22,20 +24,8 @@ const LOG_LINES_SHOWN: usize = 40;
 const FREE_BYTES_MIN: u64 = 2 << 30;
 
 /// The program, with the verb that starts a node.
-pub(crate) fn serve() -> Command {
-    if is_reference() {
-        let mut command = Command::new(binary());
-        command.stdin(Stdio::null());
-        return command;
-    }
-    serve_by(&binary())
-}
-
-/// Another build of the program, with that verb.
-fn serve_by(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    command.arg("serve").stdin(Stdio::null());
-    command
+pub(crate) fn serve() -> Cli {
+    if is_reference() { Cli::program(binary()) } else { Cli::new(["serve"]) }
 }
 
 /// One member and how to start it.
@@ -53,7 +43,7 @@ pub(crate) struct Node {
     pub(crate) flags: Vec<String>,
     /// A command that runs the program, which must become the program itself; empty for none.
     pub(crate) wrapper: Vec<String>,
-    process: Option<Child>,
+    process: Option<Background>,
 }
 
 impl Node {
@@ -63,15 +53,9 @@ impl Node {
     }
 
     /// The program and its flags, as they are to be run now.
-    fn command(&self) -> Command {
-        let mut command = self.program.as_ref().map_or_else(serve, |program| serve_by(program));
-        if let Some((first, rest)) = self.wrapper.split_first() {
-            let verb: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
-            command = Command::new(first);
-            command.args(rest).arg(binary()).args(verb).stdin(Stdio::null());
-        }
-        command.args(&self.flags);
-        command
+    fn command(&self) -> Cli {
+        let serve = self.program.as_ref().map_or_else(serve, |program| Cli::program(program).arg("serve"));
+        serve.args(&self.flags).wrapped_in(&self.wrapper)
     }
 }
 
@@ -196,17 +180,12 @@ impl Cluster {
     pub(crate) fn restart(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         assert!(node.process.is_none(), "node {at} is running");
-        let log = OpenOptions::new().create(true).append(true).open(&node.log).expect("a log file");
-        let errors = log.try_clone().expect("a log file");
-        let process = node.command().stdout(log).stderr(errors).spawn();
-        node.process = Some(process.expect("the program under test starts"));
+        node.process = Some(node.command().log_to(&node.log).spawn());
     }
 
     /// kill -9, and waits until the process is gone.
     pub(crate) fn kill(&mut self, at: usize) {
-        let mut process = self.nodes[at].process.take().expect("the node is running");
-        process.kill().expect("kill -9");
-        process.wait().expect("a dead process");
+        self.nodes[at].process.take().expect("the node is running").kill();
     }
 
     /// Freezes a node (SIGSTOP): it keeps its sockets open and sends nothing. Returns when all its threads have
@@ -215,7 +194,7 @@ impl Cluster {
         self.signal(at, Signal::STOP);
         let process = self.nodes[at].process.as_ref().expect("the node is running");
         let stopped = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        waitid(WaitId::Pid(Pid::from_child(process)), stopped).expect("a child process");
+        waitid(WaitId::Pid(process.pid()), stopped).expect("a child process");
     }
 
     /// Lets a frozen node go on.
@@ -229,14 +208,13 @@ impl Cluster {
     }
 
     fn signal(&self, at: usize, signal: Signal) {
-        let process = self.nodes[at].process.as_ref().expect("the node is running");
-        kill_process(Pid::from_child(process), signal).expect("a signal");
+        self.nodes[at].process.as_ref().expect("the node is running").signal(signal);
     }
 
     /// The exit status of a node that stopped by itself; `None` while it runs.
     pub(crate) fn exited(&mut self, at: usize) -> Option<ExitStatus> {
         let process = self.nodes[at].process.as_mut()?;
-        let status = process.try_wait().expect("a child process");
+        let status = process.exited();
         if status.is_some() {
             self.nodes[at].process = None;
         }
@@ -283,11 +261,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            if let Some(mut process) = node.process.take() {
-                // Already gone is what we want.
-                let _ = process.kill();
-                let _ = process.wait();
-            }
+            node.process = None;
         }
         if std::thread::panicking() {
             for node in &self.nodes {

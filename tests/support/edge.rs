@@ -1,20 +1,20 @@
 //! What the tests of edges share: their processes, and a relay that cuts their links.
 
-use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use api::etcdserverpb::RangeRequest;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tonic::Status;
 
+use crate::support::background::Background;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, revision, with_metadata};
 use crate::support::cluster::show_tail;
-use crate::support::environment::binary;
 use crate::support::http;
 use crate::support::ports::free_port;
 use crate::support::scenario::eventually;
@@ -24,7 +24,7 @@ pub(crate) struct Edge {
     pub(crate) port: u16,
     pub(crate) flags: Vec<String>,
     folder: tempfile::TempDir,
-    process: Option<Child>,
+    process: Option<Background>,
 }
 
 impl Edge {
@@ -49,34 +49,27 @@ impl Edge {
     }
 
     /// The command that runs the edge on a directory.
-    pub(crate) fn command(&self, data_dir: &Path) -> Command {
-        let mut command = Command::new(binary());
-        command.arg("edge").args(&self.flags).arg("--data-dir").arg(data_dir).stdin(Stdio::null());
-        command
+    pub(crate) fn command(&self, data_dir: &Path) -> Cli {
+        Cli::new(["edge"]).args(&self.flags).arg("--data-dir").arg(data_dir)
     }
 
     pub(crate) fn restart(&mut self) {
         assert!(self.process.is_none(), "the edge is running");
-        let log = OpenOptions::new().create(true).append(true).open(self.folder.path().join("log")).expect("a log");
-        self.process = Some(self.command(&self.data_dir()).stderr(log).spawn().expect("the edge starts"));
+        self.process = Some(self.command(&self.data_dir()).log_to(&self.folder.path().join("log")).spawn_split());
     }
 
     /// kill -9.
     pub(crate) fn kill(&mut self) {
-        let mut process = self.process.take().expect("the edge is running");
-        process.kill().expect("kill -9");
-        process.wait().expect("a dead process");
+        self.process.take().expect("the edge is running").kill();
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(self.process.as_ref().expect("the edge is running")), signal).expect("a signal");
+        self.process.as_ref().expect("the edge is running").signal(signal);
     }
 
     /// Sends SIGTERM, and waits for the end of the process.
     pub(crate) async fn terminate(&mut self) -> ExitStatus {
-        self.signal(Signal::TERM);
-        let mut process = self.process.take().expect("the edge is running");
-        tokio::task::spawn_blocking(move || process.wait()).await.expect("a thread").expect("a child process")
+        self.process.take().expect("the edge is running").stop(Signal::TERM).await
     }
 
     pub(crate) fn endpoint(&self) -> String {

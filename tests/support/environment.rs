@@ -7,6 +7,11 @@ pub(crate) fn binary() -> PathBuf {
     std::env::var_os("SINEW_TEST_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_sinew").into(), PathBuf::from)
 }
 
+/// The program that runs subcommands. etcd has none of Sinew's, so this build is its client.
+pub(crate) fn client_binary() -> PathBuf {
+    if is_reference() { env!("CARGO_BIN_EXE_sinew").into() } else { binary() }
+}
+
 /// Whether the program under test is the reference implementation, which words its complaints in its own way.
 pub(crate) fn is_reference() -> bool {
     binary().file_name().is_some_and(|name| name == "etcd")

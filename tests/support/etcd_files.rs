@@ -16,9 +16,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::auth::{DENIED, sign_in_with};
-use crate::support::cli::{ctl, done, restore_words, says};
 use crate::support::client::{Client, get_request, revision};
 use crate::support::cluster::Cluster;
+use crate::support::commands::{ctl, done, restore_words, says};
 use crate::support::scenario::eventually;
 use crate::support::watch::Stream;
 

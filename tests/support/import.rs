@@ -9,9 +9,9 @@ use api::sinew::v1::{ImportChangesRequest, ImportFinishRequest, ImportStatusRequ
 use bytes::Bytes;
 use tonic::transport::Channel;
 
-use crate::support::cli::{restore_words, sinew};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
+use crate::support::commands::{restore_words, sinew};
 use crate::support::scenario::{eventually, seed};
 
 /// The prefix of all keys of a [`Source`].

@@ -3,13 +3,13 @@
 //! The load runs until the scenario finishes, so the result does not depend on the speed of the machine.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
 
 use ::check::history::{Lock, Operation, Outcome, Request, Response};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::environment::binary;
+use crate::support::background::Background;
+use crate::support::cli::Cli;
 use crate::support::scenario::{TIMEOUT, eventually};
 
 /// Longer than any scenario; it is ended by Ctrl-C.
@@ -25,8 +25,8 @@ const WRITES_MIN: usize = 50;
 
 /// A running load with its judge.
 pub(crate) struct Judge {
-    process: Option<Child>,
-    /// Holds `words`, what it says meanwhile, and `history`, every answer, line by line.
+    process: Background,
+    /// Holds `history`, which has one line for each response.
     files: tempfile::TempDir,
 }
 
@@ -53,25 +53,16 @@ impl Judge {
     }
 
     async fn start_with(endpoints: &[String], seed: u64, timeout: &str, flags: &[&str]) -> Self {
-        let mut command = Command::new(binary());
-        command.args(["check", "cluster", "--duration", DURATION, "--rate", "200", "-w", "json"]);
-        command.args(["--command-timeout", timeout, "--dial-timeout", "1s", "--seed", &seed.to_string()]);
-        command.args(flags).args(["--endpoints", &endpoints.join(",")]);
         let files = tempfile::tempdir().expect("a temporary directory");
-        command.arg("--record").arg(files.path().join("history"));
-        let errors = fs::File::create(files.path().join("words")).expect("a temporary file");
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(errors);
-        let judge = Self { process: Some(command.spawn().expect("the program starts")), files };
-        eventually("the load runs", || async {
-            let words = judge.words();
-            if words.contains("The load is running") { Ok(()) } else { Err(words) }
-        })
-        .await;
+        let command = Cli::new(["check", "cluster", "--duration", DURATION, "--rate", "200", "-w", "json"])
+            .args(["--command-timeout", timeout, "--dial-timeout", "1s", "--seed", &seed.to_string()])
+            .args(flags)
+            .args(["--endpoints", &endpoints.join(",")])
+            .arg("--record")
+            .arg(files.path().join("history"));
+        let judge = Self { process: command.timeout(2 * TIMEOUT).spawn_split(), files };
+        judge.process.prints("The load is running").await;
         judge
-    }
-
-    fn words(&self) -> String {
-        fs::read_to_string(self.files.path().join("words")).unwrap_or_default()
     }
 
     fn operations(&self) -> Vec<Operation> {
@@ -96,7 +87,7 @@ impl Judge {
                 return Ok(());
             }
         }
-        Err(format!("{writes} writes, {locks} locks, {events} events: {}", self.words()))
+        Err(format!("{writes} writes, {locks} locks, {events} events: {}", self.process.output()))
     }
 
     /// Ends the load once it has done enough. Fails the test unless a correct store could have given all answers.
@@ -122,19 +113,15 @@ impl Judge {
     async fn finish(&mut self) -> Value {
         // Faults that follow each other quickly leave the clients little time between two elections.
         eventually("the load does enough to be judged", || async { self.has_enough() }).await;
-        let process = self.process.take().expect("judged once");
-        kill_process(Pid::from_child(&process), Signal::INT).expect("a signal");
-        let output = tokio::task::spawn_blocking(|| process.wait_with_output());
-        let output = tokio::time::timeout(2 * TIMEOUT, output).await.expect("the verdict takes too long");
-        let output = output.expect("a thread").expect("the program ends");
-        let text = String::from_utf8_lossy(&output.stdout);
-        let json: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}{}", self.words()));
+        let status = self.process.stop(Signal::INT).await;
+        let text = self.process.stdout();
+        let json: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}{}", self.process.output()));
         let properties = json["properties"].as_array().expect("a list");
         // Many unknown outcomes, as on a slow machine, exhaust the search for an order that ignores revisions. The
         // order of the revisions, which must be possible all the same, is such an order.
         let gave_up = |one: &Value| one["property"] == "linearizable" && one["verdict"] == "undecided";
         assert!(properties.iter().all(|one| one["verdict"] == "possible" || gave_up(one)), "{text}");
-        assert_eq!(output.status.code(), Some(i32::from(properties.iter().any(gave_up))), "{text}{}", self.words());
+        assert_eq!(status.code(), Some(i32::from(properties.iter().any(gave_up))), "{text}{}", self.process.output());
         assert_eq!(json["run"]["came_back"], true, "{text}");
         assert!(json["run"]["writes"].as_u64() > Some(WRITES_MIN as u64), "{text}");
         for property in ["revision-order", "linearizable", "session", "watch", "lease", "lock"] {
@@ -142,15 +129,5 @@ impl Judge {
             assert!(found["judged"].as_u64() > Some(0) || gave_up(found), "{property} judged nothing: {text}");
         }
         json
-    }
-}
-
-impl Drop for Judge {
-    fn drop(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // Already gone is what we want.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod certificates;
 pub(crate) mod cli;
 pub(crate) mod client;
 pub(crate) mod cluster;
+pub(crate) mod commands;
 pub(crate) mod contention;
 pub(crate) mod disk;
 pub(crate) mod edge;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::cli::Ran;
+use crate::support::background::Ran;
 use crate::support::cluster::Cluster;
 use crate::support::metrics::metrics;
 use crate::support::scenario::eventually;

@@ -1,16 +1,13 @@
 //! Adds nodes to a test cluster with `--join`, runs client commands, and waits for the placement of replicas.
 
-use std::process::{Command, Stdio};
-
 use api::sinew::v1::node::State;
 use api::sinew::v1::nodes_client::NodesClient;
 use api::sinew::v1::{JoinTokenRequest, ListNodesRequest, ListNodesResponse, Node};
-use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::cli::Ran;
+use crate::support::background::Ran;
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
-use crate::support::scenario::{TIMEOUT, eventually};
+use crate::support::scenario::eventually;
 
 impl Cluster {
     /// Starts a new node that joins through the running ones, and waits until it serves. Returns its position.
@@ -62,29 +59,13 @@ impl Cluster {
     }
 
     /// A client command whose only endpoint is the node `at`.
-    pub(crate) fn client_command(&self, at: usize, arguments: &[&str]) -> Command {
-        let mut command = Command::new(binary());
-        command.args(arguments).args(["--endpoints", &self.nodes[at].endpoint()]).stdin(Stdio::null());
-        command
+    pub(crate) fn client_command(&self, at: usize, arguments: &[&str]) -> Cli {
+        Cli::new(arguments).args(["--endpoints", &self.nodes[at].endpoint()])
     }
 
     /// Runs a client command without blocking the other tasks of the scenario.
     pub(crate) async fn command(&self, at: usize, arguments: &[&str]) -> Ran {
-        let mut command = self.client_command(at, arguments);
-        let process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
-        let pid = Pid::from_child(&process);
-        let mut ended = tokio::task::spawn_blocking(|| process.wait_with_output());
-        let output = match tokio::time::timeout(TIMEOUT, &mut ended).await {
-            Ok(output) => output,
-            // The result then has no exit code, and shows what the command waited for.
-            Err(_) => {
-                kill_process(pid, Signal::KILL).expect("kill -9");
-                ended.await
-            }
-        };
-        let output = output.expect("a thread").expect("the program ends");
-        let text = |bytes| String::from_utf8(bytes).expect("output in UTF-8");
-        Ran { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+        self.client_command(at, arguments).spawn_split().ended_split().await
     }
 
     /// Runs a client command that must succeed, and returns its standard output.

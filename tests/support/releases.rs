@@ -3,14 +3,12 @@
 use std::cell::Cell;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 use api::ErrorCode;
 use base::ClusterVersion;
 use tonic::Code;
 
-use crate::support::background::Background;
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
 use crate::support::leases::lose_fence;
 use crate::support::scenario::{TIMEOUT, eventually, run};
@@ -76,10 +74,11 @@ pub(crate) fn check_tools(release: ClusterVersion) {
         wait_for_format(&cluster, ClusterVersion::LATEST).await;
         let folder = tempfile::tempdir().expect("a directory");
         let check = |arguments: &str, expected: &str| {
-            let mut command = Command::new(program(release));
-            command.args(arguments.split(' ')).current_dir(folder.path());
-            command.args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints", &cluster.nodes[0].endpoint()]);
-            let ended = run_to_end(command);
+            let ended = Cli::program(program(release))
+                .args(arguments.split(' '))
+                .current_dir(folder.path())
+                .args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints", &cluster.nodes[0].endpoint()])
+                .run();
             assert!(ended.status.success() && ended.output.contains(expected), "{arguments}: {}", ended.output);
         };
         check("put greeting hello", "OK\n");
@@ -97,7 +96,7 @@ pub(crate) fn check_tools(release: ClusterVersion) {
 pub(crate) fn check_unknown_outcomes(release: ClusterVersion) {
     run(async {
         let cluster = Cluster::start(2).await;
-        let (logs, rounds) = (tempfile::tempdir().expect("a directory"), Cell::new(0));
+        let rounds = Cell::new(0);
         // A leader that has already stepped down rejects a write. Only a round in which it accepts all three counts.
         let (status, put, txn) = eventually("three writes that time out and are applied", || async {
             let round = rounds.replace(rounds.get() + 1);
@@ -105,10 +104,12 @@ pub(crate) fn check_unknown_outcomes(release: ClusterVersion) {
             let leader = cluster.leader().await;
             let client = cluster.client(leader).with_timeout(TIMEOUT);
             let start = |arguments: &[&str]| {
-                let mut command = Command::new(program(release));
-                command.args(arguments).args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints"]);
-                command.arg(cluster.nodes[leader].endpoint());
-                Background::start_interactive(command, logs.path().join(arguments[0]))
+                Cli::program(program(release))
+                    .args(arguments)
+                    .args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints"])
+                    .arg(cluster.nodes[leader].endpoint())
+                    .interactive()
+                    .spawn()
             };
             let txn = start(&["txn", "begin"]);
             txn.prints("the transaction reads revision").await;

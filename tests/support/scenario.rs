@@ -9,7 +9,7 @@ use tokio::task::LocalSet;
 use crate::support::environment::is_reference;
 
 /// How long a scenario may take before it counts as stuck. Far above what it needs: a busy machine is no failure.
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long to wait for something that must happen. Waits end as soon as it has.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

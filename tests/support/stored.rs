@@ -1,16 +1,15 @@
 //! Opens and checks the data that earlier releases wrote. tests/README.md describes it.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
 use api::mvccpb::KeyValue;
 
-use crate::support::cli::{ctl, run_to_end, says};
+use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
+use crate::support::commands::{ctl, says};
 use crate::support::scenario::eventually;
 
 /// The directory with the data of a release.
@@ -20,12 +19,9 @@ pub(crate) fn release_path(release: &str) -> PathBuf {
 
 /// Restores a snapshot with these flags for the only member of a prepared cluster, and starts it.
 pub(crate) fn restore(mut cluster: Cluster, snapshot: &Path, flags: &[&str]) -> Cluster {
-    let mut restore = Command::new(binary());
-    restore.args(["snapshot", "restore"]).arg(snapshot).args(flags);
     let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
-    restore.args(cluster.nodes[0].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten());
-    let restored = run_to_end(restore);
-    assert!(restored.status.success(), "{}", restored.output);
+    let own = cluster.nodes[0].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
+    Cli::new(["snapshot", "restore"]).arg(snapshot).args(flags).args(own).succeeds();
     cluster.restart(0);
     cluster
 }

@@ -10,10 +10,11 @@ use api::sinew::v1::ListTransactionsRequest;
 use api::sinew::v1::partitions_client::PartitionsClient;
 use tonic::{Code, Status};
 
-use crate::support::cli::{Ended, run_to_end, typed};
+use crate::support::background::Ended;
+use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request, put_op, put_request, revision, with_metadata};
 use crate::support::cluster::Cluster;
-use crate::support::environment::binary;
+use crate::support::commands::typed;
 use crate::support::leases::fenced;
 use crate::support::partitions::SIXTEEN;
 use crate::support::ports::free_port;
@@ -148,11 +149,7 @@ fn operators_see_transactions_that_are_open() {
         let client = cluster.client(0);
         let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
         client.txn(both).await.expect("a transaction");
-        let txn = |words: &[&str]| {
-            let mut command = std::process::Command::new(binary());
-            command.arg("txn").args(words).arg(format!("--endpoints={}", cluster.endpoints().join(",")));
-            run_to_end(command)
-        };
+        let txn = |words: &[&str]| Cli::new(["txn"]).args(words).endpoints(&cluster.endpoints()).run();
         let Ended { status, output } = txn(&["list"]);
         assert!(status.success() && output.starts_with("id "), "{output}");
         for wrong in [["show", "1-1"], ["resolve", "1-1"]] {
@@ -365,11 +362,7 @@ fn a_transaction_can_be_entered_interactively() {
         }
         assert!(typed(&["outcome", "typed", "--fence=lost=1"], "").status.success(), "a fence hides no outcome");
         assert_eq!(typed(&["outcome", "typed", "-w", "json"], "").status.code(), Some(2));
-        let variable = std::process::Command::new(binary())
-            .args(["txn", "list"])
-            .env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0])
-            .output();
-        assert!(variable.expect("the program").status.success());
+        Cli::new(["txn", "list"]).env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).succeeds();
         assert_eq!(cluster.client(0).get("a").await.expect("a read").kvs[0].value, "1");
         cluster.pause(0);
         let Ended { status, output } = typed(&["outcome", "typed", "--command-timeout=200ms"], "");

@@ -1,11 +1,10 @@
 //! How `txn`, `txn begin` and `put` read standard input.
 
 use std::fs::File;
-use std::process::Command;
 
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::environment::{binary, is_reference};
+use crate::support::environment::client_binary;
 use crate::support::files::file;
 use crate::support::scenario::run_also_on_etcd;
 
@@ -17,11 +16,13 @@ fn check(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>, code: i32, expe
 }
 
 fn check_file(cluster: &Cluster, line: &str, input: File, code: i32, expected: &str) {
-    let mut command = Command::new("sh");
-    command.args(["-c", WITH_MEMORY_LIMIT]);
-    command.arg(if is_reference() { env!("CARGO_BIN_EXE_sinew").into() } else { binary() });
-    command.args(line.split(' ')).env("SINEW_ENDPOINTS", cluster.endpoints().join(",")).stdin(input);
-    let ended = run_to_end(command);
+    let ended = Cli::program("sh")
+        .args(["-c", WITH_MEMORY_LIMIT])
+        .arg(client_binary())
+        .args(line.split(' '))
+        .env("SINEW_ENDPOINTS", cluster.endpoints().join(","))
+        .stdin(input)
+        .run();
     assert_eq!(ended.status.code(), Some(code), "{line}: {}", ended.output);
     assert!(ended.output.contains(expected), "{line}: {}", ended.output);
 }

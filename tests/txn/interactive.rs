@@ -11,8 +11,8 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::support::auth::Admin;
-use crate::support::cli::typed;
 use crate::support::cluster::Cluster;
+use crate::support::commands::typed;
 use crate::support::partitions::SIXTEEN;
 use crate::support::scenario::run_also_on_etcd;
 

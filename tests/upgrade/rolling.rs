@@ -2,13 +2,12 @@
 //!
 //! Releases are identified by their cluster versions. `older_releases` has the tests of the releases before it.
 
-use std::process::Command;
 use std::time::Duration;
 
 use base::ClusterVersion;
 
 use crate::support::auth::Admin;
-use crate::support::cli::run_to_end;
+use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::{Cluster, set_flag};
 use crate::support::judge::Judge;
@@ -55,9 +54,7 @@ async fn rolling_upgrade(mut cluster: Cluster) {
     load.finish_and_check(&mut cluster).await;
 
     cluster.kill(1);
-    let mut back = Command::new(program(PREVIOUS));
-    back.arg("serve").args(&cluster.nodes[1].flags);
-    let refused = run_to_end(back);
+    let refused = Cli::program(program(PREVIOUS)).arg("serve").args(&cluster.nodes[1].flags).run();
     let reason = format!("has format {}, this program reads up to {PREVIOUS}", ClusterVersion::LATEST);
     assert!(!refused.status.success() && refused.output.contains(&reason), "{}", refused.output);
 }

@@ -9,9 +9,9 @@ use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
 
 use crate::support::auth::{DENIED, sign_in};
-use crate::support::cli::{ctl, says};
 use crate::support::client::{get_request, prefix_request, revision};
 use crate::support::cluster::{Cluster, set_flag};
+use crate::support::commands::{ctl, says};
 use crate::support::environment::has_partitions;
 use crate::support::jobs;
 use crate::support::scenario::{eventually, run, skip};

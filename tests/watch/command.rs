@@ -1,68 +1,16 @@
 //! The `sinew watch` subcommand, used interactively and from scripts.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use crate::support::background::{Background, complete_lines};
+use crate::support::cli::Cli;
 use crate::support::client::revision;
 use crate::support::cluster::Cluster;
 use crate::support::edge::Edge;
-use crate::support::environment::binary;
-use crate::support::scenario::{TIMEOUT, run};
+use crate::support::scenario::{eventually, run};
 
-/// A running `watch`, killed with the test.
-struct Verb {
-    process: Child,
-    out: mpsc::Receiver<String>,
-    err: mpsc::Receiver<String>,
-}
-
-impl Verb {
-    fn start(endpoints: &str, words: &[&str]) -> Self {
-        let mut command = Command::new(binary());
-        command.arg("watch").args(words).env("ETCDCTL_ENDPOINTS", endpoints);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut process = command.spawn().expect("the program starts");
-        let out = lines(process.stdout.take().expect("a pipe"));
-        let err = lines(process.stderr.take().expect("a pipe"));
-        Self { process, out, err }
-    }
-
-    /// The next lines of output.
-    fn prints(&self, count: usize) -> Vec<String> {
-        (0..count).map(|_| self.out.recv_timeout(TIMEOUT).expect("another line in time")).collect()
-    }
-
-    fn says(&mut self, line: &str) {
-        let input = self.process.stdin.as_mut().expect("a pipe");
-        input.write_all(line.as_bytes()).expect("the program reads");
-    }
-
-    fn ends(&mut self) -> Option<i32> {
-        drop(self.process.stdin.take());
-        self.process.wait().expect("the program ends").code()
-    }
-}
-
-impl Drop for Verb {
-    fn drop(&mut self) {
-        // Already gone is what we want.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn lines(pipe: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
-    let (sender, lines) = mpsc::channel();
-    std::thread::spawn(move || {
-        for line in BufReader::new(pipe).lines().map_while(Result::ok) {
-            if sender.send(line).is_err() {
-                return;
-            }
-        }
-    });
-    lines
+fn start(endpoints: &str, arguments: &[&str]) -> Background {
+    Cli::new(["watch"]).args(arguments).env("ETCDCTL_ENDPOINTS", endpoints).interactive().spawn_split()
 }
 
 #[test]
@@ -76,10 +24,10 @@ fn the_subcommand_prints_all_formats_runs_commands_and_reads_interactive_input()
         client.delete("v/a").await.expect("a delete");
         let rev = format!("--rev={first}");
 
-        let simple = Verb::start(&endpoint, &["v/", "--prefix", &rev, "--prev-kv"]);
+        let mut simple = start(&endpoint, &["v/", "--prefix", &rev, "--prev-kv"]);
         let expected = ["PUT", "v/a", "1", "PUT", "v/a", "1", "v/a", "2", "DELETE", "v/a", "2", "v/a", ""];
-        assert_eq!(simple.prints(expected.len()), expected);
-        let json = Verb::start(&endpoint, &["v/a", &rev, "-w", "json"]).prints(1).remove(0);
+        assert_eq!(simple.next_lines(expected.len()).await, expected);
+        let json = start(&endpoint, &["v/a", &rev, "-w", "json"]).next_lines(1).await.remove(0);
         let event =
             format!(r#"{{"key":"di9h","create_revision":{first},"mod_revision":{first},"version":1,"value":"MQ=="}}"#);
         assert!(json.contains(&format!(r#""Events":[{{"kv":{event}}},"#)), "{json}");
@@ -88,7 +36,7 @@ fn the_subcommand_prints_all_formats_runs_commands_and_reads_interactive_input()
             json.ends_with(&format!(r#"{delete}],"CompactRevision":0,"Canceled":false,"Created":false}}"#)),
             "{json}"
         );
-        let fields = Verb::start(&endpoint, &["v/a", &rev, "-w", "fields"]).prints(11);
+        let fields = start(&endpoint, &["v/a", &rev, "-w", "fields"]).next_lines(11).await;
         assert_eq!(
             fields[4..8],
             [
@@ -100,28 +48,31 @@ fn the_subcommand_prints_all_formats_runs_commands_and_reads_interactive_input()
         );
 
         let script = "echo $ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE";
-        let exec = Verb::start(&endpoint, &["v/a", &rev, "--", "sh", "-c", script]);
-        let shown = exec.prints(12);
+        let mut exec = start(&endpoint, &["v/a", &rev, "--", "sh", "-c", script]);
+        let shown = exec.next_lines(12).await;
         let ran: Vec<&String> = shown.iter().filter(|line| line.contains('"')).collect();
         assert_eq!(ran.len(), 3, "{shown:?}");
         assert!(ran[0].ends_with(r#""PUT" "v/a" "1""#) && ran[2].ends_with(r#""DELETE" "v/a" """#), "{ran:?}");
 
-        let mut interactive = Verb::start(&endpoint, &["-i"]);
-        interactive.says("nonsense\n");
-        let complaint = interactive.err.recv_timeout(TIMEOUT).expect("a complaint");
-        assert_eq!(complaint, "Invalid command nonsense (only support watch)");
-        interactive.says(&format!("watch v/a {rev}\n"));
-        assert_eq!(interactive.prints(3), ["PUT", "v/a", "1"]);
-        assert_eq!(interactive.prints(6), ["PUT", "v/a", "2", "DELETE", "v/a", ""]);
-        interactive.says("progress\n");
-        assert_eq!(interactive.prints(1), [format!("progress notify: {}", first + 2)]);
-        assert_eq!(interactive.ends(), Some(1));
+        let mut interactive = start(&endpoint, &["-i"]);
+        interactive.send("nonsense");
+        interactive.prints("\n").await;
+        assert_eq!(interactive.output().lines().next(), Some("Invalid command nonsense (only support watch)"));
+        interactive.send(&format!("watch v/a {rev}"));
+        assert_eq!(interactive.next_lines(3).await, ["PUT", "v/a", "1"]);
+        assert_eq!(interactive.next_lines(6).await, ["PUT", "v/a", "2", "DELETE", "v/a", ""]);
+        interactive.send("progress");
+        assert_eq!(interactive.next_lines(1).await, [format!("progress notify: {}", first + 2)]);
+        interactive.close_input();
+        assert_eq!(interactive.wait().await.code(), Some(1));
 
         let compact = api::etcdserverpb::CompactionRequest { revision: first + 2, physical: true };
         client.kv().compact(compact).await.expect("a compaction");
-        let mut late = Verb::start(&endpoint, &["v/a", &rev]);
-        assert_eq!(late.ends(), Some(1));
-        let said: Vec<String> = late.err.iter().collect();
+        let mut late = start(&endpoint, &["v/a", &rev]);
+        late.close_input();
+        assert_eq!(late.wait().await.code(), Some(1));
+        let errors = late.output();
+        let said: Vec<&str> = errors.lines().collect();
         assert!(said[0].contains("watch was canceled (etcdserver: mvcc: required revision has been compacted)"));
         assert!(said[1].contains("watch is canceled by the server"), "{said:?}");
     });
@@ -132,17 +83,15 @@ fn the_subcommand_resumes_at_another_endpoint_without_a_gap_or_a_repetition() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let endpoints = cluster.endpoints();
-        let verb = Verb::start(&endpoints.join(","), &["e/", "--prefix"]);
+        let mut verb = start(&endpoints.join(","), &["e/", "--prefix"]);
         let writer = cluster.client(2);
         // The watch is from now on: it is there when it shows something.
         let mut shown = Vec::new();
         let mut step = 0u32;
-        while shown.is_empty() {
+        while verb.stdout().is_empty() {
             writer.put(&format!("e/{step}"), "x").await.expect("a put");
             step += 1;
-            while let Ok(line) = verb.out.recv_timeout(Duration::from_millis(100)) {
-                shown.push(line);
-            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
         cluster.kill(0);
         let until = step + 200;
@@ -155,7 +104,7 @@ fn the_subcommand_resumes_at_another_endpoint_without_a_gap_or_a_repetition() {
         }
         let last = format!("e/{}", until - 1);
         while !shown.contains(&last) {
-            shown.extend(verb.prints(1));
+            shown.extend(verb.next_lines(1).await);
         }
         let keys: Vec<&String> = shown.iter().filter(|line| line.starts_with("e/")).collect();
         let first: u32 = keys[0][2..].parse().expect("a number");
@@ -165,8 +114,8 @@ fn the_subcommand_resumes_at_another_endpoint_without_a_gap_or_a_repetition() {
         found.dedup();
         expected.dedup();
         assert_eq!(found, expected);
-        let said: Vec<String> = verb.err.try_iter().collect();
-        assert!(said.iter().any(|line| line.starts_with("resumed at")), "{said:?}");
+        let said = verb.output();
+        assert!(said.lines().any(|line| line.starts_with("resumed at")), "{said:?}");
     });
 }
 
@@ -177,9 +126,13 @@ fn a_watch_backs_off_while_an_edge_refuses_it() {
         let edge = Edge::start(&cluster.nodes[0].endpoint(), &[]).await;
         cluster.kill(0);
         edge.wait_metric("sinew_edge_following", |is_following| is_following == 0.0).await;
-        let (started, watch) = (Instant::now(), Verb::start(&edge.endpoint(), &["key"]));
-        let errors = std::iter::repeat_with(|| watch.err.recv_timeout(TIMEOUT).expect("another attempt"));
-        assert!(errors.filter(|line| line.starts_with("lost")).nth(2).is_some_and(|line| line.contains("no leader")));
+        let (started, watch) = (Instant::now(), start(&edge.endpoint(), &["key"]));
+        let third = eventually("three attempts", || async {
+            let errors = watch.output();
+            let third = complete_lines(&errors).filter(|line| line.starts_with("lost")).nth(2).map(str::to_owned);
+            third.ok_or(errors)
+        });
+        assert!(third.await.contains("no leader"));
         assert!(started.elapsed() >= Duration::from_secs(1), "three attempts without a pause");
     });
 }
