@@ -3,6 +3,7 @@
 //! The output is committed, so that building Sinew needs neither protoc nor a generator. Invariant: the committed files
 //! are exactly what the generator would write; a test checks this.
 
+mod methods;
 mod reference;
 
 use std::collections::BTreeMap;
@@ -95,6 +96,7 @@ fn generate(descriptors: FileDescriptorSet) -> Result<BTreeMap<String, Vec<u8>>,
         let code = std::fs::read(&path).map_err(|error| at(&path, &error))?;
         files.insert(name, code);
     }
+    files.insert(methods::FILE.to_owned(), methods::render(&descriptors).into_bytes());
     files.insert(DESCRIPTOR_FILE.to_owned(), without_comments(descriptors).encode_to_vec());
     Ok(files)
 }

@@ -2,7 +2,7 @@
 //!
 //! Everything below `gen/` is generated from `proto/` by `cargo xtask codegen` and committed. Byte fields are
 //! [`bytes::Bytes`], so a decoded request borrows from the buffer it arrived in. Wire types stop in `server`:
-//! nothing below the purity line may use this crate. Only [`ErrorCode`] and `client_load` are handwritten.
+//! nothing below the purity line may use this crate. Only [`ErrorCode`], [`methods`] and `client_load` are handwritten.
 
 #![expect(
     clippy::allow_attributes,
@@ -13,6 +13,7 @@
 
 mod client_load;
 mod error_code;
+pub mod methods;
 
 pub use error_code::ErrorCode;
 

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use api::ErrorCode;
+use api::methods::Effect;
 use api_server::client_port::streaming;
 use base::Instant;
 use base::limits::{REQUEST_HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
@@ -61,57 +62,6 @@ const HOP_HEADERS: [&str; 10] = [
     "transfer-encoding",
     "upgrade",
 ];
-
-/// The methods that a client may repeat after any failure.
-const REPEATABLE: [&str; 24] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Hash",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.Auth/Authenticate",
-    "/etcdserverpb.Auth/AuthStatus",
-    "/etcdserverpb.Auth/UserGet",
-    "/etcdserverpb.Auth/UserList",
-    "/etcdserverpb.Auth/RoleGet",
-    "/etcdserverpb.Auth/RoleList",
-    "/v3electionpb.Election/Leader",
-    "/v3electionpb.Election/Observe",
-    "/sinew.v1.Jobs/Work",
-    "/sinew.v1.Jobs/Progress",
-    "/sinew.v1.Jobs/List",
-    "/sinew.v1.Jobs/Results",
-    "/sinew.v1.Jobs/Time",
-];
-
-/// What a call may change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effect {
-    Read,
-    Write,
-}
-
-impl Effect {
-    /// The effect of a method, if nothing is known about its request.
-    pub(crate) fn of(path: &str) -> Self {
-        if REPEATABLE.contains(&path) { Self::Read } else { Self::Write }
-    }
-
-    /// The status of a call whose connection failed after it was sent.
-    fn lost(self, error: &hyper::Error) -> Status {
-        debug!(%error, "a forwarded call has failed");
-        match self {
-            Self::Read => Error::unavailable("sinew: the edge has lost the connection to its upstream").into(),
-            Self::Write => Error::from(Uncertainty::ConnectionLost).into(),
-        }
-    }
-}
 
 /// The upstream connection of one client thread.
 pub(crate) struct Forwarder {
@@ -173,7 +123,7 @@ impl Forwarder {
                     let stop = (effect == Effect::Read).then(|| Box::pin(self.edge.stopping()) as _);
                     return Ok(response.map(|inner| Body::new(Relayed { inner: Some(inner), effect, stop })));
                 }
-                Err(mut error) => request = error.take_message().ok_or_else(|| effect.lost(error.error()))?,
+                Err(mut error) => request = error.take_message().ok_or_else(|| lost(effect, error.error()))?,
             }
         }
         Err(unreachable("the connection was closed"))
@@ -295,6 +245,15 @@ fn unreachable(reasons: &str) -> Status {
     Error::unavailable_with(ErrorCode::UpstreamUnreachable, message).into()
 }
 
+/// The status of a call whose connection failed after it was sent.
+fn lost(effect: Effect, error: &hyper::Error) -> Status {
+    debug!(%error, "a forwarded call has failed");
+    match effect {
+        Effect::Read => Error::unavailable("sinew: the edge has lost the connection to its upstream").into(),
+        Effect::Write => Error::from(Uncertainty::ConnectionLost).into(),
+    }
+}
+
 /// An upstream's response. If its connection fails, it ends with a status instead of a reset.
 struct Relayed {
     /// `None` once the response has ended.
@@ -313,7 +272,7 @@ impl http_body::Body for Relayed {
         let status = match Pin::new(inner).poll_frame(task) {
             Poll::Ready(Some(Ok(frame))) => return Poll::Ready(Some(Ok(frame))),
             Poll::Ready(None) => return Poll::Ready(None),
-            Poll::Ready(Some(Err(error))) => self.effect.lost(&error),
+            Poll::Ready(Some(Err(error))) => lost(self.effect, &error),
             Poll::Pending => {
                 let Some(stop) = &mut self.stop else { return Poll::Pending };
                 ready!(stop.as_mut().poll(task));
@@ -326,21 +285,5 @@ impl http_body::Body for Relayed {
 
     fn is_end_stream(&self) -> bool {
         self.inner.as_ref().is_none_or(Incoming::is_end_stream)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use api_server::gateway::Gateway;
-
-    use super::*;
-
-    #[test]
-    fn repeatable_methods_exist_and_all_others_count_as_writes() {
-        let gateway = Gateway::new(0);
-        REPEATABLE.iter().for_each(|path| assert!(gateway.is_grpc_path(path), "{path}"));
-        for path in ["/etcdserverpb.KV/Txn", "/etcdserverpb.Lease/LeaseGrant", "/sinew.v1.Later/Method"] {
-            assert_eq!(Effect::of(path), Effect::Write, "{path}");
-        }
     }
 }

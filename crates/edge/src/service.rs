@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb as pb;
+use api::methods::{Effect, Method};
 use api_server::client_port::body::{RequestBody, ResponseBody};
 use api_server::client_port::call_options::{API_VERSION, CallOptions};
 use api_server::client_port::counted::{self, Received};
@@ -18,7 +19,7 @@ use base::{Consistency, Revision, limits};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use http::request::Parts;
-use http::{Method, Request, Response};
+use http::{Request, Response};
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use member::access::caller::CertificateName;
 use member::config::ClientPing;
@@ -39,21 +40,12 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::endpoints::EdgeEndpoints;
-use crate::forwarder::{self, Effect, Forwarder};
+use crate::forwarder::{self, Forwarder};
 use crate::metadata::{self, VIA};
 use crate::reads;
 use crate::standing::Caller;
 use crate::state::EdgeState;
-use crate::watch_stream::{ELECTION_TIMEOUT, Origin, WATCH, WatchStream};
-
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-const TXN: &str = "/etcdserverpb.KV/Txn";
-const PUT: &str = "/etcdserverpb.KV/Put";
-const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
-const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
-const AUTH_STATUS: &str = "/etcdserverpb.Auth/AuthStatus";
-const AUTH_ENABLE: &str = "/etcdserverpb.Auth/AuthEnable";
+use crate::watch_stream::{ELECTION_TIMEOUT, Origin, WatchStream};
 
 /// How long the response to a write is held back until the copy has the write.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -131,7 +123,7 @@ impl Service for EdgeService {
         Box::pin(requester.scope(async move {
             let Some(open) = open else { return Ok(open_calls::refusal()) };
             let (path, headers) = (request.uri().path(), request.headers());
-            if request.method() != Method::POST || !is_grpc(&request) && !self.common.gateway.is_grpc_path(path) {
+            if request.method() != http::Method::POST || !is_grpc(&request) && !self.common.gateway.is_grpc_path(path) {
                 let response = Box::pin(self.endpoints.serve(&request.map(drop))).await;
                 return Ok(open.hold(response.map(|body| Body::new(body).into()), None));
             }
@@ -175,44 +167,50 @@ impl EdgeService {
             let advice = "sinew: the upstreams of these edges form a loop; check --upstream of each";
             return Err(Error::unavailable(advice).into());
         }
-        if request.uri().path() == RANGE {
+        let method = Method::find(request.uri().path());
+        if method == Some(Method::KvRange) {
             return self.range(self.receive(request).await?).await;
         }
         // Boxed, so that other calls do not enlarge the future of a get.
-        Box::pin(self.other(connection, request)).await
+        Box::pin(self.other(connection, method, request)).await
     }
 
-    async fn other(&self, connection: ConnectionId, request: Incoming) -> Outcome {
+    async fn other(&self, connection: ConnectionId, method: Option<Method>, request: Incoming) -> Outcome {
         let is_follower = metadata::caller(request.headers(), request.extensions()).is_follower;
-        match request.uri().path() {
-            RANGE_STREAM => self.range_stream(self.receive(request).await?).await,
-            TXN => self.txn(self.receive(request).await?).await,
-            PUT => {
+        match method {
+            Some(Method::KvRangeStream) => self.range_stream(self.receive(request).await?).await,
+            Some(Method::KvTxn) => self.txn(self.receive(request).await?).await,
+            Some(Method::KvPut) => {
                 let call = self.receive(request).await?;
                 let needs = Command::Put(convert::put_request(call.decode()?)).needs();
                 self.write(call, &needs).await
             }
-            DELETE_RANGE => {
+            Some(Method::KvDeleteRange) => {
                 let call = self.receive(request).await?;
                 let needs = Command::DeleteRange(convert::delete_request(call.decode()?)).needs();
                 self.write(call, &needs).await
             }
-            WATCH => self.watch(connection, request).await,
-            MEMBER_LIST if !self.edge.config.advertise_client_urls.is_empty() => {
+            Some(Method::Watch) => self.watch(connection, request).await,
+            Some(Method::ClusterMemberList) if !self.edge.config.advertise_client_urls.is_empty() => {
                 self.member_list(self.receive(request).await?).await
             }
-            AUTH_STATUS if is_follower => self.auth_status(self.receive(request).await?).await,
-            AUTH_ENABLE => {
+            Some(Method::AuthStatus) if is_follower => self.auth_status(self.receive(request).await?).await,
+            Some(Method::AuthEnable) => {
                 let response = self.forward(self.receive(request).await?, Effect::Write).await;
                 // The upstream refuses the confirmation, so the copy is closed before the client continues.
                 self.catch_up(Consistency::Strong).await;
                 response
             }
-            path if StandardServices::has_path(path) => {
+            _ if StandardServices::has_path(request.uri().path()) => {
                 Ok(self.standard.call(request.map(Body::new)).await.map(ResponseBody::from))
             }
-            path => {
-                let (effect, (head, body)) = (Effect::of(path), request.into_parts());
+            _ => {
+                if let Some(is_read) = method.and_then(Method::read_if) {
+                    let call = self.receive(request).await?;
+                    let effect = if is_read(call.message.clone()) { Effect::Read } else { Effect::Write };
+                    return self.forward(call, effect).await;
+                }
+                let (effect, (head, body)) = (Effect::of(method), request.into_parts());
                 let response = self.forwarder.call(head.uri.path(), head.headers, Body::new(body), effect).await?;
                 Ok(response.map(ResponseBody::from))
             }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
+use api::methods::{Effect, Method};
 use api_server::client_port::unary::framed;
 use api_server::grpc::input_readiness::InputReadiness;
 use api_server::grpc::watch_fragments::fragments;
@@ -36,13 +37,13 @@ use tonic::{Status, Streaming};
 use watch_hub::{NO_WATCH, Next, PageRead, Refused, Response, ResponseKind, StreamId, WatcherId};
 
 use crate::copy::LocalCopy;
-use crate::forwarder::{self, Effect, Forwarder};
+use crate::forwarder::{self, Forwarder};
 use crate::standing::Caller;
 use crate::state::EdgeState;
 use crate::watch_table::{Side, WatchTable};
 
 /// The path of the method.
-pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const WATCH: &str = Method::Watch.declaration().path;
 /// Stands in for a member's election timeout: a stream that requires a leader waits three times as long for a link.
 pub(crate) const ELECTION_TIMEOUT: Duration = limits::ELECTION_TIMEOUT;
 /// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.

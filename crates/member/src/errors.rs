@@ -610,7 +610,7 @@ pub(crate) fn users_not_supported() -> Error {
     Error::precondition("etcdserver: not capable: upgrade all members to a version that supports users and roles")
 }
 
-/// The method does not exist, or has no rule in `access::rules`.
+/// The method does not exist.
 pub fn unknown_method(path: &str) -> Error {
     Error::unsupported(format!("unknown method {path}"))
 }

@@ -1,6 +1,6 @@
 //! The HTTP paths of the gRPC methods.
 //!
-//! etcd's paths follow no rule, so they are listed. The paths of Sinew's own services are derived from the descriptors:
+//! etcd's paths follow no rule, so [`api::methods`] lists them. Those of Sinew's own services are derived:
 //! `sinew.v1.Jobs/Submit` is `/v3/sinew/jobs/submit`.
 //!
 //! Invariant: every method has a path; a test checks this.
@@ -8,66 +8,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use api::methods::Method;
 use http::Uri;
 use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 
 /// Clients that were written for etcd 3.2 and 3.3 use the last two.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
-const OWN_PACKAGE: &str = "sinew.v1";
-
-/// The paths of etcd's methods, without their prefix.
-const ETCD_PATHS: &[(&str, &[&str])] = &[
-    ("etcdserverpb.KV.Range", &["kv/range"]),
-    // This path is Sinew's own.
-    ("etcdserverpb.KV.RangeStream", &["kv/rangestream"]),
-    ("etcdserverpb.KV.Put", &["kv/put"]),
-    ("etcdserverpb.KV.DeleteRange", &["kv/deleterange"]),
-    ("etcdserverpb.KV.Txn", &["kv/txn"]),
-    ("etcdserverpb.KV.Compact", &["kv/compaction"]),
-    ("etcdserverpb.Watch.Watch", &["watch"]),
-    ("etcdserverpb.Lease.LeaseGrant", &["lease/grant"]),
-    ("etcdserverpb.Lease.LeaseRevoke", &["lease/revoke", "kv/lease/revoke"]),
-    ("etcdserverpb.Lease.LeaseKeepAlive", &["lease/keepalive"]),
-    ("etcdserverpb.Lease.LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"]),
-    ("etcdserverpb.Lease.LeaseLeases", &["lease/leases", "kv/lease/leases"]),
-    ("etcdserverpb.Cluster.MemberAdd", &["cluster/member/add"]),
-    ("etcdserverpb.Cluster.MemberRemove", &["cluster/member/remove"]),
-    ("etcdserverpb.Cluster.MemberUpdate", &["cluster/member/update"]),
-    ("etcdserverpb.Cluster.MemberList", &["cluster/member/list"]),
-    ("etcdserverpb.Cluster.MemberPromote", &["cluster/member/promote"]),
-    ("etcdserverpb.Maintenance.Alarm", &["maintenance/alarm"]),
-    ("etcdserverpb.Maintenance.Status", &["maintenance/status"]),
-    ("etcdserverpb.Maintenance.Defragment", &["maintenance/defragment"]),
-    ("etcdserverpb.Maintenance.Hash", &["maintenance/hash"]),
-    ("etcdserverpb.Maintenance.HashKV", &["maintenance/hashkv"]),
-    ("etcdserverpb.Maintenance.Snapshot", &["maintenance/snapshot"]),
-    ("etcdserverpb.Maintenance.MoveLeader", &["maintenance/transfer-leadership"]),
-    ("etcdserverpb.Maintenance.Downgrade", &["maintenance/downgrade"]),
-    ("etcdserverpb.Auth.AuthEnable", &["auth/enable"]),
-    ("etcdserverpb.Auth.AuthDisable", &["auth/disable"]),
-    ("etcdserverpb.Auth.AuthStatus", &["auth/status"]),
-    ("etcdserverpb.Auth.Authenticate", &["auth/authenticate"]),
-    ("etcdserverpb.Auth.UserAdd", &["auth/user/add"]),
-    ("etcdserverpb.Auth.UserGet", &["auth/user/get"]),
-    ("etcdserverpb.Auth.UserList", &["auth/user/list"]),
-    ("etcdserverpb.Auth.UserDelete", &["auth/user/delete"]),
-    ("etcdserverpb.Auth.UserChangePassword", &["auth/user/changepw"]),
-    ("etcdserverpb.Auth.UserGrantRole", &["auth/user/grant"]),
-    ("etcdserverpb.Auth.UserRevokeRole", &["auth/user/revoke"]),
-    ("etcdserverpb.Auth.RoleAdd", &["auth/role/add"]),
-    ("etcdserverpb.Auth.RoleGet", &["auth/role/get"]),
-    ("etcdserverpb.Auth.RoleList", &["auth/role/list"]),
-    ("etcdserverpb.Auth.RoleDelete", &["auth/role/delete"]),
-    ("etcdserverpb.Auth.RoleGrantPermission", &["auth/role/grant"]),
-    ("etcdserverpb.Auth.RoleRevokePermission", &["auth/role/revoke"]),
-    ("v3lockpb.Lock.Lock", &["lock/lock"]),
-    ("v3lockpb.Lock.Unlock", &["lock/unlock"]),
-    ("v3electionpb.Election.Campaign", &["election/campaign"]),
-    ("v3electionpb.Election.Proclaim", &["election/proclaim"]),
-    ("v3electionpb.Election.Leader", &["election/leader"]),
-    ("v3electionpb.Election.Observe", &["election/observe"]),
-    ("v3electionpb.Election.Resign", &["election/resign"]),
-];
+const OWN_PREFIX: &str = "/sinew.v1.";
 
 /// Whether `path` begins with one of the gateway's prefixes.
 pub(crate) fn is_path(path: &str) -> bool {
@@ -95,22 +42,21 @@ pub(crate) struct Routes(HashMap<String, Arc<Route>>);
 impl Routes {
     pub(crate) fn new() -> Self {
         let mut routes = HashMap::new();
-        for method in methods() {
-            let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        for (method, descriptor) in methods() {
             let route = Arc::new(Route {
-                uri: path.parse().expect("the names of services and methods are valid in a path"),
-                request: method.input(),
-                response: method.output(),
-                receives_many: method.is_client_streaming(),
-                sends_many: method.is_server_streaming(),
-                is_range: method.full_name() == "etcdserverpb.KV.Range",
-                is_open_ended: match method.full_name() {
-                    "v3lockpb.Lock.Lock" | "v3electionpb.Election.Campaign" => true,
-                    "etcdserverpb.Lease.LeaseKeepAlive" => false,
-                    _ => method.is_server_streaming(),
+                uri: Uri::from_static(method.declaration().path),
+                request: descriptor.input(),
+                response: descriptor.output(),
+                receives_many: descriptor.is_client_streaming(),
+                sends_many: descriptor.is_server_streaming(),
+                is_range: method == Method::KvRange,
+                is_open_ended: match method {
+                    Method::Lock | Method::ElectionCampaign => true,
+                    Method::LeaseKeepAlive => false,
+                    _ => descriptor.is_server_streaming(),
                 },
             });
-            routes.extend(paths_of(&method).into_iter().map(|path| (path, Arc::clone(&route))));
+            routes.extend(paths_of(method).into_iter().map(|path| (path, Arc::clone(&route))));
         }
         Self(routes)
     }
@@ -130,19 +76,22 @@ fn without_prefix(path: &str) -> Option<&str> {
     PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
 }
 
-fn methods() -> Vec<MethodDescriptor> {
+/// The methods that have a descriptor: all but those of the health service.
+fn methods() -> Vec<(Method, MethodDescriptor)> {
     let pool = DescriptorPool::decode(api::FILE_DESCRIPTOR_SET);
     let pool = pool.expect("the committed descriptors are valid: checked by a test");
-    pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
+    let with_descriptor = |&method: &Method| {
+        let service = pool.get_service_by_name(method.declaration().service)?;
+        Some((method, service.methods().find(|descriptor| descriptor.name() == method.declaration().name)?))
+    };
+    Method::ALL.iter().filter_map(with_descriptor).collect()
 }
 
-fn paths_of(method: &MethodDescriptor) -> Vec<String> {
-    let service = method.parent_service();
-    if service.package_name() == OWN_PACKAGE {
-        return vec![format!("sinew/{}/{}", service.name(), method.name()).to_ascii_lowercase()];
+fn paths_of(method: Method) -> Vec<String> {
+    match method.declaration().path.strip_prefix(OWN_PREFIX) {
+        Some(name) => vec![format!("sinew/{name}").to_ascii_lowercase()],
+        None => method.json_paths().iter().map(|path| (*path).to_owned()).collect(),
     }
-    let listed = ETCD_PATHS.iter().filter(|(name, _)| *name == method.full_name());
-    listed.flat_map(|(_, paths)| paths.iter().map(|path| (*path).to_owned())).collect()
 }
 
 #[cfg(test)]
@@ -152,12 +101,12 @@ mod tests {
     #[test]
     fn every_method_has_a_path_of_its_own_under_every_prefix() {
         let routes = Routes::new();
-        for method in methods() {
-            let paths = paths_of(&method);
-            assert!(!paths.is_empty(), "{} has no path", method.full_name());
+        for (method, descriptor) in methods() {
+            let paths = paths_of(method);
+            assert!(!paths.is_empty(), "{} has no path", descriptor.full_name());
             for path in PREFIXES.iter().flat_map(|prefix| paths.iter().map(move |path| format!("{prefix}{path}"))) {
                 let found = routes.find(&path).expect("a route").uri.path();
-                assert_eq!(found[1..].replace('/', "."), method.full_name(), "{path}");
+                assert_eq!(found[1..].replace('/', "."), descriptor.full_name(), "{path}");
                 assert!(routes.has_method(found));
             }
         }
@@ -169,16 +118,18 @@ mod tests {
 
     #[test]
     fn every_listed_method_exists() {
-        let methods = methods();
-        for (name, _) in ETCD_PATHS {
-            assert!(methods.iter().any(|method| method.full_name() == *name), "{name}");
+        let routes = Routes::new();
+        for &method in Method::ALL {
+            let is_health = matches!(method, Method::HealthCheck | Method::HealthWatch);
+            assert_eq!(routes.has_method(method.declaration().path), !is_health, "{method:?}");
+            assert!(method.json_paths().iter().all(|path| routes.0.contains_key(*path)), "{method:?}");
         }
     }
 
     #[test]
     fn the_manual_lists_the_paths_of_etcd() {
         let manual = include_str!("../../../../docs/http.md");
-        for path in ETCD_PATHS.iter().flat_map(|(_, paths)| *paths) {
+        for path in Method::ALL.iter().flat_map(|method| method.json_paths()) {
             let (directory, name) = path.rsplit_once('/').unwrap_or((path, path));
             let (directory, name) = (format!("| `/v3/{directory}"), format!("{name}`"));
             assert!(manual.lines().any(|line| line.starts_with(&directory) && line.contains(&name)), "{path}");

@@ -1,6 +1,6 @@
 //! `etcdserverpb.Auth`: users, roles, and tokens.
 //!
-//! Calls are authorized before they reach this service (`access::rules`). The exception is checked here: users may read
+//! Calls are authorized before they reach this service (`api::methods`). The exception is checked here: users may read
 //! their own record and their own roles.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The `sinew.v1.Import` service, through which an importer fills a standby.
 //!
-//! Calls are authorized before they reach this service (`access::rules`), and steps again when they are applied.
+//! Calls are authorized before they reach this service (`api::methods`), and steps again when they are applied.
 
 use std::sync::Arc;
 

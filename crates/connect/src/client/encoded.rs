@@ -5,6 +5,7 @@
 
 use std::pin::Pin;
 
+use api::methods::UnaryRequest;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use prost::Message;
 use tonic::client::Grpc;
@@ -12,8 +13,6 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-
-use super::methods::UnaryRequest;
 
 /// gRPC's usual limit on the size of a response, for methods that return no stored data.
 pub const RECEIVE_BYTES_DEFAULT: usize = 4 * 1024 * 1024;

@@ -1,7 +1,6 @@
 //! The client of the command-line tools: sends each request to the first endpoint that responds.
 
 mod encoded;
-mod methods;
 mod retry;
 mod session;
 
@@ -38,8 +37,8 @@ use crate::server_error::{ServerError, has_etcd_prefix};
 use crate::transport::{self, Dialler, TlsRejection};
 use crate::{Failure, Settings};
 
+pub use api::methods::UnaryRequest;
 pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};
-pub use methods::UnaryRequest;
 pub use retry::Kind;
 pub use session::{Session, WatchStream};
 

@@ -6,12 +6,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::methods::UnaryRequest;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status};
 
 use super::encoded::{self, Boxed, RECEIVE_BYTES_DEFAULT};
-use super::methods::UnaryRequest;
 use super::{AttemptError, Client, is_stale_token};
 use crate::Failure;
 use crate::server_error::ServerError;

@@ -7,7 +7,6 @@
 //! | [`token`] | tokens that every member signs and verifies; `jwt` for those that other programs can read |
 //! | [`token_keys`] | the JWT keys, reloaded when their files change |
 //! | [`password`] | bcrypt hashing, with limited concurrency |
-//! | [`rules`] | the role required for each call that names no keys |
 //! | [`state`] | users and roles as this member has applied them |
 //! | [`audit`] | the audit log |
 //!
@@ -20,7 +19,6 @@ mod config;
 pub mod join_token;
 mod jwt;
 pub mod password;
-pub(crate) mod rules;
 pub(crate) mod state;
 mod token;
 mod token_keys;

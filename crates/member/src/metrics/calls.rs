@@ -10,128 +10,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Instant;
 
+use api::methods::{Declaration, Kind, Method};
 use parking_lot::Mutex;
 use tonic::Code;
 
 use crate::metrics::{Counter, Histogram, header};
 
-/// Which side sends more than one message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Unary,
-    Client,
-    Server,
-    Both,
-}
-
-impl Kind {
-    /// Whether clients send more than one message.
-    fn receives_many(self) -> bool {
-        matches!(self, Self::Client | Self::Both)
-    }
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Unary => "unary",
-            Self::Client => "client_stream",
-            Self::Server => "server_stream",
-            Self::Both => "bidi_stream",
-        }
-    }
-}
-
-/// All methods that are served, those called most first; a test compares them with the committed descriptors.
-const METHODS: [(&str, &str, Kind); 86] = [
-    ("etcdserverpb.KV", "Range", Kind::Unary),
-    ("etcdserverpb.KV", "Put", Kind::Unary),
-    ("etcdserverpb.KV", "Txn", Kind::Unary),
-    ("etcdserverpb.KV", "DeleteRange", Kind::Unary),
-    ("etcdserverpb.KV", "RangeStream", Kind::Server),
-    ("etcdserverpb.KV", "Compact", Kind::Unary),
-    ("etcdserverpb.Watch", "Watch", Kind::Both),
-    ("etcdserverpb.Lease", "LeaseGrant", Kind::Unary),
-    ("etcdserverpb.Lease", "LeaseRevoke", Kind::Unary),
-    ("etcdserverpb.Lease", "LeaseKeepAlive", Kind::Both),
-    ("etcdserverpb.Lease", "LeaseTimeToLive", Kind::Unary),
-    ("etcdserverpb.Lease", "LeaseLeases", Kind::Unary),
-    ("etcdserverpb.Maintenance", "Alarm", Kind::Unary),
-    ("etcdserverpb.Maintenance", "Status", Kind::Unary),
-    ("etcdserverpb.Maintenance", "Defragment", Kind::Unary),
-    ("etcdserverpb.Maintenance", "Hash", Kind::Unary),
-    ("etcdserverpb.Maintenance", "HashKV", Kind::Unary),
-    ("etcdserverpb.Maintenance", "Snapshot", Kind::Server),
-    ("etcdserverpb.Maintenance", "MoveLeader", Kind::Unary),
-    ("etcdserverpb.Maintenance", "Downgrade", Kind::Unary),
-    ("etcdserverpb.Cluster", "MemberAdd", Kind::Unary),
-    ("etcdserverpb.Cluster", "MemberRemove", Kind::Unary),
-    ("etcdserverpb.Cluster", "MemberUpdate", Kind::Unary),
-    ("etcdserverpb.Cluster", "MemberList", Kind::Unary),
-    ("etcdserverpb.Cluster", "MemberPromote", Kind::Unary),
-    ("v3lockpb.Lock", "Lock", Kind::Unary),
-    ("v3lockpb.Lock", "Unlock", Kind::Unary),
-    ("v3electionpb.Election", "Campaign", Kind::Unary),
-    ("v3electionpb.Election", "Proclaim", Kind::Unary),
-    ("v3electionpb.Election", "Leader", Kind::Unary),
-    ("v3electionpb.Election", "Observe", Kind::Server),
-    ("v3electionpb.Election", "Resign", Kind::Unary),
-    ("etcdserverpb.Auth", "AuthEnable", Kind::Unary),
-    ("etcdserverpb.Auth", "AuthDisable", Kind::Unary),
-    ("etcdserverpb.Auth", "AuthStatus", Kind::Unary),
-    ("etcdserverpb.Auth", "Authenticate", Kind::Unary),
-    ("etcdserverpb.Auth", "UserAdd", Kind::Unary),
-    ("etcdserverpb.Auth", "UserGet", Kind::Unary),
-    ("etcdserverpb.Auth", "UserList", Kind::Unary),
-    ("etcdserverpb.Auth", "UserDelete", Kind::Unary),
-    ("etcdserverpb.Auth", "UserChangePassword", Kind::Unary),
-    ("etcdserverpb.Auth", "UserGrantRole", Kind::Unary),
-    ("etcdserverpb.Auth", "UserRevokeRole", Kind::Unary),
-    ("etcdserverpb.Auth", "RoleAdd", Kind::Unary),
-    ("etcdserverpb.Auth", "RoleGet", Kind::Unary),
-    ("etcdserverpb.Auth", "RoleList", Kind::Unary),
-    ("etcdserverpb.Auth", "RoleDelete", Kind::Unary),
-    ("etcdserverpb.Auth", "RoleGrantPermission", Kind::Unary),
-    ("etcdserverpb.Auth", "RoleRevokePermission", Kind::Unary),
-    ("sinew.v1.Events", "List", Kind::Unary),
-    ("sinew.v1.Import", "Status", Kind::Unary),
-    ("sinew.v1.Import", "Changes", Kind::Unary),
-    ("sinew.v1.Import", "Leases", Kind::Unary),
-    ("sinew.v1.Import", "Users", Kind::Unary),
-    ("sinew.v1.Import", "Finish", Kind::Unary),
-    ("sinew.v1.Insight", "Top", Kind::Unary),
-    ("sinew.v1.Limits", "Set", Kind::Unary),
-    ("sinew.v1.Limits", "Remove", Kind::Unary),
-    ("sinew.v1.Limits", "List", Kind::Unary),
-    ("sinew.v1.Replication", "Status", Kind::Unary),
-    ("sinew.v1.Replication", "Report", Kind::Unary),
-    ("sinew.v1.Replication", "Forget", Kind::Unary),
-    ("sinew.v1.Replication", "Fence", Kind::Unary),
-    ("sinew.v1.Partitions", "List", Kind::Unary),
-    ("sinew.v1.Partitions", "Locate", Kind::Unary),
-    ("sinew.v1.Partitions", "AddRule", Kind::Unary),
-    ("sinew.v1.Partitions", "Transactions", Kind::Unary),
-    ("sinew.v1.Partitions", "Resolve", Kind::Unary),
-    ("sinew.v1.Nodes", "List", Kind::Unary),
-    ("sinew.v1.Nodes", "Availability", Kind::Unary),
-    ("sinew.v1.Nodes", "Token", Kind::Unary),
-    ("sinew.v1.Nodes", "Drain", Kind::Unary),
-    ("sinew.v1.Nodes", "Remove", Kind::Unary),
-    ("sinew.v1.Nodes", "Configure", Kind::Unary),
-    ("sinew.v1.Nodes", "RecoverPartition", Kind::Unary),
-    ("sinew.v1.Nodes", "Grow", Kind::Unary),
-    ("sinew.v1.Nodes", "Advise", Kind::Unary),
-    ("sinew.v1.Jobs", "Submit", Kind::Client),
-    ("sinew.v1.Jobs", "Work", Kind::Both),
-    ("sinew.v1.Jobs", "Progress", Kind::Unary),
-    ("sinew.v1.Jobs", "List", Kind::Unary),
-    ("sinew.v1.Jobs", "Change", Kind::Unary),
-    ("sinew.v1.Jobs", "Results", Kind::Server),
-    ("sinew.v1.Jobs", "Time", Kind::Unary),
-    ("grpc.health.v1.Health", "Check", Kind::Unary),
-    ("grpc.health.v1.Health", "Watch", Kind::Server),
-];
-/// Unary methods that block on other clients or scan all data. They are never reported as slow.
-const LONG_RUNNING: [&str; 8] =
-    ["Lock", "Campaign", "Progress", "Compact", "Defragment", "Hash", "HashKV", "MoveLeader"];
 /// The codes of gRPC, by number, as the metric names them.
 const CODES: [&str; 17] = [
     "OK",
@@ -178,15 +62,14 @@ pub struct Calls {
 impl Calls {
     /// Counts the start of a call. Returns `None` for an unknown method.
     pub fn start(self: &Arc<Self>, path: &str, client_version: Option<&http::HeaderValue>) -> Option<Call> {
-        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-        let method = METHODS.iter().position(|method| method.1 == name && method.0 == service)?;
+        let method = Method::find(path)?;
         let call = Call { calls: Arc::clone(self), method, code: Code::Cancelled, begun: Instant::now() };
         call.counters().started.add(1);
         let version = client_version.map_or(0, |version| {
             CLIENT_VERSIONS.iter().position(|known| version == known).unwrap_or(CLIENT_VERSIONS.len() - 1)
         });
         self.by_version[version][usize::from(!call.is_unary())].add(1);
-        if !call.kind().receives_many() {
+        if !receives_many(method) {
             call.counters().received.add(1);
         }
         Some(call)
@@ -201,7 +84,7 @@ impl AllCalls {
     /// Counters for one more thread.
     pub fn for_thread(&self) -> Arc<Calls> {
         let calls = Arc::new(Calls {
-            methods: METHODS.iter().map(|_| MethodCalls::default()).collect(),
+            methods: Method::ALL.iter().map(|_| MethodCalls::default()).collect(),
             by_version: Default::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
@@ -215,7 +98,7 @@ impl AllCalls {
         let threads = self.0.lock();
         let mut family = |name: &str, help: &str, counter: &dyn Fn(&MethodCalls) -> &Counter| {
             header(out, name, "counter", help);
-            for (at, method) in METHODS.iter().enumerate() {
+            for (at, method) in Method::ALL.iter().enumerate() {
                 let sum: u64 = threads.iter().map(|calls| counter(&calls.methods[at]).get()).sum();
                 let labels = labels(*method);
                 writeln!(out, "{name}{{{labels}}} {sum}").expect("writing to a String cannot fail");
@@ -226,7 +109,7 @@ impl AllCalls {
         family("grpc_server_msg_sent_total", "gRPC messages sent by the server.", &|calls| &calls.sent);
         let name = "grpc_server_handled_total";
         header(out, name, "counter", "RPCs completed on the server, regardless of success or failure.");
-        for (at, method) in METHODS.iter().enumerate() {
+        for (at, method) in Method::ALL.iter().enumerate() {
             for (code, word) in CODES.iter().enumerate() {
                 let sum: u64 = threads.iter().map(|calls| calls.methods[at].handled[code].get()).sum();
                 if sum > 0 || code == 0 {
@@ -238,7 +121,7 @@ impl AllCalls {
         }
         let name = "grpc_server_handling_seconds";
         header(out, name, "histogram", "Time from the request to the end of the response, by method.");
-        for (at, method) in METHODS.iter().enumerate() {
+        for (at, method) in Method::ALL.iter().enumerate() {
             let took: Vec<&Histogram> = threads.iter().map(|calls| &calls.methods[at].took).collect();
             // Methods that were never called are left out, since each takes twenty lines.
             if took.iter().any(|took| !took.is_empty()) {
@@ -271,15 +154,27 @@ pub fn word(code: Code) -> &'static str {
     CODES[code as usize]
 }
 
-fn labels((service, name, kind): (&str, &str, Kind)) -> String {
-    format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{}\"", kind.name())
+fn labels(method: Method) -> String {
+    let Declaration { service, name, kind, .. } = method.declaration();
+    let kind = match kind {
+        Kind::Unary => "unary",
+        Kind::ClientStream => "client_stream",
+        Kind::ServerStream => "server_stream",
+        Kind::BidiStream => "bidi_stream",
+    };
+    format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")
+}
+
+/// Whether clients send more than one message.
+fn receives_many(method: Method) -> bool {
+    matches!(method.declaration().kind, Kind::ClientStream | Kind::BidiStream)
 }
 
 /// A call in progress. It counts as handled when it is dropped.
 #[derive(Debug)]
 pub struct Call {
     calls: Arc<Calls>,
-    method: usize,
+    method: Method,
     /// What the client received; canceled until it receives something.
     code: Code,
     begun: Instant,
@@ -287,26 +182,22 @@ pub struct Call {
 
 impl Call {
     fn counters(&self) -> &MethodCalls {
-        &self.calls.methods[self.method]
-    }
-
-    fn kind(&self) -> Kind {
-        METHODS[self.method].2
+        &self.calls.methods[self.method as usize]
     }
 
     /// Whether the call has one request and one response.
     pub fn is_unary(&self) -> bool {
-        self.kind() == Kind::Unary
+        self.method.declaration().kind == Kind::Unary
     }
 
     /// Whether the call is reported if it is slow.
     pub fn should_be_quick(&self) -> bool {
-        self.is_unary() && !LONG_RUNNING.contains(&METHODS[self.method].1)
+        self.is_unary() && !self.method.is_long_running()
     }
 
     /// Service and name.
     pub fn method(&self) -> (&'static str, &'static str) {
-        let (service, name, _) = METHODS[self.method];
+        let Declaration { service, name, .. } = *self.method.declaration();
         (service, name)
     }
 
@@ -336,7 +227,7 @@ impl Call {
 #[derive(Debug)]
 pub struct Incoming {
     calls: Arc<Calls>,
-    method: usize,
+    method: Method,
 }
 
 impl Incoming {
@@ -344,8 +235,8 @@ impl Incoming {
     pub fn add(&self, messages: u64, bytes: u64) {
         self.calls.received_bytes.add(bytes);
         // The only message of other calls was counted when they started.
-        if METHODS[self.method].2.receives_many() {
-            self.calls.methods[self.method].received.add(messages);
+        if receives_many(self.method) {
+            self.calls.methods[self.method as usize].received.add(messages);
         }
     }
 }
@@ -359,34 +250,19 @@ impl Drop for Call {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
 
     #[test]
     fn every_method_that_is_served_is_known() {
-        let set = prost_types::FileDescriptorSet::decode(api::FILE_DESCRIPTOR_SET).expect("committed and valid");
-        let mut known = 0;
-        for file in &set.file {
-            for service in &file.service {
-                let service_name = format!("{}.{}", file.package(), service.name());
-                for method in &service.method {
-                    let kind = match (method.client_streaming(), method.server_streaming()) {
-                        (false, false) => Kind::Unary,
-                        (false, true) => Kind::Server,
-                        (true, false) => Kind::Client,
-                        (true, true) => Kind::Both,
-                    };
-                    let expected = (service_name.as_str(), method.name(), kind);
-                    assert!(METHODS.contains(&expected), "{expected:?}");
-                    known += 1;
-                }
-            }
+        let (all, mut text) = (AllCalls::default(), String::new());
+        let calls = all.for_thread();
+        for (count, method) in Method::ALL.iter().enumerate() {
+            (0..count).for_each(|_| drop(calls.start(method.declaration().path, None).expect("a known method")));
         }
-        for name in LONG_RUNNING {
-            assert!(METHODS.iter().any(|(_, known, kind)| *known == name && *kind == Kind::Unary), "{name}");
+        all.write(&mut text);
+        for (count, &method) in Method::ALL.iter().enumerate() {
+            assert!(text.contains(&format!("grpc_server_started_total{{{}}} {count}\n", labels(method))), "{method:?}");
         }
-        // Plus the two methods of the health service, which has its own descriptors.
-        assert_eq!(METHODS.len(), known + 2);
+        assert!(text.contains(r#"{grpc_method="Submit",grpc_service="sinew.v1.Jobs",grpc_type="client_stream"}"#));
     }
 }

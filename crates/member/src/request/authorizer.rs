@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use api::methods::Access;
 use futures_util::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use mvcc::{Auth, Command, Identity, Need, Reject, Right, Span, View};
@@ -20,7 +21,6 @@ use super::context::Sender;
 use super::{Context, NodeClient, OnLearner, Partitioned};
 use crate::access::audit::{self, Entry};
 use crate::access::caller::{Caller, FromMember, TOKEN_HEADERS};
-use crate::access::rules;
 use crate::errors::{self, Denial, Error};
 use crate::shared::clients::Connection;
 use crate::shared::requester::Requester;
@@ -105,12 +105,13 @@ impl Authorizer {
         if self.caller(context).is_none() {
             return Ok(());
         }
-        match rules::rule(path).map(rules::Rule::need) {
-            Some(Some(need)) => self.allow(context, || vec![need]).await.map(drop),
-            Some(None) => Ok(()),
-            None if self.state.access.state.is_enabled() => Err(errors::unknown_method(path)),
-            None => Ok(()),
-        }
+        let need = match Access::of(path) {
+            Some(Access::User) => Need::User,
+            Some(Access::Root) => Need::Root,
+            None if self.state.access.state.is_enabled() => return Err(errors::unknown_method(path)),
+            Some(Access::Open | Access::Request) | None => return Ok(()),
+        };
+        self.allow(context, || vec![need]).await.map(drop)
     }
 
     /// Checks that the client has the permissions in `needs`. After a read, pass the verdict to [`Self::confirm`].

@@ -1,6 +1,6 @@
 //! Reports this member's load, which is its hot keys and connected clients, and what the whole store holds.
 //!
-//! Invariant: every report and sample comes from [`Inspector`]. They reveal keys and clients, so `access::rules`
+//! Invariant: every report and sample comes from [`Inspector`]. They reveal keys and clients, so `api::methods`
 //! requires the root role for the calls.
 
 use std::collections::{BTreeMap, BTreeSet};

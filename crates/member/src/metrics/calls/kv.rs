@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{AllCalls, METHODS};
+use api::methods::Method;
+
+use super::AllCalls;
 use crate::metrics::BOUNDS;
 
 /// Counts of finished calls.
@@ -29,10 +31,10 @@ impl AllCalls {
     pub fn kv(&self) -> KvCalls {
         let mut sum = KvCalls { reads: vec![0; BOUNDS.len() + 1], writes: vec![0; BOUNDS.len() + 1], errors: 0 };
         let threads = self.0.lock();
-        for (calls, (service, name, _)) in threads.iter().flat_map(|thread| thread.methods.iter().zip(&METHODS)) {
-            let counts = match (*service, *name) {
-                ("etcdserverpb.KV", "Range") => &mut sum.reads,
-                ("etcdserverpb.KV", "Put" | "DeleteRange" | "Txn") => &mut sum.writes,
+        for (calls, method) in threads.iter().flat_map(|thread| thread.methods.iter().zip(Method::ALL)) {
+            let counts = match method {
+                Method::KvRange => &mut sum.reads,
+                Method::KvPut | Method::KvDeleteRange | Method::KvTxn => &mut sum.writes,
                 _ => continue,
             };
             for (count, bucket) in counts.iter_mut().zip(&calls.took.buckets) {
