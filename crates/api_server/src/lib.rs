@@ -4,12 +4,12 @@
 //! |---|---|
 //! | [`client_thread`] | starts a thread that serves clients |
 //! | [`client_port`] | accepts client connections; decodes calls and encodes responses |
-//! | [`console`] | the web console: its files, and the read-only requests of its pages |
+//! | `console` | the web console: its files, and the read-only requests of its pages |
 //! | [`gateway`] | the JSON gateway: transcodes HTTP and WebSocket requests to gRPC calls |
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
-//! | [`jobs`] | the `Jobs` service: assigns tasks to workers, and does the housekeeping of jobs |
+//! | `jobs` | the `Jobs` service: assigns tasks to workers, and does the housekeeping of jobs |
 //! | [`grpc`] | one file for each other gRPC service: converts wire types and delegates |
-//! | [`recorder`] | an hour of this member's counters and busiest clients, and its last slow calls |
+//! | `recorder` | an hour of this member's counters and busiest clients, and its last slow calls |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle).
 

@@ -11,7 +11,7 @@
 //!   granted the same token;
 //! * *held*: no contender existed at or after a revision at which it is known to be gone: deleted, released, or ended
 //!   with its lease;
-//! * *kept*: a holder does not lose the lock while its lease must live, unless it releases the lock ([`tenure`]);
+//! * *kept*: a holder does not lose the lock while its lease must live, unless it releases the lock (`tenure`);
 //! * *fenced*: values of a `fence` workload, which are tokens, never fall from one revision to the next.
 //!
 //! It follows that tokens increase over time and that holders do not overlap: an acquisition invoked after another

@@ -11,7 +11,7 @@ use mvcc::{Compare, Op, OpResult, Txn, TxnResult};
 
 use crate::txn;
 
-/// Maximum parts per request. Together with the operations of the largest part, they stay within [`OPS_MAX`].
+/// Maximum parts per request. Together with the operations of the largest part, they stay within `OPS_MAX`.
 pub const PARTS_MAX: usize = 110;
 /// etcd's limit on the operations or compares of a transaction, including those of enclosing transactions.
 const OPS_MAX: usize = base::limits::TXN_OPS_MAX;

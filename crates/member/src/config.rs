@@ -42,7 +42,7 @@ pub enum AutoCompaction {
     Revisions(i64),
 }
 
-/// Everything [`crate::Server::start`] needs.
+/// Everything `server::Server::start` needs.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Human-readable member name, unique in the cluster.

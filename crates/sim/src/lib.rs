@@ -1,6 +1,6 @@
 //! A deterministic simulator: a whole cluster in one thread and in virtual time, with injected faults.
 //!
-//! [`run`] takes a [`Config`] and returns a [`Report`]. The node, the write-ahead log and the state machine are the
+//! [`run()`] takes a [`Config`] and returns a [`Report`]. The node, the write-ahead log and the state machine are the
 //! production code. Clock, network, disks and threads are models: this is the second host of `node`, after the server.
 //!
 //! ```text
@@ -11,7 +11,7 @@
 //!    ledger: what is synced ── every promise      agreement: what all replicas share
 //! ```
 //!
-//! [`shrink`] reduces a failing run to a smaller one, and [`report_html`] shows a run as a page.
+//! [`shrink()`] reduces a failing run to a smaller one, and [`report_html`] shows a run as a page.
 //!
 //! Invariant: a run is a function of its configuration, byte for byte. The crate prints nothing.
 

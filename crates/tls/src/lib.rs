@@ -5,11 +5,11 @@
 //! | [`settings`] | the validated flags: which certificate to present, and which to trust |
 //! | [`files`] | certificates, keys and revocation lists, read from PEM files |
 //! | [`certificate`] | the names and validity period of a certificate |
-//! | [`normalize`] | rewrites certificates that etcd accepts into the profile that `webpki` parses |
-//! | [`chain`] | verifies that a chain leads to a trusted authority |
-//! | [`rejection`] | reasons to reject a certificate for which `rustls` has no error |
+//! | `normalize` | rewrites certificates that etcd accepts into the profile that `webpki` parses |
+//! | `chain` | verifies that a chain leads to a trusted authority |
+//! | `rejection` | reasons to reject a certificate for which `rustls` has no error |
 //! | [`rules`] | checks beyond a valid chain: revocation, allowed names |
-//! | [`verify`] | verifies the chain, then the rules; remembers rejected certificates |
+//! | `verify` | verifies the chain, then the rules; remembers rejected certificates |
 //! | [`messages`] | error messages for failed handshakes that say what to do |
 //! | [`reload`] | the current certificates, read again when the files change |
 //! | [`socket`] | a connection with or without TLS |

@@ -5,7 +5,7 @@
 //! `store` a few keys, `world` the transitions, `nodes` and `logs` their effects, and `invariants` the checks.
 //!
 //! Small searches visit every state within their bounds ([`run`]). Long walks choose steps at random, then stop all
-//! faults and run until every transaction has terminated ([`walk`]).
+//! faults and run until every transaction has terminated ([`walk()`]).
 //!
 //! Not modelled: time (any node may resolve a transaction at any moment), membership changes and snapshots. The
 //! revision oracle responds immediately, but its response may be delayed arbitrarily;

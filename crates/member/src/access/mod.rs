@@ -3,12 +3,12 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`caller`] | a call's credentials and origin: token, certificate, address |
-//! | [`config`] | the settings and their defaults |
-//! | [`token`] | tokens that every member signs and verifies; `jwt` for those that other programs can read |
-//! | [`token_keys`] | the JWT keys, reloaded when their files change |
+//! | `config` | the settings and their defaults |
+//! | `token` | tokens that every member signs and verifies; `jwt` for those that other programs can read |
+//! | `token_keys` | the JWT keys, reloaded when their files change |
 //! | [`password`] | bcrypt hashing, with limited concurrency |
-//! | [`state`] | users and roles as this member has applied them |
-//! | [`audit`] | the audit log |
+//! | `state` | users and roles as this member has applied them |
+//! | `audit` | the audit log |
 //!
 //! Invariant: nothing here decides about access to keys. The request path derives the required permissions from the
 //! decoded request, and the replicated state ([`mvcc::Auth`]) checks them.

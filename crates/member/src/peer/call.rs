@@ -3,8 +3,8 @@
 //! port requires.
 //!
 //! Invariant: those methods are served only on a call connection ([`super::remote`]). A node that cannot pass its
-//! handshake yet makes a *single call*: a [`Request`] in the first frame of a connection, which ends with the response.
-//! [`serve`] lists the methods that it may call.
+//! handshake yet makes a *single call*: a `Request` in the first frame of a connection, which ends with the response.
+//! `serve` lists the methods that it may call.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

@@ -114,7 +114,7 @@ impl Authorizer {
         self.allow(context, || vec![need]).await.map(drop)
     }
 
-    /// Checks that the client has the permissions in `needs`. After a read, pass the verdict to [`Self::confirm`].
+    /// Checks that the client has the permissions in `needs`. After a read, pass the verdict to `Self::confirm`.
     pub async fn allow(&self, context: &Context, needs: impl FnOnce() -> Vec<Need>) -> Result<Verdict, Error> {
         let Some(caller) = self.caller(context) else {
             return Ok(Verdict { generation: self.state.access.state.generation(), needs: None });

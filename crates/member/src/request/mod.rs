@@ -8,7 +8,7 @@
 //!
 //! | type | responsibility |
 //! |---|---|
-//! | [`Holder`] | the remote calls of other members, served from the local replicas |
+//! | `Holder` | the remote calls of other members, served from the local replicas |
 //! | [`Kv`] | transactions, which may read or write, and fenced operations |
 //! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
 //! | [`Importer`] | the steps of an import into a standby |
@@ -17,15 +17,15 @@
 //! | [`LimitEditor`] | an operator's changes of the limits for clients |
 //! | [`Writer`] | a write, from validation to acknowledgement |
 //! | [`Reader`] | a read, from validation to its result |
-//! | [`Throttle`] | rate limits, and the turns of writes |
+//! | `Throttle` | rate limits, and the turns of writes |
 //! | [`Acks`] | confirmation of a write by all members |
 //! | [`Authorizer`] | permission checks and the audit log |
 //! | [`Partitioned`] | requests that take several steps in a partitioned cluster |
 //! | [`Backups`] | the contents of a snapshot file |
 //! | [`Inspection`] | hashes, samples and revision counts of the whole store |
-//! | [`Views`] | views of all keys that are as recent as a request requires |
+//! | `Views` | views of all keys that are as recent as a request requires |
 //! | [`Feeds`] | changes and history for watches of remote partitions |
-//! | [`LocalMember`], [`ServerHost`] | the member on which the reads, procedures, splits and calls of [`node`] run |
+//! | `LocalMember`, `ServerHost` | the member on which the reads, procedures, splits and calls of [`node`] run |
 //! | [`BlockingReads`] | large reads and large responses, a few at a time |
 //! | [`NodeClient`], [`Peers`] | typed calls to the local node; calls to other members |
 

@@ -171,7 +171,7 @@ impl ReadPermits {
         }
     }
 
-    /// Like [`BlockingReads::read`], for a read that has its own view.
+    /// Like `BlockingReads::read`, for a read that has its own view.
     pub async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let permit = acquire(&self.large_reads, 1).await?;
         call_timing::waits(Stage::Reading, run(permit, read)).await

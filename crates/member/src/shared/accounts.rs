@@ -1,7 +1,7 @@
 //! The recent activity of each client: of a user, or of nobody, at an address.
 //!
 //! Invariant: an account outlives its connections by two windows, so that short connections are counted too. At most
-//! [`ACCOUNTS_MAX`] are listed.
+//! `ACCOUNTS_MAX` are listed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;

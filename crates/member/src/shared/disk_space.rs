@@ -5,8 +5,8 @@
 //!              a quarter of that                        the reserve is released; small writes are refused here, too
 //! the reserve  a sixteenth of the disk, 32 MiB at most
 //! ```
-//! Invariant: reads, deletes, compaction, leases and elections continue at every level. [`crate::host::disk_thread`]
-//! measures the space, and [`crate::background::quota_alarm`] raises the alarm.
+//! Invariant: reads, deletes, compaction, leases and elections continue at every level. `host::disk_thread`
+//! measures the space, and `background::quota_alarm` raises the alarm.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 

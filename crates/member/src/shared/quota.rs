@@ -1,7 +1,7 @@
 //! The storage quota of this member, and the alarms of all members.
 //!
 //! Invariant: the replicated state decides what is refused: an active alarm refuses the same commands on every member.
-//! Commands that free space are never refused. [`crate::background::quota_alarm`] raises and clears the alarm.
+//! Commands that free space are never refused. `background::quota_alarm` raises and clears the alarm.
 //!
 //! Where partitions have holders of their own, a `NOSPACE` alarm concerns only the partitions of its member.
 

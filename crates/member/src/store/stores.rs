@@ -141,7 +141,7 @@ impl Stores {
     }
 
     /// The stores of a member that has group 0 and complete replicas of these groups. The keys are routed by the
-    /// splits of `topology`; its placement takes effect with [`Self::follow`].
+    /// splits of `topology`; its placement takes effect with `Self::follow`.
     pub fn holding(
         engine: Arc<LsmEngine>,
         partitioning: Partitioning,
@@ -220,7 +220,7 @@ impl Stores {
         result
     }
 
-    /// Adds a replica that cannot be read until [`Self::complete`] is called.
+    /// Adds a replica that cannot be read until `Self::complete` is called.
     pub fn add_filling(&self, partition: GroupId) -> Result<(), Fault> {
         let store = store_of(&self.engine, partition)?;
         self.change(|replicas| replicas.stores.insert(partition, store));

@@ -36,6 +36,7 @@ pub(crate) struct HttpFlags {
         value_parser = go_bool)]
     enable_console: Option<bool>,
     /// Origins of the web pages that may send requests, such as https://app.example.com, or * for all [default: none]
+    #[expect(rustdoc::bare_urls, reason = "this is help text, in which markup would be printed")]
     #[arg(long, value_name = "ORIGIN,...")]
     cors: Option<String>,
     /// Host names and IP addresses that HTTP requests without TLS may have in their Host header, or * for all

@@ -7,12 +7,12 @@
 //!  append ─► staging (one buffer) ─► sync: one write, one fdatasync ─► index ─► readers
 //!                                     │ segment full: next one, prepared ahead by `maintain`
 //! ```
-//! - [`record`], [`frame`], [`segment`]: the format, from the inside out.
-//! - [`staging`]: staging and placement (group commit). [`writer`]: writing, syncing and segment rotation.
-//! - [`recovery`], [`scan`]: reading the files at startup. [`torn_tail`]: an interrupted write, or corruption.
-//! - [`gc`]: segments that are no longer needed become spares.
-//! - [`preallocation`]: spares become the next segments. [`shrink`]: disk space is given back while it is short.
-//! - [`index`], [`reader`]: where the entries are, and reading them back.
+//! - `record`, `frame`, `segment`: the format, from the inside out.
+//! - `staging`: staging and placement (group commit). `writer`: writing, syncing and segment rotation.
+//! - `recovery`, `scan`: reading the files at startup. `torn_tail`: an interrupted write, or corruption.
+//! - `gc`: segments that are no longer needed become spares.
+//! - `preallocation`: spares become the next segments. `shrink`: disk space is given back while it is short.
+//! - `index`, `reader`: where the entries are, and reading them back.
 //!
 //! After any error the log is poisoned: every later call returns the first fault. In particular a failed sync is never
 //! repeated: the operating system may have dropped the dirty pages, and the second sync would report success.

@@ -14,7 +14,7 @@
 //! | `outbound` | opens connections, and assigns calls to streams |
 //! | `caller_stream` | sends the calls of a stream, and reports whether a failed call may have arrived |
 //! | `inbound` | accepts connections and streams |
-//! | `holder_stream` | passes the calls of a stream to a [`Handler`], and sends its replies |
+//! | `holder_stream` | passes the calls of a stream to a `Handler`, and sends its replies |
 //! | `budget` | bounds the memory of a holder |
 //! | `method_stream` | sends and serves the call of a gRPC method |
 

@@ -127,7 +127,7 @@ impl Connections {
         Box::pin(async move { self.handle(to, &self.link(to)).await.map(drop) })
     }
 
-    /// Waits until all threads have stopped serving and no call is in flight, for at most [`DRAIN_TIMEOUT`]. A thread
+    /// Waits until all threads have stopped serving and no call is in flight, for at most `DRAIN_TIMEOUT`. A thread
     /// does this before it stops, because it may drive a connection or a stream that the calls of other threads use.
     pub async fn drain(&self, thread: TaskTrackerToken) {
         let deadline = Instant::now() + DRAIN_TIMEOUT;
