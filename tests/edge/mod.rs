@@ -1,4 +1,5 @@
 //! Edges, which serve a copy of the keys.
 
 mod authentication;
+mod lost_calls;
 mod serving;
