@@ -1,20 +1,86 @@
 //! Opens and checks the data that earlier releases wrote. tests/README.md describes it.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::lease_client::LeaseClient;
 use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
 use api::mvccpb::KeyValue;
+use base::ClusterVersion;
 
 use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, set_flag};
 use crate::support::commands::{ctl, says};
 use crate::support::scenario::eventually;
+use crate::support::versions::wait_for_format;
 
-/// The directory with the data of a release.
-pub(crate) fn release_path(release: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(release)
+/// The directory with the data of a release, or a file in it.
+pub(crate) fn release_path(relative: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(relative)
+}
+
+/// Unpacks an archive such as `0.3/edge`.
+pub(crate) fn unpack(archive: &str, directory: &Path) {
+    let file = File::open(release_path(&format!("{archive}.tar.gz"))).expect("a stored archive");
+    tar::Archive::new(flate2::read::GzDecoder::new(file)).unpack(directory).expect("a valid archive");
+}
+
+/// The directory that contains the data directories of a cluster.
+pub(crate) fn directory_of(cluster: &Cluster) -> PathBuf {
+    cluster.nodes[0].data_dir.parent().expect("the directory of the cluster").to_owned()
+}
+
+/// Prepares the nodes of a stored cluster on a copy of their directories, without starting them.
+pub(crate) fn prepare(archive: &str, size: usize) -> Cluster {
+    let mut cluster = Cluster::prepare(0, &[]);
+    for _ in 0..size {
+        cluster.prepare_node(&[]);
+    }
+    let directory = directory_of(&cluster);
+    unpack(archive, &directory);
+    // The stored peer URLs are Unix sockets in the working directory, which no other cluster shares.
+    let wrapper = ["sh", "-c", r#"cd "$0" && exec "$@""#, directory.to_str().expect("a path in UTF-8")];
+    for node in &mut cluster.nodes {
+        node.wrapper = wrapper.map(str::to_owned).to_vec();
+        let url = format!("unix://{}.peer", node.name);
+        set_flag(&mut node.flags, "--listen-peer-urls", &url);
+        set_flag(&mut node.flags, "--initial-advertise-peer-urls", &url);
+    }
+    cluster
+}
+
+/// Reads all keys, as soon as every partition is available.
+pub(crate) async fn all_pairs(client: &Client) -> Vec<KeyValue> {
+    eventually("all partitions serve reads", || async {
+        let all = client.range(RangeRequest { range_end: b"\0".to_vec().into(), ..get_request("\0") }).await;
+        all.map(|all| all.kvs).map_err(|status| status.to_string())
+    })
+    .await
+}
+
+/// Starts all nodes, and waits until each can read every partition.
+pub(crate) async fn start(cluster: &mut Cluster) {
+    for at in 0..cluster.nodes.len() {
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
+    for client in cluster.clients() {
+        all_pairs(&client).await;
+    }
+}
+
+/// Checks that all directories reach the latest format, and that the keys then survive kill -9 of all nodes.
+pub(crate) async fn check_restart(cluster: &mut Cluster) {
+    wait_for_format(cluster, ClusterVersion::LATEST).await;
+    let before = all_pairs(&cluster.client(0)).await;
+    for at in cluster.running() {
+        cluster.kill(at);
+    }
+    start(cluster).await;
+    for (at, client) in cluster.clients().iter().enumerate() {
+        assert!(all_pairs(client).await == before, "node {at} returns other pairs after the restart");
+    }
 }
 
 /// Restores a snapshot with these flags for the only member of a prepared cluster, and starts it.

@@ -3,73 +3,23 @@
 //! The stored data determines the partitions, whatever number `SINEW_TEST_FLAGS` specifies.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs;
 
 use api::etcdserverpb::{RangeRequest, TxnRequest};
-use api::mvccpb::KeyValue;
-use base::ClusterVersion;
 
 use crate::support::client::{Client, get_request, prefix_request, put, put_op, revision};
-use crate::support::cluster::{Cluster, set_flag};
+use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, metric};
 use crate::support::partitions::wait_for_removal;
 use crate::support::scenario::{eventually, run};
-use crate::support::stored::{check_keys, check_leases, pairs, release_path, restore, texts, value_at};
-use crate::support::versions::wait_for_format;
+use crate::support::stored::{
+    all_pairs, check_keys, check_leases, check_restart, directory_of, pairs, prepare, restore, start, texts, unpack,
+    value_at,
+};
 use crate::support::watch::{Stream, from, key, shorts};
 
 const SPREAD: &str = "app/spread/";
 const LEASE: (i64, &[&str]) = (3, &["leased-a/1", "leased-b/1", "leased-c/1", "leased-d/1"]);
-
-fn unpack(archive: &str, directory: &Path) {
-    let file = File::open(release_path("0.3").join(format!("{archive}.tar.gz"))).expect("a stored archive");
-    tar::Archive::new(flate2::read::GzDecoder::new(file)).unpack(directory).expect("a valid archive");
-}
-
-/// The directory that contains the data directories of a cluster.
-fn directory_of(cluster: &Cluster) -> PathBuf {
-    cluster.nodes[0].data_dir.parent().expect("the directory of the cluster").to_owned()
-}
-
-/// Prepares the nodes of a stored cluster on a copy of their directories, without starting them.
-fn prepare(archive: &str, size: usize) -> Cluster {
-    let mut cluster = Cluster::prepare(0, &[]);
-    for _ in 0..size {
-        cluster.prepare_node(&[]);
-    }
-    let directory = directory_of(&cluster);
-    unpack(archive, &directory);
-    // The stored peer URLs are Unix sockets in the working directory, which no other cluster shares.
-    let wrapper = ["sh", "-c", r#"cd "$0" && exec "$@""#, directory.to_str().expect("a path in UTF-8")];
-    for node in &mut cluster.nodes {
-        node.wrapper = wrapper.map(str::to_owned).to_vec();
-        let url = format!("unix://{}.peer", node.name);
-        set_flag(&mut node.flags, "--listen-peer-urls", &url);
-        set_flag(&mut node.flags, "--initial-advertise-peer-urls", &url);
-    }
-    cluster
-}
-
-/// Reads all keys, as soon as every partition is available.
-async fn all_pairs(client: &Client) -> Vec<KeyValue> {
-    eventually("all partitions serve reads", || async {
-        let all = client.range(RangeRequest { range_end: b"\0".to_vec().into(), ..get_request("\0") }).await;
-        all.map(|all| all.kvs).map_err(|status| status.to_string())
-    })
-    .await
-}
-
-/// Starts all nodes, and waits until each can read every partition.
-async fn start(cluster: &mut Cluster) {
-    for at in 0..cluster.nodes.len() {
-        cluster.restart(at);
-    }
-    cluster.wait_ready().await;
-    for client in cluster.clients() {
-        all_pairs(&client).await;
-    }
-}
 
 /// Waits until a node reports that it has resolved a transaction in place of its coordinator.
 async fn wait_for_recovery(cluster: &Cluster) {
@@ -81,19 +31,6 @@ async fn wait_for_recovery(cluster: &Cluster) {
         if recoveries > 0.0 { Ok(()) } else { Err("no node reports a recovery".to_owned()) }
     })
     .await;
-}
-
-/// Checks that all directories reach the latest format, and that the keys then survive kill -9 of all nodes.
-async fn check_restart(cluster: &mut Cluster) {
-    wait_for_format(cluster, ClusterVersion::LATEST).await;
-    let before = all_pairs(&cluster.client(0)).await;
-    for at in cluster.running() {
-        cluster.kill(at);
-    }
-    start(cluster).await;
-    for (at, client) in cluster.clients().iter().enumerate() {
-        assert!(all_pairs(client).await == before, "node {at} returns other pairs after the restart");
-    }
 }
 
 fn large(word: &str) -> String {
@@ -147,7 +84,7 @@ async fn check_history(client: &Client) {
 #[test]
 fn a_managed_cluster_of_release_0_3_opens_whole() {
     run(async {
-        let mut cluster = prepare("cluster", 4);
+        let mut cluster = prepare("0.3/cluster", 4);
         start(&mut cluster).await;
         wait_for_recovery(&cluster).await;
         // Each node lacks two partitions, and reads those from other nodes.
@@ -212,7 +149,7 @@ async fn check_transactions(client: &Client, acknowledged: &str, open: &str) {
 #[test]
 fn an_open_batch_of_release_0_3_is_committed_whole() {
     run(async {
-        let mut cluster = prepare("batch", 3);
+        let mut cluster = prepare("0.3/batch", 3);
         let [acknowledged, open] =
             ["acknowledged", "open"].map(|name| fs::read_to_string(directory_of(&cluster).join(name)).unwrap());
         start(&mut cluster).await;
@@ -245,9 +182,9 @@ async fn wait_for_copy(edge: &Edge, transaction: &str) {
 #[test]
 fn an_edge_of_release_0_3_serves_its_copy_and_resumes_following() {
     run(async {
-        let mut cluster = prepare("cluster", 4);
+        let mut cluster = prepare("0.3/cluster", 4);
         let mut edge = Edge::prepare(&cluster.nodes[3].endpoint(), &["--prefix=app/", "--auto-compaction-retention=0"]);
-        unpack("edge", &edge.data_dir());
+        unpack("0.3/edge", &edge.data_dir());
         edge.restart();
         wait_for_copy(&edge, "txn-0").await;
         // The first of these versions is in a table, and the second only in the journal.
@@ -276,7 +213,7 @@ fn a_snapshot_of_release_0_3_is_restored_whole() {
         // The snapshot records its partitions and rules. A member refuses to start with another number.
         let cluster = Cluster::prepare(1, &["--partitions", "8"]);
         let directory = directory_of(&cluster);
-        unpack("snapshot", &directory);
+        unpack("0.3/snapshot", &directory);
         let mut cluster = restore(cluster, &directory.join("snapshot"), &[]);
         cluster.wait_ready().await;
         let client = cluster.client(0);

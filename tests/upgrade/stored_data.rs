@@ -1,6 +1,6 @@
 //! Data directories and snapshots from earlier releases open without loss. README.md describes their contents.
 //!
-//! This file covers the single members of releases 0.1 and 0.2, and has the checks that `stored_clusters` shares.
+//! This file covers the single members of releases 0.1 and 0.2.
 
 use std::fs;
 use std::path::PathBuf;
