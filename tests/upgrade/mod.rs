@@ -4,4 +4,5 @@ mod older_releases;
 mod rolling;
 mod stored_clusters;
 mod stored_data;
+mod stored_ranges;
 mod support_window;
