@@ -12,11 +12,11 @@ use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
 use crate::support::leases::lose_fence;
 use crate::support::scenario::{TIMEOUT, eventually, run};
-use crate::support::versions::{format, wait_for_format};
+use crate::support::versions::wait_for_format;
 
 /// What a member logs about a peer of this release.
 pub(crate) fn advice(old: ClusterVersion) -> String {
-    format!("runs Sinew {}, but a rolling upgrade to 0.4 must start from 0.3", old.release())
+    format!("runs Sinew {}, but a rolling upgrade to 0.5 must start from 0.4", old.release())
 }
 
 /// The binary of a release, which `cargo xtask release` has built.

@@ -18,8 +18,12 @@ use crate::support::scenario::{eventually, run, seed};
 use crate::support::versions::{check_format, wait_for_format};
 
 /// The releases, with the flags of their clusters.
-const CLUSTERS: [(ClusterVersion, &[&str]); 3] =
-    [(ClusterVersion::FIRST, &[]), (ClusterVersion::SECOND, &[]), (ClusterVersion::SECOND, &SIXTEEN)];
+const CLUSTERS: [(ClusterVersion, &[&str]); 4] = [
+    (ClusterVersion::FIRST, &[]),
+    (ClusterVersion::SECOND, &[]),
+    (ClusterVersion::SECOND, &SIXTEEN),
+    (ClusterVersion::THIRD, &SIXTEEN),
+];
 
 #[test]
 #[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
@@ -36,9 +40,9 @@ fn a_rolling_upgrade_is_refused_and_succeeds_through_the_previous_release() {
             cluster.nodes[0].program = Some(program(old));
             cluster.restart(0);
             cluster.wait_ready().await;
-            for (release, version) in
-                [(Some(ClusterVersion::PREVIOUS), ClusterVersion::PREVIOUS), (None, ClusterVersion::LATEST)]
-            {
+            // Release 0.3 accepts the members of all earlier releases.
+            for version in ((old.0 + 1).max(ClusterVersion::THIRD.0)..=ClusterVersion::LATEST.0).map(ClusterVersion) {
+                let release = (version < ClusterVersion::LATEST).then_some(version);
                 for at in 0..3 {
                     start_as(&mut cluster, at, release).await;
                     load.progress(200).await;
@@ -59,8 +63,12 @@ async fn add_alice(cluster: &Cluster) -> Result<(), tonic::Status> {
 async fn check_later_features_are_refused(cluster: &Cluster, old: ClusterVersion) {
     let refused = cluster.client(0).import().leases(ImportLeasesRequest::default()).await;
     assert_eq!(refused.expect_err("it is not a standby").code(), Code::FailedPrecondition);
-    let refused = cluster.command(0, &["partition", "grow", "--to", "32", "--command-timeout=60s"]).await;
-    assert!(refused.code == Some(1) && refused.err.contains("version"), "{refused:?}");
+    let refused = cluster.command(0, &["limit", "set", "a", "--prefix=a", "--keys=1", "--command-timeout=60s"]).await;
+    assert!(refused.code == Some(1) && refused.err.contains("finish the upgrade"), "{refused:?}");
+    if old < ClusterVersion::SPLITS {
+        let refused = cluster.command(0, &["partition", "grow", "--to", "32", "--command-timeout=60s"]).await;
+        assert!(refused.code == Some(1) && refused.err.contains("version"), "{refused:?}");
+    }
     if old < ClusterVersion::USERS {
         let refused = add_alice(cluster).await.expect_err("one member does not support users");
         assert!(refused.message().contains("a version that supports users and roles"), "{refused}");
@@ -105,8 +113,10 @@ fn a_stopped_cluster_is_upgraded_directly_and_a_forgotten_member_stops_no_other(
 #[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
 fn the_tools_of_older_releases_work() {
     check_tools(ClusterVersion::FIRST);
-    check_tools(ClusterVersion::SECOND);
-    check_unknown_outcomes(ClusterVersion::SECOND);
+    for release in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
+        check_tools(release);
+        check_unknown_outcomes(release);
+    }
 }
 
 #[test]
@@ -115,4 +125,5 @@ fn the_errors_of_older_releases_are_recognized() {
     for release in [ClusterVersion::FIRST, ClusterVersion::SECOND] {
         check_error_texts(release, &[ErrorCode::ImportCursorMoved, ErrorCode::ImportFrozen]);
     }
+    check_error_texts(ClusterVersion::THIRD, &[]);
 }

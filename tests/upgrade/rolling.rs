@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use base::ClusterVersion;
 
-use crate::support::auth::Admin;
+use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, put};
-use crate::support::cluster::{Cluster, set_flag};
+use crate::support::cluster::{Cluster, Node};
 use crate::support::judge::Judge;
 use crate::support::load::Load;
 use crate::support::partitions::SIXTEEN;
@@ -17,33 +17,35 @@ use crate::support::peers::call_all_members;
 use crate::support::placement::assert_even;
 use crate::support::ports::unused_url;
 use crate::support::releases::{
-    check_error_texts, check_tools, check_unknown_outcomes, install, program, start_as, start_with_release,
+    check_error_texts, check_tools, check_unknown_outcomes, program, start_as, start_with_release,
 };
-use crate::support::scenario::{run, seed};
-use crate::support::versions::{check_format, format, wait_for_format};
+use crate::support::scenario::{eventually, run, seed};
+use crate::support::versions::{check_format, wait_for_format};
 use crate::support::watch::{assert_complete, watch_everything};
 
 const PREVIOUS: ClusterVersion = ClusterVersion::PREVIOUS;
 /// Long enough for members to announce their versions twice, after which a leader would raise the cluster version.
 const ANNOUNCEMENTS: Duration = Duration::from_secs(3);
+/// With five nodes, each lacks some partitions.
+const MANAGED: [&str; 3] = ["--partitions=8", "--partition-rule==keys", "--replication-factor=3"];
 
 /// Upgrades the members one by one while clients write.
-async fn rolling_upgrade(mut cluster: Cluster) {
-    let load = Load::start(&cluster, 4, &mut seed(41));
+async fn rolling_upgrade(cluster: &mut Cluster) {
+    let load = Load::start(cluster, 4, &mut seed(41));
     load.progress(200).await;
     let last = cluster.nodes.len() - 1;
     for at in 0..last {
-        start_as(&mut cluster, at, None).await;
+        start_as(cluster, at, None).await;
         load.progress(200).await;
     }
     tokio::time::sleep(ANNOUNCEMENTS).await;
     // As long as one member runs the old release, every other can go back to it.
     for (at, release) in [(0, Some(PREVIOUS)), (last, None), (0, None)] {
-        assert_eq!(check_format(&cluster, PREVIOUS), Ok(()));
-        start_as(&mut cluster, at, release).await;
+        assert_eq!(check_format(cluster, PREVIOUS), Ok(()));
+        start_as(cluster, at, release).await;
         load.progress(200).await;
     }
-    wait_for_format(&cluster, ClusterVersion::LATEST).await;
+    wait_for_format(cluster, ClusterVersion::LATEST).await;
     load.progress(200).await;
 
     // The check of the load fails if a client's revisions go back under a new leader, or if two writes share one.
@@ -51,41 +53,130 @@ async fn rolling_upgrade(mut cluster: Cluster) {
     cluster.kill(leader);
     load.progress(200).await;
     cluster.restart(leader);
-    load.finish_and_check(&mut cluster).await;
+    load.finish_and_check(cluster).await;
 
     cluster.kill(1);
     let refused = Cli::program(program(PREVIOUS)).arg("serve").args(&cluster.nodes[1].flags).run();
     let reason = format!("has format {}, this program reads up to {PREVIOUS}", ClusterVersion::LATEST);
     assert!(!refused.status.success() && refused.output.contains(&reason), "{}", refused.output);
+    cluster.restart(1);
+    cluster.wait_ready().await;
 }
 
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn rolling_upgrade_with_one_partition() {
-    run(async { rolling_upgrade(start_with_release(PREVIOUS, 3, &[]).await).await });
+    run(async { rolling_upgrade(&mut start_with_release(PREVIOUS, 3, &[]).await).await });
 }
 
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn rolling_upgrade_with_sixteen_partitions() {
-    run(async {
-        let mut cluster = start_with_release(PREVIOUS, 3, &SIXTEEN).await;
-        // With this flag a member of 0.3 pings the others, and calls them for the partitions that they lead. This one
-        // is upgraded last, and keeps the flag.
-        cluster.nodes[2].flags.push("--spread-partitions".to_owned());
-        start_as(&mut cluster, 2, Some(PREVIOUS)).await;
-        rolling_upgrade(cluster).await;
-    });
+    run(async { rolling_upgrade(&mut start_with_release(PREVIOUS, 3, &SIXTEEN).await).await });
 }
 
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn rolling_upgrade_of_a_managed_cluster_with_absent_replicas() {
     run(async {
-        let flags = ["--partitions=8", "--partition-rule==keys", "--replication-factor=3"];
-        let cluster = start_with_release(PREVIOUS, 5, &flags).await;
+        let mut cluster = start_with_release(PREVIOUS, 5, &MANAGED).await;
         assert_even(cluster.settled().await.nodes.iter().map(|node| node.replicas), 24);
-        rolling_upgrade(cluster).await;
+        rolling_upgrade(&mut cluster).await;
+    });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
+    run(async {
+        let mut cluster = start_with_release(PREVIOUS, 4, &["--partitions=auto", "--replication-factor=3"]).await;
+        let archive = TestArchive::in_directory();
+        let line = format!("backup run {} --flush-every=100ms {}", archive.url, endpoints(&cluster));
+        let old_backup = Cli::program(program(PREVIOUS)).args(line.split(' ')).isolate_temporary_files().spawn();
+        old_backup.prints(RESTORABLE).await;
+        let before = mark(&cluster, "before").await;
+
+        // Members of both releases split the data, which is enough to give every node a share.
+        start_as(&mut cluster, 0, None).await;
+        start_as(&mut cluster, 1, None).await;
+        let partitions = cluster.settled().await.partitions.len();
+        let (client, mut prng) = (cluster.client(3), seed(45));
+        for number in 0..100 {
+            let value: Vec<u8> = (0..2_000).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+            put(&client, &format!("data/{number:02}"), value).await;
+        }
+        cluster.wait_placement("the data is split", |listed| listed.partitions.len() > partitions).await;
+        let mixed = mark(&cluster, "mixed").await;
+
+        rolling_upgrade(&mut cluster).await;
+        let upgraded = mark(&cluster, "upgraded").await;
+        archive.reaches(upgraded).await;
+        stop(old_backup).await;
+        let new_backup = archive.start(&cluster, "");
+        let last = mark(&cluster, "last").await;
+        let list = archive.reaches(last).await;
+        assert_eq!(list["ranges"].as_array().map(Vec::len), Some(1), "the archive has a gap: {list}");
+        stop(new_backup).await;
+        for revision in [before, mixed, upgraded, last] {
+            assert_eq!(archive.compare(&cluster, revision).await, Ok(()));
+        }
+    });
+}
+
+/// Sets a key once its partition has a leader, and returns the revision.
+async fn mark(cluster: &Cluster, value: &str) -> i64 {
+    let attempt = || async { cluster.client(0).put("mark", value).await.map_err(|status| status.to_string()) };
+    eventually("a write", attempt).await.header.expect("a header").revision
+}
+
+/// Upgrades a cluster of the previous release whose last member has never started, and so keeps it at `version`.
+/// Returns the cluster without that member, and the member.
+async fn upgrade_at_older_version(size: usize, flags: &[&str], version: ClusterVersion) -> (Cluster, Node) {
+    let mut cluster = Cluster::prepare(size, flags);
+    let absent = cluster.nodes.pop().expect("a member");
+    for at in 0..cluster.nodes.len() {
+        cluster.nodes[at].program = Some(program(PREVIOUS));
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
+    let load = Load::start(&cluster, 4, &mut seed(46));
+    for at in cluster.running() {
+        load.progress(100).await;
+        start_as(&mut cluster, at, None).await;
+        // Members call each other for the partitions that they lack.
+        for client in cluster.clients() {
+            let read = || async { client.range(prefix_request("load/")).await.map_err(|status| status.to_string()) };
+            assert!(eventually("a read of all partitions", read).await.count > 0);
+        }
+    }
+    load.finish_and_check(&mut cluster).await;
+    assert_eq!(check_format(&cluster, version), Ok(()));
+    (cluster, absent)
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn a_cluster_at_version_1_is_upgraded_and_raised_once_its_absent_member_is_removed() {
+    run(async {
+        let (cluster, absent) = upgrade_at_older_version(3, &[], ClusterVersion::FIRST).await;
+        let (client, url) = (cluster.client(0), format!("http://127.0.0.1:{}", absent.peer_port));
+        let members = client.members().await.expect("the members").members;
+        let id = members.iter().find(|member| member.peer_urls.contains(&url)).expect("the absent member").id;
+        eventually("its removal", || async { client.remove(id).await.map_err(|status| status.to_string()) }).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
+    });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn a_managed_cluster_at_version_3_is_upgraded_and_raised_once_its_absent_member_starts() {
+    run(async {
+        let (mut cluster, absent) = upgrade_at_older_version(5, &MANAGED, ClusterVersion::THIRD).await;
+        cluster.nodes.push(absent);
+        cluster.restart(4);
+        cluster.wait_ready().await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        call_all_members(&cluster, 4).await;
     });
 }
 
@@ -142,25 +233,6 @@ fn after_the_upgrade_one_partition_grows_to_eight_on_five_nodes() {
         let client = cluster.client(last);
         assert_eq!(client.range(prefix_request("old")).await.expect("a read").kvs, written.kvs);
         assert_complete(watches, &client, first).await;
-    });
-}
-
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn during_the_upgrade_a_change_is_forwarded_to_a_leader_whose_peer_port_is_unreachable() {
-    run(async {
-        let mut cluster = start_with_release(PREVIOUS, 3, &["--bcrypt-cost=4"]).await;
-        start_as(&mut cluster, 1, None).await;
-        install(&mut cluster, 0, None).await;
-        set_flag(&mut cluster.nodes[0].flags, "--listen-peer-urls", &unused_url());
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        let id = format!("{:x}", cluster.client(0).id().await);
-        cluster.succeeds(cluster.leader().await, &["move-leader", &id]).await;
-        Admin::new(cluster.client(0).channel()).enable().await;
-        cluster
-            .succeeds(1, &["member", "add", "new", "--learner", "--peer-urls", &unused_url(), "--user=root:root"])
-            .await;
     });
 }
 

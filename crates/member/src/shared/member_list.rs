@@ -357,6 +357,14 @@ mod tests {
     }
 
     #[test]
+    fn a_release_before_the_previous_one_cannot_join_even_at_the_first_cluster_version() {
+        let list = MemberList::empty(ClusterId(1), NodeId(1));
+        assert_eq!(list.check_version_of_joiner(ClusterVersion::PREVIOUS), Ok(()));
+        let refusal = list.check_version_of_joiner(ClusterVersion::THIRD).expect_err("an old release");
+        assert!(refusal.contains("runs Sinew 0.3"), "{refusal}");
+    }
+
+    #[test]
     fn a_reported_member_stays_until_the_log_removes_it() {
         let record = |id, removed| MemberRecord { id: NodeId(id), removed, ..MemberRecord::default() };
         let list = MemberList::empty(ClusterId(1), NodeId(1));
