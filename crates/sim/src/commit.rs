@@ -23,8 +23,6 @@ use crate::world::START_US;
 const PARTITIONS: u16 = 4;
 /// When the fault begins, after the start.
 const FAULT_US: u64 = 8_000_000;
-/// The duration of the fault, which exceeds every client timeout.
-const LASTS_US: u64 = 12_000_000;
 const DURATION: Duration = Duration::from_secs(20);
 /// The coordinator that fails.
 const VICTIM: NodeId = NodeId(2);
@@ -45,6 +43,9 @@ pub enum CommitFault {
 }
 
 impl CommitFault {
+    /// The duration of the fault, which exceeds every client timeout.
+    pub const DURATION_US: u64 = 12_000_000;
+
     /// All variants.
     pub const ALL: [Self; 5] = [
         Self::CoordinatorBefore,
@@ -79,14 +80,18 @@ impl CommitFault {
     }
 
     fn fault(self) -> Fault {
-        let crash =
-            |is_pause, is_decided| Fault::CrashInCommit { node: VICTIM, is_pause, is_decided, down_us: LASTS_US };
+        let crash = |is_pause, is_decided| Fault::CrashInCommit {
+            node: VICTIM,
+            is_pause,
+            is_decided,
+            down_us: Self::DURATION_US,
+        };
         match self {
             Self::CoordinatorBefore => crash(false, false),
             Self::CoordinatorAfter => crash(false, true),
             Self::CoordinatorFrozen => crash(true, false),
             Self::DecisionSilent | Self::ParticipantSilent => {
-                Fault::Silence { group: self.silent().expect("a partition"), for_us: LASTS_US }
+                Fault::Silence { group: self.silent().expect("a partition"), for_us: Self::DURATION_US }
             }
         }
     }
@@ -115,13 +120,13 @@ impl CommitFault {
     /// How long the fault kept a transaction's locks in a partition that could have released them. `None` if the fault
     /// did not affect them.
     fn kept(self, lock: &Locked, moment: u64) -> Option<u64> {
-        let until = lock.until.unwrap_or(u64::MAX).min(moment + LASTS_US);
+        let until = lock.until.unwrap_or(u64::MAX).min(moment + Self::DURATION_US);
         let is_hit = match self.silent() {
             Some(silent) => lock.participants.contains(&silent) && lock.group != silent,
             // A transaction that it started may be applied after the crash.
             None => lock.coordinator == VICTIM,
         };
-        let is_hit = is_hit && lock.from < moment + LASTS_US;
+        let is_hit = is_hit && lock.from < moment + Self::DURATION_US;
         (is_hit && until > moment).then(|| until - lock.from.max(moment))
     }
 }
@@ -163,8 +168,12 @@ impl CommitRow {
             for (called, returned, reply) in completed(&config, &report) {
                 match (reply, returned) {
                     (ClientReply::Outcome(_), Some(returned)) if returned < begin => latencies.push(returned - called),
-                    (ClientReply::Outcome(_), _) => done += u64::from((begin..begin + LASTS_US).contains(&called)),
-                    (ClientReply::Unknown, _) => unknown += u64::from((begin..begin + LASTS_US).contains(&called)),
+                    (ClientReply::Outcome(_), _) => {
+                        done += u64::from((begin..begin + CommitFault::DURATION_US).contains(&called))
+                    }
+                    (ClientReply::Unknown, _) => {
+                        unknown += u64::from((begin..begin + CommitFault::DURATION_US).contains(&called))
+                    }
                     _ => {}
                 }
             }
@@ -202,42 +211,4 @@ fn completed<'a>(config: &Config, report: &'a Report) -> impl Iterator<Item = (u
         move |request: &ClientRequest| matches!(request, ClientRequest::Write(_)) && routes.group_of(request).is_none();
     let operations = report.history.iter().filter(move |operation| is_cross_partition(&operation.request));
     operations.map(|operation| (operation.called_at, operation.returned_at, &operation.reply))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn locked_us(fault: CommitFault, protocol: CommitProtocol) -> u64 {
-        let row = CommitRow::play(fault, protocol, &[7, 8, 9, 10], || {});
-        assert_eq!(row.failures, [], "{protocol}, {}", fault.name());
-        assert!(row.latency_us.is_some(), "{row:?}");
-        row.locked_us.unwrap_or_else(|| panic!("{} hit no transaction", fault.name()))
-    }
-
-    #[test]
-    #[ignore = "a long search: `cargo xtask soak --only searches`"]
-    fn only_three_phase_commit_tolerates_a_fault_of_the_coordinator_partition() {
-        // Takes the maximum, because in some runs the first transaction arrives halfway through the fault.
-        let longest = |protocol| {
-            let rows = (7..11).map(|seed| CommitRow::play(CommitFault::DecisionSilent, protocol, &[seed], || {}));
-            let rows = rows.inspect(|row| assert_eq!(row.failures, [], "{protocol}"));
-            rows.filter_map(|row| row.locked_us).max().expect("the fault hits a transaction")
-        };
-        let [parallel, two, three] = CommitProtocol::ALL.map(longest);
-        assert!(three < two && three < parallel, "{parallel} us, {two} us, {three} us");
-    }
-
-    #[test]
-    #[ignore = "a long search: `cargo xtask soak --only searches`"]
-    fn recovery_releases_the_locks_of_a_crashed_or_paused_coordinator() {
-        for protocol in CommitProtocol::ALL {
-            for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen]
-            {
-                let us = locked_us(fault, protocol);
-                // Ordinary locks are released within milliseconds.
-                assert!((100_000..LASTS_US / 4).contains(&us), "{}, {protocol}: {us} us", fault.name());
-            }
-        }
-    }
 }

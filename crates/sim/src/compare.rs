@@ -19,8 +19,6 @@ use crate::world::START_US;
 
 /// When the fault begins, after the start.
 const FAULT_US: u64 = 12_000_000;
-/// The duration of the fault.
-const LASTS_US: u64 = 8_000_000;
 /// How long before the fault a node begins to miss writes.
 const BEFORE_US: u64 = 5_000_000;
 /// How long before the fault the lagging node is reconnected.
@@ -91,6 +89,9 @@ scripts! {
 }
 
 impl Script {
+    /// The duration of the fault.
+    pub const DURATION_US: u64 = 8_000_000;
+
     /// The script of this name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
@@ -116,9 +117,9 @@ impl Script {
         let hub = self.hub(leader);
         let links = || self.node_ids().flat_map(|a| others(self.node_ids(), a).map(move |b| (a, b)));
         let cut = |links: Vec<Link>, for_us| vec![Fault::Cut { links, for_us }];
-        let crash = || vec![Fault::Crash { node: leader, power: true, down_us: LASTS_US }];
+        let crash = || vec![Fault::Crash { node: leader, power: true, down_us: Script::DURATION_US }];
         let faults = match (self, at) {
-            (Self::ConstrainedElection, BEFORE) => cut(both(leader, hub).to_vec(), BEFORE_US + LASTS_US),
+            (Self::ConstrainedElection, BEFORE) => cut(both(leader, hub).to_vec(), BEFORE_US + Script::DURATION_US),
             (Self::LaggingPreferredLeader, BEFORE) => {
                 let lags = NodeId(self.nodes());
                 cut(links().filter(|(a, b)| *a == lags || *b == lags).collect(), BEFORE_US - SHORTLY_US)
@@ -130,15 +131,19 @@ impl Script {
             (_, BEFORE | SHORTLY) => Vec::new(),
             (Self::LeaderCrash, _) => crash(),
             (Self::LaggingPreferredLeader, _) => {
-                [crash(), cut(vec![(leader, NodeId(self.nodes()))], LASTS_US)].concat()
+                [crash(), cut(vec![(leader, NodeId(self.nodes()))], Script::DURATION_US)].concat()
             }
-            (Self::LeaderIsolated, _) => cut(links().filter(|(a, b)| *a == leader || *b == leader).collect(), LASTS_US),
-            (Self::OneWayCut, _) => cut(links().filter(|(_, to)| *to == leader).collect(), LASTS_US),
-            (Self::PartialPartition, _) => cut(both(leader, hub).to_vec(), LASTS_US),
-            (Self::QuorumLoss, _) => cut(links().filter(|(a, b)| *a != hub && *b != hub).collect(), LASTS_US),
+            (Self::LeaderIsolated, _) => {
+                cut(links().filter(|(a, b)| *a == leader || *b == leader).collect(), Script::DURATION_US)
+            }
+            (Self::OneWayCut, _) => cut(links().filter(|(_, to)| *to == leader).collect(), Script::DURATION_US),
+            (Self::PartialPartition, _) => cut(both(leader, hub).to_vec(), Script::DURATION_US),
+            (Self::QuorumLoss, _) => {
+                cut(links().filter(|(a, b)| *a != hub && *b != hub).collect(), Script::DURATION_US)
+            }
             (Self::ConstrainedElection, _) => {
                 let lost = |(a, b): &Link| (*a != hub && *b != hub) || *a == leader || *b == leader;
-                cut(links().filter(lost).collect(), LASTS_US)
+                cut(links().filter(lost).collect(), Script::DURATION_US)
             }
         };
         faults.into_iter().map(|fault| PlannedFault { at, fault }).collect()
@@ -232,7 +237,7 @@ pub(crate) fn leader_at(report: &Report, at: u64) -> Option<NodeId> {
 }
 
 fn measurements(report: &Report, leader: NodeId, preferred: Option<NodeId>) -> Measurements {
-    let (from, until) = (START_US + FAULT_US, START_US + FAULT_US + LASTS_US);
+    let (from, until) = (START_US + FAULT_US, START_US + FAULT_US + Script::DURATION_US);
     let during = |at: u64| from <= at && at < until;
     let mut takeovers: Vec<_> =
         report.timeline.spans.iter().filter(|span| span.kind == SpanKind::Leads && during(span.from)).collect();
@@ -341,38 +346,6 @@ pub(crate) fn median(mut values: Vec<u64>) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_fault_hits_the_leader_of_the_fault_free_run() {
-        let play = play(Script::LeaderCrash, Protocol::Raft, 1);
-        assert_eq!(play.report.verdict, Verdict::Passed);
-        let measurements = play.measurements.expect("a leader");
-        assert_ne!(measurements.new_leader, Some(measurements.leader));
-        let (elected, wrote) =
-            (measurements.new_leader_us.expect("elected"), measurements.first_write_us.expect("wrote"));
-        assert!(elected > 100_000, "an election needs a timeout: {elected} us");
-        assert!(wrote < LASTS_US, "the other two nodes must continue: {wrote} us");
-        assert!(measurements.messages > 0 && measurements.bytes > 0);
-    }
-
-    #[test]
-    fn only_raft_stalls_when_the_best_connected_node_lags() {
-        for protocol in Protocol::ALL {
-            let play = play(Script::ConstrainedElection, *protocol, 1);
-            assert_eq!(play.report.verdict, Verdict::Passed, "{protocol}");
-            let measurements = play.measurements.expect("a leader");
-            assert_eq!(
-                measurements.new_leader_us.is_some(),
-                *protocol != Protocol::Raft,
-                "{protocol}: {measurements:?}"
-            );
-            assert_eq!(
-                measurements.first_write_us.is_some(),
-                *protocol != Protocol::Raft,
-                "{protocol}: {measurements:?}"
-            );
-        }
-    }
 
     #[test]
     fn the_median_is_in_the_middle() {

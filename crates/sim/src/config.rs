@@ -366,7 +366,7 @@ impl Config {
     }
 
     /// The partition map that the cluster is created with.
-    pub(crate) fn map(&self) -> PartitionMap {
+    pub fn map(&self) -> PartitionMap {
         let rules = if self.is_partitioned() { vec![self.rule()] } else { Vec::new() };
         PartitionMap::new(self.partitions, rules).expect("one rule")
     }

@@ -214,21 +214,3 @@ impl Page {
         self.text.push_str("</table>");
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Config, Profile};
-
-    #[test]
-    fn the_page_is_self_contained_and_escaped() {
-        let config = Config { duration: std::time::Duration::from_secs(6), ..Config::new(1) };
-        let mut report = crate::run(&config.with_profile(Profile::Network));
-        report.timeline.faults.push((START_US, "<script>".to_owned()));
-        let page = report_html(&report);
-        for outside in ["http:", "https:", "src=", "<script", "@import", "url("] {
-            assert!(!page.contains(outside), "the page contains {outside}");
-        }
-        assert!(page.contains("class=\"lead\"") && page.contains("class=\"done\"") && page.contains("&lt;script&gt;"));
-    }
-}

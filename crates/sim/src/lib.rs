@@ -80,4 +80,4 @@ pub use soak::{Tally, soak};
 pub use timeline::{Cut, Locked, Span, SpanKind, Timeline, Traffic};
 pub use trace::Line;
 pub use watches::WatchRecord;
-pub use workload::{Intent, PlannedOperation, key_bytes, list_bytes};
+pub use workload::{Intent, LISTS_PREFIX, PlannedOperation, key_bytes, list_bytes};

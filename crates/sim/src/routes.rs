@@ -109,41 +109,12 @@ impl Routes {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use mvcc::{OutcomeResult, Put, RangeRequest, Txn};
+    use mvcc::{Put, RangeRequest, Txn};
 
     use super::*;
-    use crate::history::ClientReply;
-    use crate::report::Verdict;
-    use crate::run::run;
-    use crate::workload::LISTS_PREFIX;
 
     fn read(key: &'static str, range_end: &'static str) -> ClientRequest {
         ClientRequest::Read(RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() })
-    }
-
-    #[test]
-    fn in_a_load_of_transactions_seven_in_ten_are_over_several_partitions() {
-        let configs = (0..200).map(|seed| Config::cluster_in_turn(seed, Duration::from_secs(15)));
-        let (mut all, mut cross_partition, mut appends) = (0, 0, 0);
-        for config in configs.filter(|config| config.mostly_transactions).take(6) {
-            let (routes, report) = (Routes::new(&config), run(&config));
-            assert_eq!(report.verdict, Verdict::Passed, "seed {}", config.seed);
-            for operation in &report.history {
-                let ClientRequest::Write(command @ Command::Txn(txn)) = &operation.request else { continue };
-                let ClientReply::Outcome(outcome) = &operation.reply else { continue };
-                let is_cross_partition =
-                    mvcc::cross_partition::split(command, &|span, _| routes.groups_in(span)).len() > 1;
-                let is_append = txn.compares.iter().any(|compare| compare.key.starts_with(LISTS_PREFIX.as_bytes()));
-                let succeeded = matches!(&outcome.result, OutcomeResult::Txn(result) if result.succeeded);
-                all += 1;
-                cross_partition += usize::from(is_cross_partition);
-                appends += usize::from(is_cross_partition && is_append && succeeded);
-            }
-        }
-        assert!(all > 300 && cross_partition * 10 >= all * 7, "{cross_partition} of {all}");
-        assert!(appends > 30, "{appends} appends over several partitions");
     }
 
     #[test]

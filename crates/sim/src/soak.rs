@@ -211,12 +211,4 @@ mod tests {
             .collect();
         assert_eq!(met.len(), Protocol::ALL.len() * Profile::ALL.len());
     }
-
-    #[test]
-    fn a_soak_is_independent_of_threads_and_stops_on_request() {
-        let configs = || (0..6).map(|seed| Config::in_turn(seed, Duration::from_secs(4)));
-        let (one, two) = (soak(configs(), 1, |_| true), soak(configs(), 2, |_| true));
-        assert_eq!((one.runs, one.simulated_us, one.counters), (two.runs, two.simulated_us, two.counters));
-        assert_eq!(soak(configs(), 2, |tally| tally.runs < 2).runs, 2);
-    }
 }

@@ -171,7 +171,7 @@ pub(crate) const KEYS_MAX: u64 = 40;
 /// Keys that hold lists.
 pub(crate) const LISTS: u64 = 4;
 /// The key prefix of lists.
-pub(crate) const LISTS_PREFIX: &str = "list/";
+pub const LISTS_PREFIX: &str = "list/";
 /// The key prefix of accounts.
 pub(crate) const BANK: &str = "bank/";
 /// Accounts.

@@ -50,3 +50,11 @@ fn one_failure_among_a_hundred_runs_is_reported() {
         tally.failed.iter().map(|(_, why)| why).collect::<Vec<_>>()
     );
 }
+
+#[test]
+fn a_soak_is_independent_of_threads_and_stops_on_request() {
+    let configs = || (0..6).map(|seed| Config::in_turn(seed, Duration::from_secs(4)));
+    let (one, two) = (sim::soak(configs(), 1, |_| true), sim::soak(configs(), 2, |_| true));
+    assert_eq!((one.runs, one.simulated_us, one.counters), (two.runs, two.simulated_us, two.counters));
+    assert_eq!(sim::soak(configs(), 2, |tally| tally.runs < 2).runs, 2);
+}

@@ -396,3 +396,15 @@ fn a_member_that_missed_its_own_removal_does_not_block_the_others() {
         assert_eq!(report.counters.get(Counter::RemovedNodesStopped), stopped, "cut off from {unreachable:?}");
     }
 }
+
+#[test]
+fn the_page_is_self_contained_and_escaped() {
+    let config = Config { duration: Duration::from_secs(6), ..Config::new(1) };
+    let mut report = sim::run(&config.with_profile(Profile::Network));
+    report.timeline.faults.push((1_000_000, "<script>".to_owned()));
+    let page = sim::report_html(&report);
+    for outside in ["http:", "https:", "src=", "<script", "@import", "url("] {
+        assert!(!page.contains(outside), "the page contains {outside}");
+    }
+    assert!(page.contains("class=\"lead\"") && page.contains("class=\"done\"") && page.contains("&lt;script&gt;"));
+}
