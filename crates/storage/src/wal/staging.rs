@@ -129,7 +129,9 @@ impl Staging {
     }
 
     fn pad(&mut self) {
-        self.buffer.resize(self.buffer.len().next_multiple_of(BLOCK_BYTES), 0);
+        // `resize` writes byte by byte in a debug build, which would slow down every simulated flush.
+        let padding = self.buffer.len().next_multiple_of(BLOCK_BYTES) - self.buffer.len();
+        self.buffer.extend_from_slice(&[0; BLOCK_BYTES][..padding]);
     }
 
     fn clear(&mut self) {
