@@ -143,6 +143,8 @@ fn a_split_that_release_0_4_began_is_finished() {
         let aborted = metrics(&cluster, 0).await.values("sinew_splits_aborted", "");
         let has_timed_out = (0..3).any(|at| cluster.output(at).contains("requests to partition 2 were paused for"));
         assert!(aborted == [0.0] || has_timed_out, "{aborted:?} attempts were aborted");
+        // The check of the lease expects no other keys under `leased-`.
+        assert_eq!(cluster.client(0).delete("leased-b/uncopied").await.expect("a delete").deleted, 1);
         check_new_writes(&mut cluster, writes.last_revision()).await;
         check_ranges(&cluster).await;
     });
