@@ -303,6 +303,8 @@ defects! {
     IdleSinceEarlierEpoch = "T23",
     /// A partition counts as idle although a partition that the member does not know yet has a newer grant.
     IdleDespiteSuccessor = "T24",
+    /// The response to an abandoned request for revisions resets the backoff of the next one.
+    LateResponseResetsBackoff = "T25",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
     /// A request obtains its revision before its locks.

@@ -197,7 +197,8 @@ impl OracleDriver {
 
     pub(crate) fn on_message(&mut self, turn: &Turn, from: NodeId, promised: Ballot, auth: Index, message: Message) {
         self.auth.observe(auth);
-        if matches!(message, Message::Time { .. } | Message::Grants { .. } | Message::Settled { .. }) {
+        // If late responses reset the backoff, every request on a slow link would be abandoned before its response.
+        if self.oracle.awaits(&message) {
             self.restart_timer(turn.now, RESEND_TIMEOUT);
         }
         let group = turn.groups.get(message.group());

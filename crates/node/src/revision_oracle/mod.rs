@@ -357,6 +357,19 @@ impl<W, R> RevisionOracle<W, R> {
         }
     }
 
+    /// Whether this is the first response to a request that has not been abandoned.
+    pub(crate) fn awaits(&self, message: &Message) -> bool {
+        match message {
+            Message::Time { number, .. } | Message::Grants { number, .. } => {
+                self.in_flight.contains_key(number) || planted(Defect::LateResponseResetsBackoff)
+            }
+            Message::Settled { number, group, .. } => {
+                self.rounds.get(number).and_then(|round| round.unsettled.get(group)).is_some_and(Option::is_none)
+            }
+            Message::Allocate { .. } | Message::AllocateFor { .. } | Message::Settle { .. } => false,
+        }
+    }
+
     /// Takes a message. `confirms`: the sender and this node are a quorum of the group that it is about, and the sender
     /// had promised this node's ballot when it sent the message.
     pub fn receive(&mut self, from: NodeId, message: Message, confirms: bool, actions: &mut Vec<Action<W, R>>) {

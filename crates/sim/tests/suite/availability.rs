@@ -7,7 +7,7 @@ use node::LeaderPolicy;
 use placement::Factor;
 use sim::{
     Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Scenario, Services, Shape, Verdict,
-    Victim,
+    Victim, Weather,
 };
 use txn::CommitProtocol;
 
@@ -109,6 +109,30 @@ fn failover_takes_no_longer_with_many_partitions_than_with_one() {
     let (one, many) = (mean(1), mean(16));
     // Election timers are random, and a partition may need one more heartbeat interval.
     assert!(many <= one + Scenario::ELECTION_TIMEOUT / 5, "{many:?} with 16 partitions, {one:?} with one");
+}
+
+/// Whether a read at each member succeeds, if a round trip takes longer than the first timeouts of a request to the
+/// revision oracle.
+fn reads_succeed_on_slow_links(defect: Option<Defect>) -> bool {
+    let calm = Config::new(0).with_profile(Profile::Calm).with_partitions(2);
+    let config =
+        Config { defect, nodes: 3, leaders: LeaderPolicy::Colocated, duration: Duration::from_secs(60), ..calm };
+    let fair = Weather { delay_us: 450_000, jitter_us: 0, drop: 0, duplicate: 0, reorder: 0 };
+    let shape = Shape { fair, election_timeout: Duration::from_secs(5), replies_lost: 0, ..sim::plan(&config).shape };
+    let read = |client| {
+        let intent = Intent::Get { key: 0, serializable: false };
+        PlannedOperation { at: 40_000_000, client, node: NodeId(1 + client), timeout_us: 15_000_000, intent }
+    };
+    let plan = Plan { shape, faults: Vec::new(), operations: (0..3).map(read).collect() };
+    let report = sim::run(&Config { plan: Some(plan), ..config });
+    assert!(defect.is_some() || report.verdict == Verdict::Passed, "{:?}", report.verdict);
+    report.history[..3].iter().all(sim::Operation::is_done)
+}
+
+#[test]
+fn late_responses_of_the_revision_oracle_do_not_starve_reads() {
+    assert!(reads_succeed_on_slow_links(None));
+    assert!(!reads_succeed_on_slow_links(Some(Defect::LateResponseResetsBackoff)));
 }
 
 /// The log entries that one transaction over two partitions adds to a run.
