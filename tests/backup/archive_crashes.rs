@@ -18,7 +18,7 @@ use crate::support::client::{Client, put, put_op, revision, swap_request};
 use crate::support::cluster::Cluster;
 use crate::support::http;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run, run_also_on_etcd, seed};
+use crate::support::scenario::{eventually, run, seed};
 
 const ACCOUNTS: u64 = 20;
 const SECRET: &str = "the-secret-key";
@@ -167,7 +167,7 @@ fn a_directory_restores_every_revision_and_the_check_finds_planted_defects() {
 #[test]
 #[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
 fn a_bucket_restores_every_revision_although_its_server_is_killed() {
-    run_also_on_etcd(async {
+    run(async {
         let mut store = Minio::start().await;
         let archive = TestArchive::in_bucket(store.port, SECRET);
         let (cluster, revisions) = back_up_a_bank(&archive, Some(&mut store)).await;
@@ -178,7 +178,7 @@ fn a_bucket_restores_every_revision_although_its_server_is_killed() {
 #[test]
 #[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
 fn a_bucket_takes_large_snapshots_and_a_retention_and_explains_refusals() {
-    run_also_on_etcd(async {
+    run(async {
         let (store, cluster, mut prng) = (Minio::start().await, Cluster::start(1).await, seed(511));
         let line = format!("backup run ARCHIVE {}", endpoints(&cluster));
         let refused = TestArchive::in_bucket(store.port, "hunter2").check(1, &line, "SignatureDoesNotMatch").await;

@@ -108,7 +108,7 @@ async fn check_reports_reads_only(cluster: &Cluster) -> Result<(), String> {
 
 #[test]
 fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
-    // etcd stops.
+    // Not on etcd, which stops when its disk is full.
     run(async {
         let mut cluster = Cluster::prepare(3, &[]);
         let disks: Vec<_> = cluster.nodes.iter().filter_map(|node| SmallDisk::mount(&node.data_dir)).collect();
@@ -145,7 +145,7 @@ fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
 
 #[test]
 fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
-    // etcd stops.
+    // Not on etcd, which stops when its disk is full.
     run(async {
         let mut cluster = Cluster::prepare(1, &["--partitions=2"]);
         let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else {

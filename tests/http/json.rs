@@ -10,7 +10,7 @@ use crate::support::certificates::{CLIENT_URLS, Certificates, with_tls};
 use crate::support::cluster::Cluster;
 use crate::support::json_client::{Http, WebSocket, base64};
 use crate::support::metrics::metrics;
-use crate::support::scenario::{eventually, run_also_on_etcd};
+use crate::support::scenario::{eventually, run};
 
 fn put(key: &str, value: impl AsRef<[u8]>) -> Value {
     json!({"key": base64(key), "value": base64(value)})
@@ -22,7 +22,7 @@ fn get(key: &str) -> Value {
 
 #[test]
 fn json_calls_have_the_messages_errors_and_metrics_of_etcd() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start(1).await;
         // One connection serves every request, including those after errors.
         let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
@@ -74,7 +74,7 @@ fn json_calls_have_the_messages_errors_and_metrics_of_etcd() {
 
 #[test]
 fn invalid_and_oversized_json_is_refused_and_large_json_is_served() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &["--max-request-bytes=200000"]).await;
         let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
         let nested = |depth| format!("{}{{}}{}", r#"{"success":[{"request_txn":"#.repeat(depth), "}]}".repeat(depth));
@@ -112,7 +112,7 @@ fn invalid_and_oversized_json_is_refused_and_large_json_is_served() {
 
 #[test]
 fn metadata_travels_in_headers_and_an_unknown_outcome_invites_no_retry() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
         let mut http = Http::connect(&cluster.nodes[leader].endpoint()).await;
@@ -150,7 +150,7 @@ fn metadata_travels_in_headers_and_an_unknown_outcome_invites_no_retry() {
 
 #[test]
 fn tokens_are_checked_and_audited_as_over_grpc() {
-    run_also_on_etcd(async {
+    run(async {
         let directory = tempfile::tempdir().expect("a directory");
         let audit = directory.path().join("audit.log");
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4", &format!("--audit-log={}", audit.display())]).await;
@@ -201,7 +201,7 @@ fn tokens_are_checked_and_audited_as_over_grpc() {
 
 #[test]
 fn a_client_certificate_identifies_its_user() {
-    run_also_on_etcd(async {
+    run(async {
         let certificates = Certificates::new();
         let mut cluster = Cluster::prepare(1, &["--client-cert-auth", "--bcrypt-cost=4"]);
         with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);

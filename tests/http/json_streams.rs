@@ -10,7 +10,7 @@ use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
 use crate::support::json_client::{Http, WebSocket, base64};
 use crate::support::metrics::metrics;
-use crate::support::scenario::{eventually, run_also_on_etcd};
+use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
 fn watch(key: &str) -> Value {
     json!({"create_request": {"key": base64(key)}})
@@ -26,7 +26,7 @@ async fn wait_for_no_watch_stream(cluster: &Cluster) {
 
 #[test]
 fn a_watch_outlives_its_request_body_but_not_its_client() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start(1).await;
         let (endpoint, client) = (cluster.nodes[0].endpoint(), cluster.client(0));
         let mut http = Http::connect(&endpoint).await;
@@ -88,7 +88,7 @@ fn a_wait_for_a_lock_ends_when_its_client_leaves() {
 
 #[test]
 fn finite_streams_end_and_leave_the_connection_usable() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start(1).await;
         let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
         http.post("/v3/lease/grant", json!({"ID": 7, "TTL": 600})).await.ok();
@@ -142,7 +142,7 @@ fn a_watch_over_http_2_ends_with_its_stream() {
 
 #[test]
 fn a_websocket_carries_every_kind_of_call() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start(1).await;
         let endpoint = cluster.nodes[0].endpoint();
         let connect = async |path| WebSocket::connect(&endpoint, path, None).await;

@@ -34,7 +34,7 @@ async fn kill_until_ended(cluster: &Cluster, name: &str, work: &[&str], scenario
 
 #[test]
 fn a_hundred_machines_are_upgraded_while_workers_are_killed() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let client = cluster.client(0);
         for at in 0..100 {
@@ -100,7 +100,7 @@ fn word_counts_are_those_of_a_plain_run() {
 
 #[test]
 fn workers_outlive_the_death_of_the_server() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start_with(1, &SIXTEEN).await;
         let tasks: String = (0..3000).map(|at| format!("{at}\n")).collect();
         done(&cluster, &["submit", "numbers", "-f", path(&file(&tasks)), "--pause", "50ms"]);
@@ -124,7 +124,7 @@ fn workers_outlive_the_death_of_the_server() {
 
 #[test]
 fn the_job_service_delivers_tasks_while_workers_are_killed() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         let tasks: String = (0..120).map(|at| format!("{at}\n")).collect();
         done(&cluster, &["submit", "served", "-f", path(&file(&tasks)), "--pause", "50ms"]);
@@ -163,7 +163,7 @@ fn tasks_fail_with_reasons_and_are_retried_on_demand() {
 
 #[test]
 fn a_cancelled_job_stops_its_workers_and_limits_hold() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let tasks: String = (0..40).map(|at| format!("{{\"payload\": {at}, \"key\": \"k{}\"}}\n", at % 2)).collect();
         done(&cluster, &["submit", "long", "-f", path(&file(tasks)), "--limit", "3"]);

@@ -97,7 +97,7 @@ fn without_a_majority_a_member_serves_the_levels_that_it_meets() {
 
 #[test]
 fn a_write_for_all_members_is_visible_everywhere_or_names_the_missing_member() {
-    // etcd waits for a majority.
+    // Not on etcd, which waits for a majority.
     run(async {
         let mut cluster = Cluster::start_with(3, &SPREAD).await;
         let leader = cluster.leader().await;

@@ -95,7 +95,6 @@ fn a_member_rejoins_after_all_members_that_it_knows_are_gone() {
 
 #[test]
 fn a_restarted_member_follows_a_leader_that_joined_meanwhile() {
-    // etcd takes the caller's own word for its place; what is lost here is found there by other tests.
     run(async {
         let (mut cluster, leader, away, target_id) = add_during_an_outage().await;
         let client = cluster.client(leader);
@@ -179,7 +178,7 @@ fn a_removed_member_stops_and_says_why() {
 
 #[test]
 fn a_member_without_its_data_cannot_restart_under_its_old_identity() {
-    // etcd trusts the operator.
+    // Not on etcd, which trusts the operator.
     run(async {
         let mut cluster = Cluster::start(3).await;
         cluster.kill(1);

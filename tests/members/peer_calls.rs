@@ -88,7 +88,7 @@ async fn connect(cluster: &Cluster, starts: &[u8]) -> Result<(), String> {
 #[test]
 fn a_member_with_a_stale_data_directory_cannot_call_another() {
     if has_partitions() {
-        return skip("it chooses its own partitions");
+        return skip("it needs one partition");
     }
     run(async {
         let mut cluster = Cluster::start(3).await;

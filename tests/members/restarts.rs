@@ -149,7 +149,7 @@ fn a_new_member_is_recognized_by_any_name_of_its_address() {
 
 #[test]
 fn a_member_that_moved_without_an_update_still_counts_towards_the_quorum() {
-    // etcd is cut off there until the others are told.
+    // Not on etcd, where a moved member is cut off until its peer URL is updated.
     run(async {
         let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;

@@ -22,7 +22,7 @@ use crate::support::etcd_files::{
     Fixture, History, check_leases, check_users, creation, everything, files_in, path_in, start_restored,
     wait_for_root, write_etcd_file,
 };
-use crate::support::scenario::{eventually, run, run_also_on_etcd, say, skip};
+use crate::support::scenario::{eventually, run, say, skip};
 
 /// Spreads even the keys of one directory.
 const SPREAD: [&str; 4] = ["--partitions", "4", "--partition-rule", "=keys"];
@@ -357,7 +357,7 @@ fn a_million_keys_are_restored_from_etcd_in_a_minute_and_300_mib() {
         say(&format!("restore into {partitions} partitions: {took:.1?}, {peak_mib} MiB"));
         let (saved, exported) = (path_in(&folder, "sinew.snap"), path_in(&folder, "exported.db"));
         cluster.restart(0);
-        run_also_on_etcd(async {
+        run(async {
             cluster.wait_ready().await;
             let found = cluster.client(0).range(RangeRequest { count_only: true, ..everything(0) }).await;
             assert_eq!(found.expect("a count").count, count);

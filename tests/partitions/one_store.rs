@@ -8,7 +8,7 @@ use crate::support::client::{Client, get_request, prefix_request, put_op, revisi
 use crate::support::cluster::{Cluster, peer_url};
 use crate::support::members::{listed, renew, votes};
 use crate::support::metrics::metrics;
-use crate::support::scenario::{eventually, run_also_on_etcd};
+use crate::support::scenario::{eventually, run};
 
 const FOUR: [&str; 2] = ["--partitions", "4"];
 
@@ -48,7 +48,7 @@ async fn count(client: &Client, request: RangeRequest) -> i64 {
 
 #[test]
 fn keys_of_several_partitions_are_one_store() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start_with(3, &FOUR).await;
         let (client, other) = (cluster.client(0), cluster.client(1));
         let all = || RangeRequest { key: "a".into(), range_end: vec![0].into(), ..Default::default() };
@@ -107,7 +107,7 @@ fn keys_of_several_partitions_are_one_store() {
 
 #[test]
 fn one_floor_for_all_partitions() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &FOUR).await;
         let client = cluster.client(0);
         let first = write_all(&client, 1).await;
@@ -130,7 +130,7 @@ fn one_floor_for_all_partitions() {
 
 #[test]
 fn members_that_disagree_about_partitions_refuse_each_other_by_name() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::prepare(3, &FOUR);
         let at = cluster.nodes[2].flags.iter().position(|flag| flag == "--partitions").expect("the flag") + 1;
         cluster.nodes[2].flags[at] = "8".to_owned();
@@ -153,7 +153,7 @@ fn members_that_disagree_about_partitions_refuse_each_other_by_name() {
 
 #[test]
 fn removing_one_of_two_members_keeps_all_partitions_writable() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(2, &FOUR).await;
         let (stays, leaves) = (cluster.client(0), cluster.client(1).id().await);
         write_all(&stays, 1).await;
@@ -164,7 +164,7 @@ fn removing_one_of_two_members_keeps_all_partitions_writable() {
 
 #[test]
 fn a_new_member_gets_every_partition() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start_with(3, &FOUR).await;
         let client = cluster.client(0);
         write_all(&client, 1).await;
@@ -191,7 +191,7 @@ fn a_new_member_gets_every_partition() {
 
 #[test]
 fn lost_replicas_are_counted_and_the_last_member_reads_what_it_has() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start_with(3, &FOUR).await;
         let leader = cluster.leader().await;
         let client = cluster.client(leader);

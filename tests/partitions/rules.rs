@@ -9,7 +9,7 @@ use crate::support::background::Ended;
 use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::scenario::{eventually, run_also_on_etcd};
+use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, prefix, revisions};
 
 const SIXTEEN: [&str; 2] = ["--partitions", "16"];
@@ -56,7 +56,7 @@ async fn write_beside_the_past(client: &Client, past: RangeRequest) {
 
 #[test]
 fn a_rule_for_a_running_cluster_spreads_new_keys_and_loses_nothing() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         let clients = cluster.clients();
         let mut watches = Vec::new();
@@ -112,7 +112,7 @@ fn a_rule_for_a_running_cluster_spreads_new_keys_and_loses_nothing() {
 /// write in transactions that have to wait for each other.
 #[test]
 fn keys_written_while_a_rule_is_added_stay_readable() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
         let clients = cluster.clients();
         let (mut added, mut refused) = (0, 0);
@@ -155,7 +155,7 @@ fn keys_written_while_a_rule_is_added_stay_readable() {
 
 #[test]
 fn white_space_around_a_rule_is_not_part_of_its_prefix() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start_with(1, &["--partitions=2", "--partition-rule=users/=2, items/=2"]).await;
         cluster.kill(0);
         cluster.restart(0);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
 use crate::support::files::{file, path};
-use crate::support::scenario::{eventually, run_also_on_etcd};
+use crate::support::scenario::{eventually, run};
 
 /// These directories are in all four partitions.
 const DIRECTORIES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -34,7 +34,7 @@ async fn write_all(cluster: &Cluster, at: usize, name: &str) {
 
 #[test]
 fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions", "4", "--replication-factor=3"]).await;
         let survivor = cluster.leader().await;
         let (crashed, stopped) = ((survivor + 1) % 3, (survivor + 2) % 3);
@@ -64,7 +64,7 @@ fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
 
 #[test]
 fn the_flag_spread_partitions_is_ignored_with_a_warning() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::prepare(3, &["--partitions", "4"]);
         cluster.nodes[0].flags.push("--spread-partitions".to_owned());
         cluster.nodes[1].wrapper = ["env", "SINEW_SPREAD_PARTITIONS=true"].map(str::to_owned).into();

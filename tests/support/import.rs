@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
-use crate::support::commands::{restore_words, sinew};
+use crate::support::commands::{done, restore_words};
 use crate::support::scenario::{eventually, seed};
 
 /// The prefix of all keys of a [`Source`].
@@ -28,10 +28,6 @@ pub(crate) async fn standby(size: usize, layout: &[&str]) -> Cluster {
 pub(crate) async fn standby_of(empty: Cluster, size: usize, layout: &[&str]) -> Cluster {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("empty.snap").to_str().expect("a path in UTF-8").to_owned();
-    let done = |words: &[&str]| {
-        let ended = sinew(words);
-        assert!(ended.status.success(), "{words:?}: {}", ended.output);
-    };
     done(&["snapshot", "save", &file, "--endpoints", &empty.nodes[0].endpoint()]);
     let mut cluster = Cluster::prepare(size, layout);
     for at in 0..size {

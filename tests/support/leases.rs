@@ -60,9 +60,8 @@ pub(crate) fn fenced<M>(message: M, key: &str, token: i64) -> Request<M> {
 
 /// The status of a put under a fence that does not hold.
 pub(crate) async fn lose_fence(client: &Client, key: &str) -> Status {
-    let fenced = || with_metadata("sinew-fence", &format!("{key}=1"), put_request(key, "v"));
     eventually("a fenced put is rejected", || async {
-        let status = client.kv().put(fenced()).await.expect_err("the fence does not hold");
+        let status = client.kv().put(fenced(put_request(key, "v"), key, 1)).await.expect_err("the fence does not hold");
         if status.code() == Code::FailedPrecondition { Ok(status) } else { Err(status.to_string()) }
     })
     .await

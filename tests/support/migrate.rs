@@ -45,7 +45,7 @@ pub(crate) async fn write_and_await(source: &Client, target: &Client, key: &str)
     .await;
 }
 
-/// Starts `sinew migrate` or `sinew backup run`, with its own temporary directory.
+/// Starts a long-running command, such as `sinew migrate`, with its own temporary directory.
 pub(crate) fn start_follower(line: &str, variables: &[(&str, &str)]) -> Background {
     Cli::new(line.split(' ')).envs(variables.iter().copied()).isolate_temporary_files().spawn()
 }

@@ -18,7 +18,7 @@ use crate::support::commands::typed;
 use crate::support::leases::fenced;
 use crate::support::partitions::SIXTEEN;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run_also_on_etcd};
+use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, prefix};
 
 fn op(request: AnyRequest) -> RequestOp {
@@ -57,7 +57,7 @@ async fn committed_by(client: &Client, protocol: &str, request: TxnRequest) -> R
 
 #[test]
 fn a_transaction_over_partitions_does_all_or_nothing_at_one_revision() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
         let (client, other) = (cluster.client(0), cluster.client(1));
         let mut watch = Stream::open(&client).await;
@@ -112,7 +112,7 @@ fn a_transaction_over_partitions_does_all_or_nothing_at_one_revision() {
 
 #[test]
 fn leases_fences_and_reads_of_the_past_reach_over_partitions() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let client = cluster.client(0);
         let lease = client.grant(60).await.expect("a lease");
@@ -144,7 +144,7 @@ fn leases_fences_and_reads_of_the_past_reach_over_partitions() {
 
 #[test]
 fn operators_see_transactions_that_are_open() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let client = cluster.client(0);
         let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
@@ -198,7 +198,7 @@ fn operators_see_transactions_that_are_open() {
 
 #[test]
 fn every_member_lists_waiting_transactions() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
         // The read of a past revision keeps them out of batches, in which they would not wait for each other.
         let failure = vec![op(AnyRequest::RequestRange(RangeRequest { revision: 1, ..get_request("o/1") }))];
@@ -227,7 +227,7 @@ fn every_member_lists_waiting_transactions() {
 
 #[test]
 fn partitions_on_different_nodes_run_batches_except_for_requests_that_name_a_protocol() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(4, &[&SIXTEEN[..], &["--replication-factor=3"]].concat()).await;
         let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
         let client = cluster.client(0);
@@ -257,7 +257,7 @@ fn partitions_on_different_nodes_run_batches_except_for_requests_that_name_a_pro
 
 #[test]
 fn interactive_transactions_are_serializable() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         let connect = async |endpoint: String| client::Client::connect(&format!("http://{endpoint}")).await;
         let clients = futures(cluster.endpoints().into_iter().map(connect)).await;
@@ -335,7 +335,7 @@ async fn futures<T, E: std::fmt::Debug>(all: impl IntoIterator<Item = impl Futur
 
 #[test]
 fn a_transaction_can_be_entered_interactively() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let typed = |words: &[&str], text: &str| typed(&cluster, "txn", words, text);
         let text = "put a 1\nput b 2\nget a\nget \"\" --prefix\ncommit\n";

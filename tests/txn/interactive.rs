@@ -14,7 +14,7 @@ use crate::support::auth::Admin;
 use crate::support::cluster::Cluster;
 use crate::support::commands::typed;
 use crate::support::partitions::SIXTEEN;
-use crate::support::scenario::run_also_on_etcd;
+use crate::support::scenario::run;
 
 /// What happens to a commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ fn as_user(user: &str, password: &str) -> Options {
 
 #[test]
 fn a_lost_response_never_makes_a_transaction_run_twice() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let (plain, next) = (cluster.client(0), Arc::default());
         let client = Client::over(Unreliable { channel: plain.channel(), next: Arc::clone(&next) });
@@ -109,7 +109,7 @@ fn a_lost_response_never_makes_a_transaction_run_twice() {
 
 #[test]
 fn a_transaction_that_always_conflicts_stops_at_the_attempt_limit() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let plain = cluster.client(0);
         let client = Client::over(Unreliable { channel: plain.channel(), next: Arc::default() });
@@ -127,7 +127,7 @@ fn a_transaction_that_always_conflicts_stops_at_the_attempt_limit() {
 
 #[test]
 fn a_user_needs_permission_for_the_keys_and_with_a_name_for_the_record() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &[&SIXTEEN[..], &["--bcrypt-cost=4"]].concat()).await;
         let address = format!("http://{}", cluster.endpoints()[0]);
         let early = Client::connect_with(&address, as_user("ann", "ann")).await.expect("a connection");
@@ -153,7 +153,7 @@ fn a_user_needs_permission_for_the_keys_and_with_a_name_for_the_record() {
 
 #[test]
 fn snapshot_isolation_sees_that_a_written_key_was_deleted() {
-    run_also_on_etcd(async {
+    run(async {
         for flags in [&SIXTEEN[..], &[]] {
             let cluster = Cluster::start_with(1, flags).await;
             let plain = cluster.client(0);
@@ -174,7 +174,7 @@ fn snapshot_isolation_sees_that_a_written_key_was_deleted() {
 
 #[test]
 fn a_range_needs_a_guard_and_so_does_each_of_its_keys() {
-    run_also_on_etcd(async {
+    run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let client = Client::over(Wire::new(cluster.client(0).channel()));
         let add = async |keys: std::ops::Range<u32>, isolation| {
@@ -192,7 +192,7 @@ fn a_range_needs_a_guard_and_so_does_each_of_its_keys() {
 
 #[test]
 fn connecting_to_a_silent_server_times_out() {
-    run_also_on_etcd(async {
+    run(async {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = format!("http://{}", silent.local_addr().expect("an address"));
         let short = Duration::from_millis(50);

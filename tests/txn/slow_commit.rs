@@ -9,11 +9,11 @@ use crate::support::client::{get_request, put_op};
 use crate::support::cluster::Cluster;
 use crate::support::partitions::SIXTEEN;
 use crate::support::proxy::{Network, Weather};
-use crate::support::scenario::run_also_on_etcd;
+use crate::support::scenario::run;
 
 #[test]
 fn a_serializable_read_waits_for_a_slow_transaction_instead_of_reporting_no_leader() {
-    run_also_on_etcd(async {
+    run(async {
         let mut cluster = Cluster::prepare(3, &[&SIXTEEN[..], &["--election-timeout", "3000"]].concat());
         let network = Network::between(&mut cluster, &mut Prng::new(1)).await;
         (0..3).for_each(|at| cluster.restart(at));

@@ -64,7 +64,7 @@ async fn mock(cluster: &Cluster, at: usize, old: ClusterVersion) {
 #[test]
 fn a_member_stops_if_older_releases_leave_no_majority_and_continues_otherwise() {
     if has_partitions() {
-        return skip("it chooses its own partitions");
+        return skip("it needs one partition");
     }
     for old in [ClusterVersion::FIRST, ClusterVersion::SECOND, ClusterVersion::THIRD] {
         run(async {

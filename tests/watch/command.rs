@@ -24,7 +24,9 @@ fn the_subcommand_prints_all_formats_runs_commands_and_reads_interactive_input()
         client.delete("v/a").await.expect("a delete");
         let rev = format!("--rev={first}");
 
-        let mut simple = start(&endpoint, &["v/", "--prefix", &rev, "--prev-kv"]);
+        let simple = cluster.client_command(0, &["watch", "v/", "--prefix", &rev, "--prev-kv"]);
+        // Events must not stay in a buffer when the output is a pipe.
+        let mut simple = simple.wrapped_in(&["bash", "-c", r#"exec "$0" "$@" > >(cat)"#]).spawn_split();
         let expected = ["PUT", "v/a", "1", "PUT", "v/a", "1", "v/a", "2", "DELETE", "v/a", "2", "v/a", ""];
         assert_eq!(simple.next_lines(expected.len()).await, expected);
         let json = start(&endpoint, &["v/a", &rev, "-w", "json"]).next_lines(1).await.remove(0);
