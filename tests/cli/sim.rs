@@ -1,8 +1,9 @@
 //! The command line of `sinew sim` and `sinew compare-protocols`.
 
 use crate::support::background::Ended;
+use crate::support::cli::Cli;
 use crate::support::commands::sinew;
-use crate::support::scenario::run;
+use crate::support::scenario::{SCENARIO_TIMEOUT, run};
 
 /// The part of the output that depends on the seed alone.
 fn deterministic_lines(ended: &Ended) -> Vec<&str> {
@@ -52,7 +53,8 @@ fn protocols_are_compared_under_the_same_fault() {
         let directory = tempfile::tempdir().expect("a directory");
         let page = directory.path().join("page.html").to_str().expect("a path in UTF-8").to_owned();
         let words = ["compare-protocols", "--faults", "constrained-election", "--seeds", "1", "--report", &page];
-        let ended = sinew(&words);
+        // The duration of these long simulations depends only on the speed of the machine.
+        let ended = Cli::new(words).timeout(SCENARIO_TIMEOUT).run();
         assert!(ended.status.success(), "{}", ended.output);
         let row = |protocol: &str| {
             let line = ended.output.lines().find(|line| line.trim_start().starts_with(&format!("{protocol} ")));

@@ -9,6 +9,7 @@ use api::etcdserverpb::{
     CompactionRequest, DefragmentRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest, RequestOp,
     TxnRequest, WatchCreateRequest,
 };
+use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -95,14 +96,16 @@ fn progress_does_not_overtake_the_events_that_it_covers() {
         let cluster = Cluster::start(1).await;
         let client = cluster.client(0);
         let first = put(&client, "p/0", "x").await;
-        for number in 1..1500 {
-            put(&client, &format!("p/{}", number % 10), "x").await;
+        // Each round trip of the writer waits for a page of history on this thread, so it sends several puts at once.
+        let keys = ["p/0", "p/1", "p/2", "p/3", "p/4"];
+        for _ in 0..300 {
+            join_all(keys.map(|key| put(&client, key, "x"))).await;
         }
         let writer = {
             let client = cluster.client(0);
             tokio::spawn(async move {
-                for number in 0..600 {
-                    put(&client, &format!("p/{}", number % 10), "y").await;
+                for _ in 0..120 {
+                    join_all(keys.map(|key| put(&client, key, "y"))).await;
                 }
             })
         };
