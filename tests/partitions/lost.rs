@@ -120,7 +120,7 @@ fn choose_loss(cluster: &Cluster, listed: &ListNodesResponse) -> (u32, usize, [u
 fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
     run(async {
         let mut cluster = Cluster::start_with(5, &["--partitions", "8", "--replication-factor", "3"]).await;
-        wait_for_format(&cluster, ClusterVersion::EVENTS).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
         let has_learners = |listed: &ListNodesResponse| listed.nodes.iter().any(|node| node.role() == Role::NonVoter);
         cluster.wait_placement("group 0 has learners", has_learners).await;
         let listed = cluster.settled().await;
@@ -295,7 +295,7 @@ fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("all.snap").display().to_string();
         let mut cluster = Cluster::start_with(4, &["--partitions", "8", "--replication-factor", "3"]).await;
-        wait_for_format(&cluster, ClusterVersion::EVENTS).await;
+        wait_for_format(&cluster, ClusterVersion::LATEST).await;
         cluster.settled().await;
         let directories: Vec<_> = directories(&cluster.client(0)).await.into_values().collect();
         let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
