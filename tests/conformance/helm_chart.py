@@ -164,7 +164,7 @@ def back_up_continuously(release: Release) -> None:
     wait_for("the readiness of the backup pod", lambda: backup.probe("readiness"))
     backup.run("sinew", "backup", "verify", "/backups")
     same("its exit code", 0, backup.stop())
-    release.render(f"backup.enabled=false,standby.from={DATA / 'secrets'},standby.envSecret=variables")
+    release.render("backup.enabled=false,standby.from=/tmp,standby.envSecret=variables")
     migrate = Pod("migrate", release.objects["Deployment"]["spec"]["template"], ADDRESSES[-1], release.hosts, "")
     wait_for("migrate to reach the release", lambda: "the target is not a standby" in migrate.log())
     migrate.kill()
