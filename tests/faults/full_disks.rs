@@ -44,17 +44,19 @@ async fn fill(cluster: &Cluster, prefix: &str, first: usize) -> usize {
 /// All members serve linearizable reads, and hold exactly what was acknowledged. Values are read one per request,
 /// because a single response of hundreds of megabytes times out on a busy machine.
 async fn assert_serves_reads(cluster: &mut Cluster, prefix: &str, acknowledged: usize) {
-    let value = vec![7; LARGE];
+    let value = &vec![7; LARGE];
     for at in 0..3 {
         assert_eq!(cluster.exited(at), None, "member {at} stopped");
-        let client = cluster.client(at);
+    }
+    let reads = cluster.clients().into_iter().enumerate().map(|(at, client)| async move {
         let count = client.range(RangeRequest { count_only: true, ..prefix_request(prefix) }).await.expect("a count");
         assert_eq!(usize::try_from(count.count), Ok(acknowledged), "at member {at}");
         for number in 0..acknowledged {
             let response = client.get(&key(prefix, number)).await.expect("a read");
-            assert!(response.kvs[0].value == value, "value {number} differs at member {at}");
+            assert!(response.kvs[0].value == *value, "value {number} differs at member {at}");
         }
-    }
+    });
+    futures_util::future::join_all(reads).await;
 }
 
 /// Deletes what [`fill`] wrote, a hundred keys at a time, since one request may not delete all. Returns the last
