@@ -307,6 +307,12 @@ defects! {
     LateResponseResetsBackoff = "T25",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
+    /// A backup that is started without `--retention` replaces the archive's retention with the default.
+    ForgottenRetention = "B2",
+    /// A backup applies the retention by its own clock, although the cluster's disagrees.
+    UncheckedClock = "B3",
+    /// A cluster that has compacted the archive's last revision counts as continuing it.
+    CompactionAsContinuity = "B4",
     /// A request obtains its revision before its locks.
     RevisionBeforeLocks = "X1",
     /// A range that is read locks its first key alone.
