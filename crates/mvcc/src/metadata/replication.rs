@@ -1,10 +1,10 @@
-//! The progress of backups and of a standby, and the fence: one row in group 0.
+//! The history ID, the progress of backups and of a standby, and the fence: one row in group 0.
 //!
 //! Invariant: the row describes this cluster and not its data, so no snapshot and no recovered cluster has it.
 
 use std::collections::BTreeMap;
 
-use base::{DecodeError, Fault, codec};
+use base::{DecodeError, Fault, HistoryId, Reader, put};
 use bytes::Bytes;
 
 use crate::model::replication::{CopyProgress, ReplicationChange};
@@ -23,9 +23,17 @@ pub struct Replication {
     pub fenced_for: Option<u64>,
     /// Whether that cluster may accept writes by now.
     pub is_committed: bool,
+    /// The identity of this cluster's history. This field and the following ones need cluster version 5.
+    pub history: Option<HistoryId>,
+    /// The history that is imported. It remains when the import is finished.
+    pub source_history: Option<HistoryId>,
+    /// The history of the cluster `fenced_for`, if it is known.
+    pub fenced_for_history: Option<HistoryId>,
+    /// The number of the last fence; 0 if none has had a number.
+    pub fence_number: u64,
+    /// What keeps failing, for each archive. The empty name stands for the import.
+    pub failures: BTreeMap<String, String>,
 }
-
-codec!(struct Replication { backups, standby, fenced_for, is_committed });
 
 impl Replication {
     /// The maximum number of backups. Changing it needs a new cluster version.
@@ -37,7 +45,7 @@ impl Replication {
     /// The row is malformed.
     pub fn load(view: &dyn View) -> Result<Self, Fault> {
         let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mcopies".into(), detail: error.to_string() };
-        view.get(keys::REPLICATION)?.map_or(Ok(Self::default()), |row| codec::decode(row, "copies").map_err(corrupt))
+        view.get(keys::REPLICATION)?.map_or(Ok(Self::default()), |row| Self::decode(row).map_err(corrupt))
     }
 
     /// Stages a change, and returns the state after it; `None` if it is refused.
@@ -46,35 +54,116 @@ impl Replication {
         if !state.apply(change) {
             return Ok(None);
         }
-        rows.put(Bytes::from_static(keys::REPLICATION), codec::encode(&state));
+        rows.put(Bytes::from_static(keys::REPLICATION), state.encode());
         Ok(Some(state))
     }
 
+    /// Stages a new history ID, because a recovery may have lost writes.
+    pub(crate) fn replace_history(rows: &mut Staged, history: HistoryId) -> Result<(), Fault> {
+        let state = Self { history: Some(history), ..Self::load(rows)? };
+        rows.put(Bytes::from_static(keys::REPLICATION), state.encode());
+        Ok(())
+    }
+
+    /// Omits the fields of cluster version 5 while all are empty, so that release 0.4 can read the row until then.
+    fn encode(&self) -> Bytes {
+        let (mut row, mut later) = (Vec::new(), Vec::new());
+        put!(&mut row, self.backups, self.standby, self.fenced_for, self.is_committed);
+        put!(&mut later, self.history, self.source_history, self.fenced_for_history, self.fence_number, self.failures);
+        if later.iter().any(|byte| *byte != 0) {
+            row.append(&mut later);
+        }
+        row.into()
+    }
+
+    fn decode(row: Bytes) -> Result<Self, DecodeError> {
+        let (length, mut reader, mut state) = (row.len(), Reader::new(row), Self::default());
+        (state.backups, state.standby) = reader.read("progress of copies")?;
+        (state.fenced_for, state.is_committed) = reader.read("fence")?;
+        if reader.position() < length {
+            (state.history, state.source_history, state.fenced_for_history) = reader.read("history IDs")?;
+            state.fence_number = reader.read("number of the fence")?;
+            state.failures = reader.read_last("failures of copies")?;
+        }
+        Ok(state)
+    }
+
+    /// Returns whether the change is accepted. If it is not, the state must be discarded.
     fn apply(&mut self, change: &ReplicationChange) -> bool {
         match change {
-            ReplicationChange::Backup(archive, progress) => {
-                // A process that restarts again and again without a usable snapshot must not reset the lag.
-                let known = self.backups.entry(archive.clone()).or_insert(*progress);
-                if progress.revision.0 > 0 {
-                    *known = *progress;
-                }
-                self.backups.len() <= Self::BACKUPS_MAX
+            ReplicationChange::History(history) => pin(&mut self.history, Some(*history)),
+            ReplicationChange::Backup(archive, progress) => self.record_backup(archive, *progress),
+            ReplicationChange::BackupReport(archive, progress, failure) => {
+                self.record_failure(archive, failure);
+                self.record_backup(archive, *progress)
             }
-            ReplicationChange::Forget(archive) => self.backups.remove(archive).is_some(),
+            ReplicationChange::Forget(archive) => {
+                self.failures.remove(archive);
+                self.backups.remove(archive).is_some()
+            }
             ReplicationChange::Standby(progress) => {
                 self.standby = Some(*progress);
                 true
             }
-            ReplicationChange::Fence(standby) => {
-                let before = std::mem::replace(&mut self.fenced_for, *standby);
-                before == *standby || before.zip(*standby).is_none() && !self.is_committed
+            ReplicationChange::StandbyReport(progress, failure, source) => {
+                if pin(&mut self.source_history, *source) {
+                    self.record_failure("", failure);
+                    self.standby = Some(*progress).filter(|progress| progress.revision.0 > 0).or(self.standby);
+                }
+                true
+            }
+            ReplicationChange::Fence(None) => {
+                (self.fenced_for, self.fenced_for_history) = (None, None);
+                !self.is_committed
+            }
+            ReplicationChange::Fence(Some(standby)) => self.set_fence(*standby),
+            ReplicationChange::NumberedFence(standby, history) => {
+                let is_set = self.set_fence(*standby);
+                self.fence_number = self.fence_number.max(1);
+                is_set && pin(&mut self.fenced_for_history, *history)
             }
             ReplicationChange::Commit(standby) => {
                 self.is_committed = standby.is_some();
                 standby.is_none() || *standby == self.fenced_for
             }
+            ReplicationChange::NumberedCommit(standby, history, number) => {
+                self.is_committed = true;
+                self.fenced_for == Some(*standby)
+                    && number.is_none_or(|number| number == self.fence_number)
+                    && pin(&mut self.fenced_for_history, *history)
+            }
         }
     }
+
+    fn record_backup(&mut self, archive: &str, progress: CopyProgress) -> bool {
+        // A process that restarts again and again without a usable snapshot must not reset the lag.
+        let known = self.backups.entry(archive.to_owned()).or_insert(progress);
+        if progress.revision.0 > 0 {
+            *known = progress;
+        }
+        self.backups.len() <= Self::BACKUPS_MAX
+    }
+
+    fn record_failure(&mut self, archive: &str, failure: &str) {
+        if failure.is_empty() {
+            self.failures.remove(archive);
+        } else {
+            self.failures.insert(archive.to_owned(), failure.to_owned());
+        }
+    }
+
+    fn set_fence(&mut self, standby: u64) -> bool {
+        // Once a fence has had a number, every later one counts, even if it was proposed at cluster version 4.
+        if self.fenced_for.is_none() && self.fence_number > 0 {
+            self.fence_number = self.fence_number.saturating_add(1);
+        }
+        pin(&mut self.fenced_for, Some(standby))
+    }
+}
+
+/// Stores `given` if nothing is stored yet. Returns false if it contradicts the stored value.
+fn pin<T: Copy + Eq>(stored: &mut Option<T>, given: Option<T>) -> bool {
+    given.is_none_or(|given| *stored.get_or_insert(given) == given)
 }
 
 #[cfg(test)]
@@ -102,6 +191,28 @@ mod tests {
             assert!(check(&mut rows, &change));
         }
         assert_eq!(rows.get(b"mcopies"), Ok(Some(Bytes::from_static(b"\x01\x01a\x06\x04\x05\0\x01\x07\0"))));
+    }
+
+    #[test]
+    fn the_row_of_version_5_has_these_bytes_and_the_first_history_wins() {
+        use ReplicationChange::{History, NumberedFence, StandbyReport};
+        let mut rows = Staged::new(MemEngine::new().view());
+        let [own, source, standby] = [2, 3, 4].map(|number| HistoryId::new(number).unwrap());
+        let progress = CopyProgress { revision: Revision(0), unix_ms: 1, lag_ms_max: 5 };
+        let report = StandbyReport(progress, "x".into(), Some(source));
+        let changes = [History(own), History(source), report, NumberedFence(7, Some(standby))];
+        assert_eq!(changes.map(|change| check(&mut rows, &change)), [true, false, true, true]);
+        let golden = Bytes::from_static(b"\0\0\x01\x07\0\x01\x02\x01\x03\x01\x04\x01\x01\0\x01x");
+        assert_eq!(rows.get(b"mcopies"), Ok(Some(golden)));
+    }
+
+    #[test]
+    fn a_delayed_fence_of_version_4_outdates_a_number() {
+        use ReplicationChange::{Fence, NumberedCommit, NumberedFence};
+        let mut rows = Staged::new(MemEngine::new().view());
+        let commit = |number| NumberedCommit(7, None, Some(number));
+        let changes = [Fence(Some(7)), NumberedFence(7, None), Fence(None), Fence(Some(7)), commit(1), commit(2)];
+        assert_eq!(changes.map(|change| check(&mut rows, &change)), [true, true, true, true, false, true]);
     }
 
     #[test]

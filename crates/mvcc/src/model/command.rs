@@ -3,7 +3,7 @@
 //! Invariant: every replica applies a command in the same way, so nothing in it depends on the node that proposed it.
 //! `command_codec` has the encoding, and `validate` the checks that precede a proposal.
 
-use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, HistoryId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 
 use crate::model::alarm::Alarm;
@@ -50,9 +50,11 @@ pub enum Command {
     ReserveRevisions(Revision),
     /// Replaces the topology.
     Topology(Box<TopologyChange>),
+    /// Replaces the topology with one that recovers a partition and, only if that succeeds, the history ID.
+    Recovery(Box<TopologyChange>, HistoryId),
     /// Sets or removes a limit for clients.
     Limit(Box<LimitChange>),
-    /// Records the progress of a backup or a standby, or sets the fence.
+    /// Records the history ID or the progress of a backup or a standby, or sets the fence.
     Replication(Box<ReplicationChange>),
     /// Records what has happened to the cluster.
     Journal(Box<JournalAppend>),
@@ -82,6 +84,7 @@ macro_rules! cluster_setting {
             | $crate::Command::ClusterVersion(_)
             | $crate::Command::ReserveRevisions(_)
             | $crate::Command::Topology(_)
+            | $crate::Command::Recovery(..)
             | $crate::Command::Limit(_)
             | $crate::Command::Journal(_)
             | $crate::Command::Replication(_)
@@ -298,7 +301,8 @@ impl Command {
             Self::Topology(_) => ClusterVersion::TOPOLOGY,
             Self::Limit(_) => ClusterVersion::LIMITS,
             Self::Journal(_) => ClusterVersion::EVENTS,
-            Self::Replication(_) => ClusterVersion::REPLICATION,
+            Self::Replication(change) => change.since(),
+            Self::Recovery(..) => ClusterVersion::HISTORY_ID,
             Self::Import(_) => ClusterVersion::IMPORT,
             Self::Split(step) if matches!(**step, SplitStep::Replace { .. } | SplitStep::Merge(..)) => {
                 ClusterVersion::KEY_RANGES
@@ -357,6 +361,7 @@ impl Command {
             | Self::Auth(_)
             | Self::ReserveRevisions(_)
             | Self::Topology(_)
+            | Self::Recovery(..)
             | Self::Limit(_)
             | Self::Journal(_)
             | Self::Replication(_)

@@ -5,6 +5,7 @@
 
 use base::codec::{put_bytes, put_varint_signed};
 use base::limits::{self, TXN_DEPTH_MAX};
+use base::planted::{Defect, planted};
 use base::{ClusterVersion, Code, DecodeError, Reader, Revision, codec, put};
 use bytes::Bytes;
 
@@ -62,6 +63,7 @@ codec!(enum Command {
     24 => Limit(change),
     REPLICATION => Replication(change),
     26 => Journal(append),
+    27 => Recovery(change, history),
 } put(out) {
     Self::Transaction(entry) => {
         out.push(TRANSACTION);
@@ -100,7 +102,15 @@ pub fn since(entry: &Bytes) -> ClusterVersion {
 /// Whether a log entry may change users, roles or the fence. The command is not decoded.
 #[must_use]
 pub fn changes_permissions(entry: &Bytes) -> bool {
-    matches!(unwrapped(entry), [AUTH, ..] | [IMPORT, import::codec::USERS, ..] | [REPLICATION, replication::FENCE, ..])
+    if planted(Defect::FenceKeepsAuthIndex) && matches!(unwrapped(entry), [REPLICATION, ..]) {
+        return false;
+    }
+    matches!(
+        unwrapped(entry),
+        [AUTH, ..]
+            | [IMPORT, import::codec::USERS, ..]
+            | [REPLICATION, replication::FENCE | replication::NUMBERED_FENCE, ..]
+    )
 }
 
 /// Whether an entry of group 0 changes nothing that a learner shows to clients: the decision of a batch, or a
@@ -213,7 +223,7 @@ impl Command {
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
             Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
             Self::Import(_) | Self::Split(_) | Self::Limit(_) | Self::Replication(_) | Self::Journal(_) => 64,
-            Self::Topology(change) => change.topology.len() + 256,
+            Self::Topology(change) | Self::Recovery(change, _) => change.topology.len() + 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::ClusterVersion(_) | Self::ReserveRevisions(_) => 16,

@@ -1,10 +1,12 @@
-//! The commands about copies of the cluster outside it: reports of backups and standbys, and the fence of a switch.
+//! The commands about copies of the cluster outside it: the history ID by which they recognize it, reports of backups
+//! and standbys, and the fence of a switch.
 //!
 //! Invariant: repeating a command has no further effect. `metadata::replication` stores the state.
 
-use base::{Revision, codec};
+use base::{ClusterVersion, HistoryId, Revision, codec};
 
 pub(crate) const FENCE: u8 = 4;
+pub(crate) const NUMBERED_FENCE: u8 = 9;
 
 /// How far a copy has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +33,33 @@ pub enum ReplicationChange {
     Fence(Option<u64>),
     /// Commits the switch to the cluster with this ID, or revokes that. Refused unless the fence is set for it.
     Commit(Option<u64>),
+    /// Stores the history ID. Refused if another one is stored.
+    History(HistoryId),
+    /// Like [`Self::Backup`], and replaces the failure of that backup. An empty text means that there is none.
+    BackupReport(String, CopyProgress, String),
+    /// Like [`Self::Standby`], with the failure and the history of the source. A report from another history than the
+    /// first has no effect, and one without a revision leaves the progress as it is.
+    StandbyReport(CopyProgress, String, Option<HistoryId>),
+    /// Like setting a [`Self::Fence`], which also gets a number. Refused if it is set for another history.
+    NumberedFence(u64, Option<HistoryId>),
+    /// Like a [`Self::Commit`], but refused if the fence has another history or another number than those given.
+    NumberedCommit(u64, Option<HistoryId>, Option<u64>),
+}
+
+impl ReplicationChange {
+    /// The lowest cluster version whose members can apply it.
+    pub(crate) const fn since(&self) -> ClusterVersion {
+        match self {
+            Self::Backup(..) | Self::Forget(_) | Self::Standby(_) | Self::Fence(_) | Self::Commit(_) => {
+                ClusterVersion::REPLICATION
+            }
+            Self::History(_)
+            | Self::BackupReport(..)
+            | Self::StandbyReport(..)
+            | Self::NumberedFence(..)
+            | Self::NumberedCommit(..) => ClusterVersion::HISTORY_ID,
+        }
+    }
 }
 
 codec!(struct CopyProgress { revision, unix_ms, lag_ms_max });
@@ -40,6 +69,11 @@ codec!(enum ReplicationChange {
     3 => Standby(progress),
     FENCE => Fence(standby),
     5 => Commit(standby),
+    6 => History(history),
+    7 => BackupReport(archive, progress, failure),
+    8 => StandbyReport(progress, failure, source),
+    NUMBERED_FENCE => NumberedFence(standby, history),
+    10 => NumberedCommit(standby, history, number),
 });
 
 #[cfg(test)]
@@ -47,25 +81,43 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::Command;
+    use crate::{Command, TopologyChange};
+
+    const HISTORY: HistoryId = HistoryId::new(9).unwrap();
+
+    fn check(command: Command, version: u32, golden: &'static [u8], changes_permissions: bool) {
+        let golden = Bytes::from_static(golden);
+        assert_eq!((command.encode(), command.since()), (golden.clone(), ClusterVersion(version)));
+        assert_eq!(crate::changes_permissions(&golden), changes_permissions);
+        assert!((0..golden.len()).all(|end| Command::decode(golden.slice(..end)).is_err()));
+        assert_eq!(Command::decode(golden), Ok(command));
+    }
 
     #[test]
     fn commands_have_these_bytes_and_only_the_fence_outdates_permissions() {
+        use ReplicationChange as Change;
         let progress = CopyProgress { revision: Revision(3), unix_ms: 4, lag_ms_max: 5 };
-        for (change, golden) in [
-            (ReplicationChange::Backup("a".into(), progress), &b"\x01\x19\x01\x01a\x06\x04\x05"[..]),
-            (ReplicationChange::Forget("a".into()), b"\x01\x19\x02\x01a"),
-            (ReplicationChange::Standby(progress), b"\x01\x19\x03\x06\x04\x05"),
-            (ReplicationChange::Fence(Some(7)), b"\x01\x19\x04\x01\x07"),
-            (ReplicationChange::Fence(None), b"\x01\x19\x04\0"),
-            (ReplicationChange::Commit(Some(7)), b"\x01\x19\x05\x01\x07"),
+        for (change, version, golden) in [
+            (Change::Backup("a".into(), progress), 4, &b"\x01\x19\x01\x01a\x06\x04\x05"[..]),
+            (Change::Forget("a".into()), 4, b"\x01\x19\x02\x01a"),
+            (Change::Standby(progress), 4, b"\x01\x19\x03\x06\x04\x05"),
+            (Change::Fence(Some(7)), 4, b"\x01\x19\x04\x01\x07"),
+            (Change::Fence(None), 4, b"\x01\x19\x04\0"),
+            (Change::Commit(Some(7)), 4, b"\x01\x19\x05\x01\x07"),
+            (Change::History(HISTORY), 5, b"\x01\x19\x06\x09"),
+            (Change::BackupReport("a".into(), progress, "x".into()), 5, b"\x01\x19\x07\x01a\x06\x04\x05\x01x"),
+            (Change::StandbyReport(progress, "x".into(), Some(HISTORY)), 5, b"\x01\x19\x08\x06\x04\x05\x01x\x01\x09"),
+            (Change::NumberedFence(7, Some(HISTORY)), 5, b"\x01\x19\x09\x07\x01\x09"),
+            (Change::NumberedCommit(7, None, Some(2)), 5, b"\x01\x19\x0a\x07\0\x01\x02"),
         ] {
-            let is_fence = matches!(change, ReplicationChange::Fence(_));
-            let (command, golden) = (Command::Replication(Box::new(change)), Bytes::from_static(golden));
-            assert_eq!((command.encode(), command.since()), (golden.clone(), base::ClusterVersion(4)));
-            assert_eq!(crate::changes_permissions(&golden), is_fence);
-            assert!((0..golden.len()).all(|end| Command::decode(golden.slice(..end)).is_err()));
-            assert_eq!(Command::decode(golden), Ok(command));
+            let is_fence = matches!(change, Change::Fence(_) | Change::NumberedFence(..));
+            check(Command::Replication(Box::new(change)), version, golden, is_fence);
         }
+    }
+
+    #[test]
+    fn a_recovery_has_these_bytes() {
+        let change = TopologyChange { version: 7, topology: "t".into(), founders: Vec::new(), step: None };
+        check(Command::Recovery(Box::new(change), HISTORY), 5, b"\x01\x1b\x07\x01t\0\0\x09", false);
     }
 }

@@ -79,7 +79,7 @@ pub(crate) const TOPOLOGY: &[u8] = b"mtopology";
 pub(crate) const RETIRED: &[u8] = b"mretired";
 /// The limits for clients (see `metadata::limits`).
 pub(crate) const LIMITS: &[u8] = b"mlimits";
-/// The progress of backups and of a standby, and the fence (see `metadata::replication`).
+/// The history ID, the progress of backups and of a standby, and the fence (see `metadata::replication`).
 pub(crate) const REPLICATION: &[u8] = b"mcopies";
 /// The head of the journal of events. The keys of its entries begin with it (see `metadata::journal`).
 pub(crate) const JOURNAL: &[u8] = b"mevents";

@@ -229,6 +229,7 @@ impl Model {
             | Command::Journal(_)
             | Command::Replication(_)
             | Command::Topology(_)
+            | Command::Recovery(..)
             | Command::Import(_)
             | Command::Split(_) => {
                 unreachable!("they have tests of their own")
@@ -559,6 +560,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::Journal(_)
         | Command::Replication(_)
         | Command::Topology(_)
+        | Command::Recovery(..)
         | Command::Import(_)
         | Command::Split(_)
         | Command::Rule(_)

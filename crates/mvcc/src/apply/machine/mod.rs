@@ -52,6 +52,7 @@ use crate::metadata::journal::Journal;
 use crate::metadata::lease::LeaseChange;
 use crate::metadata::limits::LimitSet;
 use crate::metadata::partition_rules::AddedRules;
+use crate::metadata::replication::Replication;
 use crate::metadata::reserved_revisions;
 use crate::model::alarm::Alarm;
 use crate::model::command::{Command, LeaseStep};
@@ -472,6 +473,13 @@ impl Apply<'_> {
             Command::Alarm(change) => OutcomeResult::Alarm(settings.change_alarm(&mut store.rows, *change)),
             Command::Member(change) => members.change(&mut store.rows, change)?,
             Command::Topology(change) => OutcomeResult::Topology(members.replace_topology(&mut store.rows, change)?),
+            Command::Recovery(change, history) => {
+                let is_replaced = members.replace_topology(&mut store.rows, change)?;
+                if is_replaced {
+                    Replication::replace_history(&mut store.rows, *history)?;
+                }
+                OutcomeResult::Topology(is_replaced)
+            }
             Command::ClusterVersion(version) => {
                 settings.raise_cluster_version(store, *version)?;
                 OutcomeResult::ClusterVersion
