@@ -15,7 +15,8 @@ macro_rules! defects {
         /// A defect. The first letter of its id names the area: C the shared kernel, P Multi-Paxos, Z Zab, H
         /// Paxos-Raft, S storage, W watches, K leases and locks, L consistency levels, U upgrades, T the revision
         /// oracle, X cross-partition transactions, M the multi-version store, B backups, N snapshot transfers, V remote
-        /// calls, F the feeds of remote watches, E moves of replicas, I imports, G splits and merges of partitions.
+        /// calls, F the feeds of remote watches, E moves of replicas, I imports, G splits and merges of partitions, A
+        /// the authorization of writes.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Defect {
             $($(#[$doc])* $name),+
@@ -407,6 +408,12 @@ defects! {
     MergedFromHigherCursor = "G15",
     /// A retired group is removed although it has the record of a transaction.
     RemovedWithRecords = "G16",
+    /// A new revision oracle assumes that the entries of its predecessors have changed no permissions.
+    OracleForgetsAuthIndex = "A1",
+    /// A batch of transactions is not checked against the auth index.
+    BatchIgnoresAuthIndex = "A2",
+    /// The fence of a switch does not raise the auth index.
+    FenceKeepsAuthIndex = "A3",
 }
 
 // Thread-local, so that concurrent tests do not affect each other. A simulation runs on one thread.
