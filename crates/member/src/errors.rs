@@ -394,8 +394,8 @@ impl HostError for Error {
         matches!(self, Self::Unknown(_) | Self::Unconfirmed(..))
     }
 
-    fn is_moved(&self) -> bool {
-        matches!(self, Self::Rejected(Reject::Moved))
+    fn rejection(&self) -> Option<Reject> {
+        if let Self::Rejected(reject) = self { Some(*reject) } else { None }
     }
 }
 

@@ -4,7 +4,9 @@
 //! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
 //! For six nodes with three replicas of each partition: `--placed`. For those of which one is lost and recovered:
 //! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For imports: `--import`. For clusters that get
-//! more partitions: `--grow`. For one defect: `--seeds 0 --planted W3`; `--once` stops at the first run that finds it.
+//! more partitions: `--grow`. For revoked permissions and fences: `--users`. For one defect: `--seeds 0 --planted W3`;
+//! `--once` stops at the first run that finds it.
+//!
 //! Exits with 1 if a run fails or a defect is not found. The first failing run is shrunk, unless `--no-shrink` is
 //! given.
 
@@ -53,6 +55,8 @@ struct Options {
     imports: bool,
     /// Whether every run gets more partitions, unless it is over the limit.
     grows: bool,
+    /// Whether every run has users, unless it is an import.
+    has_users: bool,
     planted: Vec<Hunt>,
     /// Whether to stop as soon as a defect has been found once.
     once: bool,
@@ -104,6 +108,7 @@ impl Options {
             is_elastic: args.iter().any(|arg| arg == "--elastic"),
             imports: args.iter().any(|arg| arg == "--import"),
             grows: args.iter().any(|arg| arg == "--grow"),
+            has_users: args.iter().any(|arg| arg == "--users"),
             planted: match value("--planted").map(String::as_str) {
                 None => Vec::new(),
                 Some("all") => sim::HUNTS.to_vec(),
@@ -120,6 +125,7 @@ impl Options {
 
     fn config(&self, seed: u64) -> Config {
         let config = self.cluster(seed);
+        let config = if self.has_users { config.with_users() } else { config };
         let may_import = config.profile != Profile::OverTheLimit && !self.loses_partition;
         let turn = Config::in_turn(seed, self.duration);
         if may_import && (self.imports || (turn.imports && !self.grows)) {
@@ -226,7 +232,8 @@ fn reaches_rare_cases(tally: &Tally, options: &Options) -> bool {
         || options.is_placed
         || options.is_elastic
         || options.imports
-        || options.grows;
+        || options.grows
+        || options.has_users;
     let is_varied = !is_forced && options.duration.as_secs() >= 60;
     let crashes = tally.counters.get(Counter::CrashesInInstalls);
     println!("crashes inside installations: {crashes}");

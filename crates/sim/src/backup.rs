@@ -165,7 +165,12 @@ impl Restored {
         let mut node = self.node(machines.keys().copied(), start, now)?;
         let put = Put { key: Bytes::from_static(b"restored"), ..Put::default() };
         let group = self.layout.map().partition_of(&put.key).group();
-        let payload = Command::Put(put).encode_routed(machines[&GroupId::META].rules().count());
+        let (meta, command) = (&machines[&GroupId::META], Command::Put(put));
+        let payload = if group == GroupId::META && meta.auth().is_enabled() {
+            command.encode_by(Some(&mvcc::Identity { user: mvcc::ROOT.to_owned(), revision: meta.auth().revision() }))
+        } else {
+            command.encode_routed(meta.rules().count())
+        };
         let mut events = vec![Event::Request(Ticket(1), Request::Propose { group, payload })];
         for _ in 0..STEPS_MAX {
             now = now + STEP;

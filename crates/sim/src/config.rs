@@ -186,6 +186,8 @@ pub struct Config {
     pub imports: bool,
     /// Whether the cluster gets more partitions during the run. Set by [`Self::with_growth`].
     pub grows: bool,
+    /// Whether an operator revokes permissions and sets the fence during the run. Set by [`Self::with_users`].
+    pub has_users: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
     /// The consensus protocol.
@@ -228,6 +230,7 @@ impl Config {
             loses_partition: false,
             imports: false,
             grows: false,
+            has_users: false,
             commit: None,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,
@@ -298,7 +301,7 @@ impl Config {
     /// Switches to a standby that imports a store and is then finished. A standby cannot recover a lost partition.
     #[must_use]
     pub fn with_import(self) -> Self {
-        let standby = Self { imports: true, loses_partition: false, grows: false, ..self };
+        let standby = Self { imports: true, loses_partition: false, grows: false, has_users: false, ..self };
         Self { distributes_keys: true, clients: 0, job: None, ..standby }
     }
 
@@ -306,6 +309,13 @@ impl Config {
     #[must_use]
     pub fn with_growth(self) -> Self {
         Self { grows: true, leaders: LeaderPolicy::Colocated, ..self }
+    }
+
+    /// Switches to clients that write as a user, while an operator revokes and grants its permissions, and sets and
+    /// lifts the fence of a switch. It has no effect on an import or a run with a job.
+    #[must_use]
+    pub fn with_users(self) -> Self {
+        Self { has_users: !self.imports && self.job.is_none(), ..self }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation

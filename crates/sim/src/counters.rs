@@ -311,6 +311,16 @@ counters! {
     ImportsInterrupted = "steps of imports interrupted",
     /// Reads that a standby served.
     StandbyReads = "reads of a standby",
+    /// Permissions and roles that the operator revoked.
+    PermissionsRevoked = "permissions revoked",
+    /// Fences for a switch that the operator set.
+    FencesSet = "fences set",
+    /// Crashes of the leader of group 0 while it replicated a revocation or a fence.
+    CrashesInRestrictions = "crashes during revocations and fences",
+    /// Writes that the leader of a partition refused because their authorization was outdated.
+    WritesOutdated = "writes with outdated authorizations",
+    /// Writes that failed because of a missing permission or the fence.
+    WritesForbidden = "writes forbidden",
     /// Seconds of healthy periods in which progress was monitored.
     WatchedSeconds = "seconds watched for progress",
 }

@@ -121,8 +121,8 @@ pub(crate) fn is_internal(payload: &Bytes) -> bool {
     }
 }
 
-/// Whether this part of a transaction ends leases, or refuses to. Simulated runs have no users, whose parts could be
-/// refused too.
+/// Whether this part of a transaction ends leases, or refuses to. The refused part of a client looks the same, which is
+/// harmless, because its transaction never commits.
 pub(crate) fn is_end(operations: &Bytes) -> bool {
     Part::decode(operations.clone()).is_ok_and(|part| !part.ends().is_empty() || part == Part::unauthorized())
 }

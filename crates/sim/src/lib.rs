@@ -45,6 +45,7 @@ mod planted;
 mod random;
 mod replica_ledger;
 mod report;
+mod restrictions;
 mod revisions;
 mod routes;
 mod run;

@@ -87,16 +87,22 @@ const NEWCOMERS_MAX: u64 = 4;
 pub fn plan(config: &Config) -> Plan {
     let upgrades_from = draw_old_release(config);
     let window = *pick(&mut stream(config.seed, 9), &[8, 100, WINDOW]);
-    let thresholds = draw_thresholds(&mut stream(config.seed, 31));
+    let thresholds = draw_thresholds(config);
     let shape = Shape { upgrades_from, window, thresholds, ..draw_shape(&mut stream(config.seed, 1)) };
     let faults = Draw::new(config).faults();
     let operations = workload::operations(config);
     Plan { shape, faults, operations }
 }
 
-/// Half of all runs have thresholds that their few keys, leases and transactions exceed.
-fn draw_thresholds(prng: &mut Prng) -> Thresholds {
-    if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
+/// Half of all runs have thresholds that their few keys, leases and transactions exceed. So do all runs with users,
+/// whose restrictions would otherwise rarely meet a batch.
+fn draw_thresholds(config: &Config) -> Thresholds {
+    let prng = &mut stream(config.seed, 31);
+    if percent(prng, 50) || config.has_users {
+        Thresholds::small(prng).without_refusals()
+    } else {
+        Thresholds::production()
+    }
 }
 
 /// A quarter of the clusters start with members of an older release that supports their features. The server refuses

@@ -82,7 +82,7 @@ impl Hunt {
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
-            b'G' => (2, true),
+            b'G' | b'A' => (2, true),
             b'X' | b'N' | b'F' | b'E' | b'I' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
             _ => (1, false),
@@ -95,6 +95,7 @@ impl Hunt {
         let config = if defect.id().starts_with('E') { config.elastic_in_turn(3 * duration) } else { config };
         let config = if defect.id().starts_with('I') { config.with_import() } else { config };
         let config = if defect.id().starts_with('G') { config.splitting_under_load() } else { config };
+        let config = if defect.id().starts_with('A') { config.restricted_under_load() } else { config };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
@@ -108,6 +109,12 @@ impl Hunt {
 }
 
 impl Config {
+    /// A short run in which many writes and batches are in flight while they become forbidden.
+    fn restricted_under_load(self) -> Self {
+        let config = self.with_mostly_transactions().with_users();
+        Self { duration: Duration::from_secs(10), clients: 12, operations_per_second: 60, ..config }
+    }
+
     /// A short run in which many transactions are open while partitions are split.
     fn splitting_under_load(self) -> Self {
         let config = self.with_mostly_transactions().with_growth();
@@ -294,6 +301,9 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::SealedEndsLeases, By::Raft, On::Calm, 100),
         hunt(D::ImportAtAnyCursor, By::Raft, On::Network, 30),
         hunt(D::NotesNotInherited, By::Raft, On::Calm, 20),
+        hunt(D::OracleForgetsAuthIndex, By::Raft, On::Crash, 60),
+        hunt(D::BatchIgnoresAuthIndex, By::Raft, On::Calm, 40),
+        hunt(D::FenceKeepsAuthIndex, By::Raft, On::Calm, 20),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

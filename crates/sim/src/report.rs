@@ -46,6 +46,8 @@ pub enum FailureKind {
     Import,
     /// The targets of a split differ from its source, or a source is used after its seal.
     Split,
+    /// A write committed although its permission had been revoked, or the cluster had been fenced.
+    Forbidden,
     /// An assertion failed in the code under test.
     Panic,
     /// Too few operations succeeded for the run to test anything.

@@ -39,6 +39,11 @@ impl Revisions {
         self.reported = self.reported.max(revision);
     }
 
+    /// The highest revision that a node has reported.
+    pub(crate) const fn reported(&self) -> Revision {
+        self.reported
+    }
+
     /// Records the arrival of a command at a node.
     pub(crate) fn on_command(&mut self, command: &Bytes) {
         self.commands.entry(hash_bytes(command)).or_insert(self.reported);

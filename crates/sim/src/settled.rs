@@ -20,6 +20,7 @@ use txn::{Entry, TxnId};
 
 use crate::groups::ByGroup;
 use crate::history::{ClientReply, ClientRequest, Operation};
+use crate::restrictions::is_forbidden;
 use crate::transactions::{Committed, Transactions};
 
 /// A command that took effect.
@@ -144,6 +145,11 @@ impl Settled {
         self.closing.insert(id, is_expiry);
     }
 
+    /// Whether any lease has ended and still has keys in other groups.
+    pub(crate) fn has_closing_leases(&self) -> bool {
+        !self.closing.is_empty()
+    }
+
     /// Whether a lease that has just been removed expired, through this command or an earlier one.
     pub(crate) fn has_expired(&mut self, id: LeaseId, is_expiry: bool) -> bool {
         self.closing.remove(&id).unwrap_or(is_expiry)
@@ -199,12 +205,15 @@ impl Settled {
                     | Command::ReserveRevisions(_)
                     | Command::Topology(_)
                     | Command::Split(_)
+                    | Command::Auth(_)
+                    | Command::Replication(_)
                     | Command::Rule(_),
                 ) => continue,
                 // The copier of a merge takes a revision.
                 Ok(Command::Txn(txn)) if txn == mvcc::Txn::default() => continue,
                 // It had no effect, and its procedure may have proposed it again.
                 _ if outcome.result == OutcomeResult::Rejected(Reject::Moved) => continue,
+                _ if matches!(outcome.result, OutcomeResult::Rejected(reject) if is_forbidden(reject)) => continue,
                 _ if stamp.is_some() && outcome.result == OutcomeResult::Rejected(Reject::LeaseNotFound) => continue,
                 // Transactions have their own ledger.
                 _ if outcome.result == OutcomeResult::Transaction => continue,
@@ -294,7 +303,8 @@ pub(crate) fn unstamped(payload: Bytes) -> (Bytes, Option<Revision>) {
             },
             command => (command.encode(), Some(stamped.revision)),
         },
-        // A cluster that has grown from one partition revokes leases with this step.
+        Ok(Command::ByUser(request)) => unstamped(request.command.encode()),
+        // A restricted user, and a cluster that has grown from one partition, revoke leases with this step.
         Ok(Command::LeaseStep(LeaseStep::Revoke(lease))) => {
             (Command::LeaseRevoke(LeaseRevoke { id: lease.id }).encode(), None)
         }

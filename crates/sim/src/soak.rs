@@ -39,6 +39,8 @@ const TURNS: &[Profile] = &[
 const IMPORT_EVERY: u64 = 16;
 /// One of this many other runs gets more partitions.
 const GROWTH_EVERY: u64 = 6;
+/// One run in this many has users, unless it is an import.
+const USERS_EVERY: u64 = 4;
 
 impl Config {
     /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
@@ -84,6 +86,7 @@ impl Config {
             protocol,
             duration: duration / share,
             read_levels: stream(seed, 15).below(2) == 0,
+            has_users: stream(seed, 100).below(USERS_EVERY) == 0,
             ..Self::new(seed)
         };
         let config = usual.with_profile(profile).with_partitions(partitions);

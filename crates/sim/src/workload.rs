@@ -168,6 +168,8 @@ pub enum Intent {
 
 /// Keys that hold values.
 pub(crate) const KEYS_MAX: u64 = 40;
+/// The prefix of those keys.
+pub(crate) const VALUES: &str = "k";
 /// Keys that hold lists.
 pub(crate) const LISTS: u64 = 4;
 /// The key prefix of lists.
@@ -330,7 +332,7 @@ fn draw_transfer(prng: &mut Prng, serializable: bool) -> Intent {
 /// The bytes of a key.
 #[must_use]
 pub fn key_bytes(key: u64) -> String {
-    format!("k{key:02}")
+    format!("{VALUES}{key:02}")
 }
 
 /// The bytes of a list's key.

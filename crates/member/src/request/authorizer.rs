@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use mvcc::{Auth, Command, Identity, Need, Reject, Right, Span, View};
 use node::member::retry_moved;
-use node::procedure::may_access_all_keys;
+use node::procedure::{is_about_leases, may_access_all_keys};
 use placement::Reach;
 
 use super::context::Sender;
@@ -308,11 +308,6 @@ impl Authorizer {
             refused: refused.as_deref(),
         });
     }
-}
-
-/// Whether a need depends on the keys that are attached to leases.
-pub(super) const fn is_about_leases(need: &Need) -> bool {
-    matches!(need, Need::Attached(..) | Need::AllAttached(_))
 }
 
 /// Whether a request failed authentication or authorization.

@@ -61,7 +61,6 @@ mod throttle;
 mod topology;
 mod views;
 mod write;
-mod write_authorizer;
 mod write_limits;
 
 pub use accesses::of_command as accesses_of;
@@ -113,7 +112,6 @@ use backups::PinnedViews;
 use insight::LastStored;
 use lease_ids::LeaseIds;
 use throttle::Throttle;
-use write_authorizer::WriteAuthorizer;
 use write_limits::WriteLimits;
 
 /// How long a newly started cluster may take to agree on its version. It is below the default command timeout, so that
@@ -219,11 +217,6 @@ impl RequestPath {
             throttle,
             reader: reader.clone(),
             write_limits: WriteLimits { state: state(), reserve: Reserve::StateMachine },
-            write_authorizer: WriteAuthorizer {
-                state: state(),
-                authorizer: authorizer.clone(),
-                partitioned: partitioned.clone(),
-            },
             node: node.clone(),
             authorizer: authorizer.clone(),
             acks: acks.clone(),

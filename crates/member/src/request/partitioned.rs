@@ -7,13 +7,12 @@ use std::sync::Arc;
 use base::limits::RESPONSE_BYTES_MAX;
 use base::{Ack, GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Auth, Command, Identity, Lease, Need, Outcome};
+use mvcc::{Auth, Command, Identity, Need, Outcome};
 use node::member::retry_moved;
 use node::procedure::{self, AttachedKeys, Decision, Host, RuleRefusal};
 use node::{LeaseRequestKind, Transact, TxnPart};
 use placement::Rule;
 
-use super::write_authorizer::Authorized;
 use super::{Context, LocalMember, OnLearner, ServerHost};
 use crate::errors::Error;
 
@@ -23,35 +22,9 @@ pub struct Partitioned {
 }
 
 impl Partitioned {
-    /// Executes a validated and authorized command.
-    pub(super) async fn write(
-        &self,
-        context: &Context,
-        authorized: &Authorized,
-        command: &Command,
-    ) -> Result<Outcome, Error> {
-        procedure::write(&self.host_for(context), command, authorized.identity.as_ref(), &authorized.authorization)
-            .await
-    }
-
-    /// See [`procedure::cover_switch`].
-    pub(super) async fn cover_switch(
-        &self,
-        context: &Context,
-        command: &Command,
-        outcome: Outcome,
-    ) -> Result<Outcome, Error> {
-        procedure::cover_switch(&self.host_for(context), command, outcome).await
-    }
-
     /// See [`procedure::authorize_leases`].
     pub(super) async fn authorize_leases(&self, identity: &Identity, needs: &[Need]) -> Result<(), Error> {
         procedure::authorize_leases(&self.host(), identity, needs).await
-    }
-
-    /// See [`procedure::seal`].
-    pub(super) async fn seal(&self, lease: &Lease) -> Result<(), Error> {
-        procedure::seal(&self.host(), lease).await
     }
 
     /// See [`procedure::attached_keys`].
@@ -75,7 +48,8 @@ impl Partitioned {
         retry_moved(&host, || procedure::decide_proposed_rule(&host)).await
     }
 
-    fn host_for(&self, context: &Context) -> ServerHost<'_> {
+    /// A host with the options of a request.
+    pub(super) fn host_for(&self, context: &Context) -> ServerHost<'_> {
         ServerHost { commit_protocol: context.commit_protocol, ack: context.ack, ..self.host() }
     }
 

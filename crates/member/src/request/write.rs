@@ -1,30 +1,28 @@
 //! The path of a write: validate, throttle, authorize, admit, route, propose, wait.
 //!
-//! Invariant: a write is proposed again only after an error that proves it was not applied. It is proposed in the
-//! layout for which it was authorized, because with one partition only the state machine checks the keys of leases.
+//! [`authorize_and_write`] authorizes, routes and retries it, and the simulator runs that too. This file connects it to
+//! the tokens, the limits, the metrics and the audit log.
+//!
+//! Invariant: a write is throttled and audited once, however often it is proposed.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use base::{Ack, GroupId, Revision};
+use base::{Ack, ClusterVersion, GroupId, Index, Revision};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mvcc::{AuthChange, Command, Outcome, OutcomeResult, Reject};
-use node::member::wait_for_move;
-use node::routing::{Layout, MoveWait};
+use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult};
+use node::procedure::{WriteContext, authorize_and_write};
+use node::routing::Layout;
 
 use super::context::Sender;
 use super::throttle::Throttle;
-use super::write_authorizer::{Authorized, WriteAuthorizer};
 use super::write_limits::WriteLimits;
-use super::{Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, Reader, accesses, quota_check};
+use super::{Acks, Authorizer, Context, NodeClient, Partitioned, Reader, accesses, quota_check};
 use crate::errors::{self, Error};
 use crate::metrics::refusals::Reason;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
-
-/// How long a write is retried because users or roles changed while it was in flight.
-const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves writes.
 pub struct Writer {
@@ -32,7 +30,6 @@ pub struct Writer {
     pub(super) throttle: Arc<Throttle>,
     pub(super) reader: Arc<Reader>,
     pub(super) write_limits: WriteLimits,
-    pub(super) write_authorizer: WriteAuthorizer,
     pub(super) node: Arc<NodeClient>,
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) acks: Arc<Acks>,
@@ -55,91 +52,90 @@ impl Writer {
     ) -> BoxFuture<'a, Result<(Revision, OutcomeResult), Error>> {
         Box::pin(async move {
             let turn = self.throttle.admit_write(context, command).await?;
-            let writing = pin!(self.authorize_and_propose(context, command));
-            match turn {
+            let writing = pin!(self.execute(context, command));
+            let result = match turn {
                 Some(turn) => turn.hold_briefly(writing).await,
                 None => writing.await,
-            }
+            };
+            self.authorizer.audit_write(context, command, result.as_ref().err());
+            result
         })
     }
 
-    async fn authorize_and_propose(
-        &self,
-        context: &Context,
-        command: &Command,
-    ) -> Result<(Revision, OutcomeResult), Error> {
-        let (mut deadline, mut wait) = (None::<Instant>, MoveWait::default());
-        let result = loop {
-            let layout = self.state.stores.routing.layout();
-            let authorized = self.write_authorizer.authorize(context, command, &layout, deadline.is_some()).await;
-            let proposed = match authorized {
-                Ok(authorized) => self.propose(context, &authorized, authorized.command(command), &layout).await,
-                Err(Error::Rejected(Reject::Moved)) => Ok(None),
-                Err(error) => break Err(error),
-            };
-            let Some(result) = proposed.transpose() else {
-                match Box::pin(wait_for_move(&self.partitioned.host(), layout.epoch(), &mut wait)).await {
-                    Ok(()) => continue,
-                    Err(error) => break Err(error),
-                }
-            };
-            // With a stale auth revision nothing was applied, and the client may still have the permission.
-            let is_stale = matches!(result, Err(Error::Rejected(Reject::OldAuthRevision)));
-            if !is_stale || Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + REAUTHORIZE_TIMEOUT) {
-                break result;
-            }
-            if let Err(error) = self.node.read_point(OnLearner::Reject).await {
-                break Err(error);
-            }
-        };
-        self.authorizer.audit_write(context, command, result.as_ref().err());
-        result
-    }
-
-    /// Admits, routes and proposes an authorized command, and waits for the acknowledgements that the client chose.
-    /// Returns `None` if a split has sealed group 0. [`Partitioned::write`] waits for splits itself.
-    async fn propose(
-        &self,
-        context: &Context,
-        authorized: &Authorized,
-        command: &Command,
-        layout: &Layout,
-    ) -> Result<Option<(Revision, OutcomeResult)>, Error> {
-        if self.state.quota.is_corrupt() && !is_repair(command) {
-            return Err(self.state.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
-        }
-        if self.state.limits.has_exceeded_quota() && !matches!(context.sender, Sender::Member) {
-            Box::pin(quota_check::check(&self.reader, command)).await?;
-        }
-        accesses::of_command(command, &mut |access| access.count(&self.heat));
-        // A learner rejects the proposal below.
-        let waits_for_all = context.ack == Ack::All && !self.state.node_status.is_learner();
-        if waits_for_all {
-            Box::pin(self.acks.require_all_members()).await?;
-        }
-        let Outcome { revision, result } = match layout {
-            Layout::Single => {
-                // The state machine checks the permissions of this identity again.
-                let payload = command.encode_by(authorized.identity.as_ref());
-                self.write_limits.check(GroupId::META, command, payload.len())?;
-                match self.node.propose(GroupId::META, payload).await? {
-                    outcome if self.state.stores.routing.epoch() == 0 => outcome,
-                    outcome => Box::pin(self.partitioned.cover_switch(context, command, outcome)).await?,
-                }
-            }
-            Layout::Partitioned(_) => self.partitioned.write(context, authorized, command).await?,
-        };
+    /// Executes a command, and waits for the acknowledgements that the client chose.
+    async fn execute(&self, context: &Context, command: &Command) -> Result<(Revision, OutcomeResult), Error> {
+        let (host, write) = (self.partitioned.host_for(context), ServerWrite { writer: self, context });
+        let Outcome { revision, result } = authorize_and_write(&host, &write, command).await?;
         match result {
-            // It is not counted as a refusal, because the write is proposed again.
-            OutcomeResult::Rejected(Reject::Moved) => return Ok(None),
             OutcomeResult::Rejected(reject) => return Err(self.state.metrics.refusals.rejected(reject)),
             OutcomeResult::ResponseTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}
         }
-        if waits_for_all && !executed_nothing(command, &result) {
+        if context.ack == Ack::All && !executed_nothing(command, &result) {
             Box::pin(self.acks.wait_for_all_members(revision)).await?;
         }
-        Ok(Some((revision, result)))
+        Ok((revision, result))
+    }
+}
+
+/// One write on this member.
+struct ServerWrite<'a> {
+    writer: &'a Writer,
+    context: &'a Context,
+}
+
+impl WriteContext<Error> for ServerWrite<'_> {
+    fn is_from_member(&self) -> bool {
+        matches!(self.context.sender, Sender::Member)
+    }
+
+    fn layout(&self) -> Layout {
+        self.writer.state.stores.routing.layout()
+    }
+
+    fn applied(&self) -> Index {
+        self.writer.state.access.state.applied()
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.writer.state.access.state.is_fenced()
+    }
+
+    fn is_auth_enabled(&self) -> bool {
+        self.writer.state.access.state.is_enabled()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.writer.state.member_list.cluster_version()
+    }
+
+    async fn check(&self, needs: &[Need]) -> Result<Option<Identity>, Error> {
+        Ok(self.writer.authorizer.check_fresh(self.context, needs).await?.1)
+    }
+
+    async fn check_at_holders(&self, needs: &[Need]) -> Result<Option<Identity>, Error> {
+        Ok(self.writer.authorizer.check_at_holders(self.context, needs).await?.1)
+    }
+
+    async fn admit(&self, command: &Command) -> Result<(), Error> {
+        let Self { writer, context } = *self;
+        if writer.state.quota.is_corrupt() && !is_repair(command) {
+            return Err(writer.state.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
+        }
+        if writer.state.limits.has_exceeded_quota() && !matches!(context.sender, Sender::Member) {
+            Box::pin(quota_check::check(&writer.reader, command)).await?;
+        }
+        accesses::of_command(command, &mut |access| access.count(&writer.heat));
+        // A learner rejects the proposal itself.
+        if context.ack == Ack::All && !writer.state.node_status.is_learner() {
+            Box::pin(writer.acks.require_all_members()).await?;
+        }
+        Ok(())
+    }
+
+    async fn propose_single(&self, command: &Command, payload: Bytes) -> Result<Outcome, Error> {
+        self.writer.write_limits.check(GroupId::META, command, payload.len())?;
+        self.writer.node.propose(GroupId::META, payload).await
     }
 }
 
@@ -158,6 +154,7 @@ const fn is_repair(command: &Command) -> bool {
         Command::Alarm(_)
             | Command::Member(_)
             | Command::Topology(_)
+            | Command::Recovery(..)
             | Command::Journal(_)
             | Command::Auth(AuthChange::Secret(_))
     )

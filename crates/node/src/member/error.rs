@@ -38,6 +38,11 @@ pub trait HostError: From<Failure> + From<CallError> {
     /// Whether the request that failed may have been applied.
     fn is_unknown(&self) -> bool;
 
+    /// The rejection that it reports, if it is one.
+    fn rejection(&self) -> Option<Reject>;
+
     /// Whether it is [`Reject::Moved`], after which the request can be routed again.
-    fn is_moved(&self) -> bool;
+    fn is_moved(&self) -> bool {
+        self.rejection() == Some(Reject::Moved)
+    }
 }

@@ -50,8 +50,8 @@ impl HostError for Error {
         *self == Self::Unknown
     }
 
-    fn is_moved(&self) -> bool {
-        *self == Self::Procedure(Failure::Rejected(Reject::Moved))
+    fn rejection(&self) -> Option<Reject> {
+        if let Self::Procedure(Failure::Rejected(reject)) = self { Some(*reject) } else { None }
     }
 }
 

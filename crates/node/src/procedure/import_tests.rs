@@ -10,7 +10,8 @@ use mvcc::{
 
 use super::remote_tests::keys;
 use super::test_cluster::{Cluster, PARTITIONS};
-use super::{AttachedKeys, attached_keys, write};
+use super::write::write;
+use super::{AttachedKeys, attached_keys};
 use crate::member::Failure;
 use crate::member::test_cluster::Error;
 use crate::revision_oracle::Authorization;

@@ -30,6 +30,12 @@ pub enum AttachedKeys {
     NoLease,
 }
 
+/// Whether a need depends on the keys that are attached to leases.
+#[must_use]
+pub const fn is_about_leases(need: &Need) -> bool {
+    matches!(need, Need::Attached(..) | Need::AllAttached(_))
+}
+
 /// Whether a user has a right for all keys, so that it does not matter which are attached to a lease.
 #[must_use]
 pub fn may_access_all_keys(auth: &Auth, identity: &Identity, right: Right) -> bool {
@@ -67,7 +73,7 @@ pub async fn authorize_leases<H: Host>(host: &H, identity: &Identity, needs: &[N
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`].
-pub async fn seal<H: Host>(host: &H, lease: &Lease) -> Result<(), H::Error> {
+pub(super) async fn seal<H: Host>(host: &H, lease: &Lease) -> Result<(), H::Error> {
     let mut seals = Vec::new();
     for &(partition, instance) in &lease.noted {
         let seal = Command::LeaseStep(LeaseStep::Seal(LeaseInstance { id: lease.id, instance }));
@@ -118,7 +124,7 @@ pub(super) async fn revoke<H: Host>(host: &H, lease: LeaseId, payload: Bytes) ->
     Ok(outcome)
 }
 
-fn stored_lease<H: Host>(host: &H, id: LeaseId) -> Result<Option<Lease>, H::Error> {
+pub(super) fn stored_lease<H: Host>(host: &H, id: LeaseId) -> Result<Option<Lease>, H::Error> {
     Ok(mvcc::lease(&*host.view(GroupId::META)?, id).map_err(Failure::Fault)?)
 }
 

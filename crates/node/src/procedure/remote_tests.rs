@@ -8,8 +8,10 @@ use mvcc::{
     Reject, Right, Txn,
 };
 
+use super::leases::seal;
 use super::test_cluster::{Cluster, PARTITIONS};
-use super::{AttachedKeys, Host, RuleRefusal, add_rule, attached_keys, authorize_leases, seal, write};
+use super::write::write;
+use super::{AttachedKeys, Host, RuleRefusal, add_rule, attached_keys, authorize_leases};
 use crate::member::Failure;
 use crate::member::test_cluster::Error;
 use crate::revision_oracle::Authorization;

@@ -11,7 +11,8 @@ use futures_util::FutureExt;
 use mvcc::{Auth, Command, Compact, CompactResult, LeaseRevoke, Outcome, OutcomeResult, Put, PutResult, Reject};
 use placement::Table;
 
-use super::{Decision, Host, serve_write, write};
+use super::write::write;
+use super::{Decision, Host, serve_write};
 use crate::call::scripted::{ScriptedCaller, ending_with};
 use crate::member::Failure;
 use crate::member::test_cluster::{Base, Error, Member, Scenario, deref_to_base};

@@ -24,11 +24,11 @@ use crate::member::{Failure, HostError};
 use crate::revision_oracle::Authorization;
 use crate::routing::{self, Route, Routing};
 
-/// Executes a validated command. The host has authorized it for `identity`.
+/// Executes a validated command. It has been authorized for `identity`.
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`].
-pub async fn write<H: Host>(
+pub(super) async fn write<H: Host>(
     host: &H,
     command: &Command,
     identity: Option<&Identity>,
@@ -55,7 +55,7 @@ pub async fn write<H: Host>(
 ///
 /// # Errors
 /// [`Failure::Incomplete`] if the host needs the exact revision, and cannot get it.
-pub async fn cover_switch<H: Host>(host: &H, command: &Command, outcome: Outcome) -> Result<Outcome, H::Error> {
+pub(super) async fn cover_switch<H: Host>(host: &H, command: &Command, outcome: Outcome) -> Result<Outcome, H::Error> {
     let routing = host.routing();
     let has_keys = || routing::of_command(&routing, command) != Route::Group(GroupId::META);
     if !routing.map().has_several() || has_keys() || matches!(outcome.result, OutcomeResult::Rejected(_)) {

@@ -14,6 +14,7 @@
 //! the import cursor that the oracle reported, below which nothing is held back from watches.
 
 use base::codec::{put_bytes, put_list, put_varint};
+use base::planted::{Defect, planted};
 use base::{Ballot, Index, Reader};
 use bytes::Bytes;
 use mvcc::{Auth, Identity};
@@ -130,6 +131,9 @@ impl AuthIndex {
 
     /// Follows the log of group 0 if this node leads it. A new leader assumes that its last entry changed users.
     pub(crate) fn follow(&mut self, meta: &Group) {
+        if planted(Defect::OracleForgetsAuthIndex) && meta.leading().is_none() {
+            self.last_change = Some((meta.replica.ballot(), Index(0)));
+        }
         let Some(ballot) = meta.leading() else { return };
         self.last_change.take_if(|(since, _)| *since != ballot);
         let (_, last) = *self.last_change.get_or_insert((ballot, meta.replica.last_index()));

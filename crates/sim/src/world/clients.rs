@@ -25,8 +25,12 @@ use locking::{Holding, read_fence};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Caller {
     Client(u64),
-    /// The operator, for a leadership transfer or a partition rule.
+    /// The operator, for a leadership transfer, a partition rule, or a change of users or the fence.
     Operator,
+    /// The operator, for the read that follows a revocation or a fence.
+    AfterRestriction {
+        called_at: u64,
+    },
     /// The operator, for a membership change.
     Members,
     /// A job's worker or reaper.

@@ -23,6 +23,7 @@ impl World<'_> {
     /// Runs the periodic checks, ten times per second.
     pub(super) fn run_monitor(&mut self) {
         self.operate();
+        self.maybe_change_restrictions();
         if self.config.is_managed() {
             self.administer();
             self.grow();
@@ -120,6 +121,9 @@ impl World<'_> {
         }
         if self.importers.as_ref().is_some_and(|importers| !importers.are_done()) {
             return Some("the import is not finished, or no writes have followed it".to_owned());
+        }
+        if self.users.as_ref().is_some_and(|users| users.restrictions.are_in_effect()) {
+            return Some("a permission is still revoked, or the fence is still set".to_owned());
         }
         if self.jobs.as_ref().is_some_and(Work::is_busy) {
             return Some("a job is not done".to_owned());

@@ -20,6 +20,7 @@ use crate::history::ClientReply;
 use crate::machine::{ApplyJob, CrashInCommit, IoJob, MachineStatus, decode_mark, encode_mark};
 use crate::random::{between, percent};
 use crate::report::FailureKind;
+use crate::restrictions::Access;
 
 /// Commands in one batch of the engine at most.
 const BATCH_COMMANDS_MAX: usize = 2048;
@@ -176,6 +177,7 @@ impl World<'_> {
                 self.only_confirmed_leaders_end_leases(machine, &batch);
                 self.check_revisions(machine, &batch);
                 self.observe_orders(machine, &batch);
+                self.observe_restrictions(machine, &batch);
                 let (cut, compacted) = self.machines[machine].ledger.issue(lsn, &batch);
                 self.counters.add(Counter::Truncations, cut);
                 self.counters.add(Counter::LogCompactions, compacted);
@@ -512,6 +514,7 @@ impl World<'_> {
         let (running, count) = (&mut process.groups[group], commands.len());
         let (state_before, version_before) = (running.state.state(), running.state.cluster_version());
         let is_standby = group == GroupId::META && running.state.import().is_some();
+        let was_fenced = running.state.is_fenced();
         let mut apply = running.state.begin(store.view())?;
         // Sometimes drops the changes, as when a watch starts while the batch is being applied.
         let is_kept = process.watches.is_wanted() && !percent(&mut self.random.host, 2);
@@ -543,13 +546,18 @@ impl World<'_> {
                         _ => {}
                     }
                 }
+                if let Some(users) = self.users.as_mut().filter(|_| group == GroupId::META) {
+                    let has_closing_leases = settled.has_closing_leases();
+                    let access = Access { auth: apply.auth(), is_fenced: apply.is_fenced(), has_closing_leases };
+                    users.restrictions.on_applied(now, &access, revision.max(self.revisions.reported()));
+                }
             }
             leases.extend(changed);
             number = number.map(|number| number + 1);
             replies.extend(task.reply.zip(outcome).map(|(ticket, outcome)| (ticket, ClientReply::Outcome(outcome))));
         }
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
-        let topology_changed = apply.topology_changed();
+        let (topology_changed, fence_changed) = (apply.topology_changed(), apply.is_fenced() != was_fenced);
         let (state_after, version) = (apply.state(), apply.cluster_version());
         let (revisions, is_stamped) = (apply.take_revisions(), apply.stamped() == count);
         let (batch, changes) = apply.finish(encode_mark(mark));
@@ -559,6 +567,9 @@ impl World<'_> {
             let first_stamp = revisions.first().copied().filter(|_| is_stamped);
             process.watches.feed.holder.borrow_mut().applied(group, &state_after, first_stamp);
             self.leases.saw(group, &changes, now);
+        }
+        if let Some(users) = &mut self.users {
+            users.restrictions.on_changes(&changes);
         }
         let mut ends = BTreeMap::new();
         for change in &changes {
@@ -630,7 +641,7 @@ impl World<'_> {
         if !steps.is_empty() {
             self.notify_lazily(machine, Event::TransactionsChanged { group, steps });
         }
-        if group == GroupId::META && KeyStatus::of(&state_before) != KeyStatus::of(&state_after) {
+        if group == GroupId::META && (fence_changed || KeyStatus::of(&state_before) != KeyStatus::of(&state_after)) {
             self.notify(machine, Event::reservation_of(group, &*store.view())?);
         }
         if version > version_before {

@@ -46,9 +46,11 @@ mod requests;
 mod rules;
 mod split_faults;
 mod tasks;
+mod users;
 mod watch_partitions;
 pub(crate) mod watches;
 mod workers;
+mod write_context;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,6 +97,7 @@ use operator::Operator;
 use procedure_host::Completion;
 use procedures::Procedures;
 use tasks::Administrator;
+use users::Users;
 use watch_partitions::HubRequest;
 use watches::WatchStep;
 use workers::{JobStep, Work};
@@ -121,6 +124,7 @@ pub(crate) enum SimEvent {
     Checkpoint { machine: usize, life: u64 },
     ChangeStep { machine: usize, life: u64, group: GroupId },
     CrashInMove { machine: usize, life: u64, step: MoveStep },
+    CrashOracle { machine: usize, life: u64, down_us: u64 },
     DisruptSplit { fault: usize, machine: usize },
     Restart { machine: usize, life: u64 },
     StopRemoved { machine: usize, life: u64 },
@@ -178,6 +182,8 @@ pub(crate) struct World<'a> {
     jobs: Option<Work>,
     /// The clients of a standby.
     importers: Option<Importers>,
+    /// The operator and the ledger of a run with users.
+    users: Option<Users>,
     pub(crate) operator: Operator,
     administrator: Administrator,
     /// The newest topology that any node has applied.
@@ -238,6 +244,7 @@ impl<'a> World<'a> {
             rules_started: 0,
             jobs: config.job.map(|plan| Work::new(config.seed, plan)),
             importers: config.imports.then(|| Importers::new(config)),
+            users: config.has_users.then(|| Users::new(config.seed)),
             operator: Operator::new(config.nodes, plan.victims()),
             administrator: Administrator::default(),
             topology: Arc::new(config.founding()),
@@ -363,6 +370,7 @@ impl<'a> World<'a> {
                     self.maybe_crash_in_move(machine, step);
                 }
             }
+            SimEvent::CrashOracle { machine, life, down_us } => self.crash_oracle(machine, life, down_us),
             SimEvent::DisruptSplit { fault, machine } => self.disrupt_split(fault, machine),
             SimEvent::Restart { machine, life } => {
                 if self.machines[machine].life == life {
@@ -465,6 +473,9 @@ impl<'a> World<'a> {
             self.check_job();
             self.check_placement();
             self.check_import();
+        }
+        if let Some(users) = &self.users {
+            self.check(FailureKind::Forbidden, users.restrictions.check(&self.clients.history));
         }
         self.timeline.close(now);
         self.timeline.locks = self.transactions.locks();

@@ -52,6 +52,13 @@ impl Monitor {
         }
     }
 
+    /// Forgets the write that reached a node at this time, because it was forbidden.
+    pub(crate) fn withdraw(&mut self, node: NodeId, arrived_at: u64) {
+        for (_, times) in self.attempts.iter_mut().filter(|((at, _), _)| *at == node) {
+            times.retain(|time| *time != arrived_at);
+        }
+    }
+
     /// Forgets the writes that were sent to a partition, because its successors serve them.
     pub(crate) fn retire(&mut self, source: GroupId) {
         self.attempts.retain(|(_, group), _| *group != source);

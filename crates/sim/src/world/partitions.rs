@@ -20,11 +20,12 @@ use crate::revisions::LogPosition;
 use crate::settled::{Settled, unstamped};
 
 impl World<'_> {
-    /// The stores of these partitions at a revision; none if it was compacted. None of them may be sealed.
+    /// The stores of these partitions at a revision; none if it was compacted, or if one of them has been sealed since
+    /// a read opened it.
     pub(super) fn stores_at(&mut self, machine: usize, groups: &[GroupId], revision: Revision) -> Option<Joined> {
         match self.machines[machine].stores().joined(groups, revision) {
             Ok(joined) => Some(joined),
-            Err(ReadError::Reject(Reject::Compacted)) => None,
+            Err(ReadError::Reject(Reject::Compacted | Reject::Moved)) => None,
             Err(error) => {
                 self.fail(FailureKind::Stopped, format!("partitions cannot be joined: {error}"));
                 None

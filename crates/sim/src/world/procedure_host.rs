@@ -91,9 +91,10 @@ impl From<Failure> for Error {
 
 impl From<Completion> for Error {
     fn from(completion: Completion) -> Self {
-        use Response::{Refused, Superseded, TimedOut, Unknown};
+        use Response::{Refused, Superseded, TimedOut, Unknown, UsersChanged};
         match completion {
             Completion::Response(Refused(_) | TimedOut | Superseded) => Self::NotApplied,
+            Completion::Response(UsersChanged) => Failure::Rejected(Reject::OldAuthRevision).into(),
             Completion::Response(Unknown(_)) => Self::Unknown,
             other => Self::Unexpected(format!("a step of a procedure ends with {other:?}")),
         }
@@ -118,8 +119,8 @@ impl HostError for Error {
         matches!(self, Self::Unknown | Self::Procedure(Failure::Incomplete))
     }
 
-    fn is_moved(&self) -> bool {
-        matches!(self, Self::Procedure(Failure::Rejected(Reject::Moved)))
+    fn rejection(&self) -> Option<Reject> {
+        if let Self::Procedure(Failure::Rejected(reject)) = self { Some(*reject) } else { None }
     }
 }
 
@@ -279,9 +280,8 @@ impl Member for SimHost {
 }
 
 impl Host for SimHost {
-    /// Simulated runs have no users.
     fn auth(&self) -> Arc<Auth> {
-        Arc::default()
+        Arc::new(Auth::load(&*self.stores.view(GroupId::META)).expect("the engine in memory is intact"))
     }
 
     fn is_importing(&self) -> bool {

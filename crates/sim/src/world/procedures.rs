@@ -8,30 +8,34 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use base::{GroupId, Index, ReplicaId, Revision};
+use base::{GroupId, ReplicaId, Revision};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
-use node::member::{Failure, HostError, Member as _, wait_for_move};
-use node::procedure::{self, Host as _};
+use node::member::{Failure, HostError};
+use node::procedure;
 use node::remote::Reply;
-use node::revision_oracle::{Authorization, split_authorized};
-use node::routing::MoveWait;
+use node::revision_oracle::split_authorized;
 use node::{Event, LeaseRequestKind, Request, Response, Ticket, Transact};
 use txn::CommitProtocol;
 
 use super::clients::{Call, Caller};
 use super::feeds::FeedResult;
 use super::procedure_host::{Completion, Error, Promise, SimHost, Step};
+use super::write_context::{Sender, SimWrite};
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::history::ClientReply;
 use crate::report::FailureKind;
-
-/// Simulated runs have no users, so an authorization never becomes outdated.
-const ALWAYS_AUTHORIZED: Index = Index(u64::MAX);
+use crate::restrictions::is_forbidden;
 
 /// The result of a procedure.
 pub(super) enum Finished {
     Write(Outcome),
+    /// A write that lacks a permission or has met the fence.
+    Forbidden {
+        arrived_at: u64,
+    },
+    /// The operator has revoked a permission or set the fence.
+    Restriction(Counter),
     AddRule(Result<(), procedure::RuleRefusal>),
     Call(Reply),
     Read(ClientReply),
@@ -73,27 +77,25 @@ impl Procedures {
     }
 }
 
-/// Proposes a write in group 0 while the machine has one partition, and otherwise routes it.
-async fn write(host: &SimHost, command: &Command) -> Result<Outcome, Error> {
-    let mut wait = MoveWait::default();
-    while !host.stores.routes().is_partitioned() {
-        let epoch = host.epoch();
-        match host.propose(GroupId::META, command.encode()).await? {
-            Outcome { result: OutcomeResult::Rejected(Reject::Moved), .. } => {
-                wait_for_move(host, epoch, &mut wait).await?;
-            }
-            outcome => return procedure::cover_switch(host, command, outcome).await,
-        }
-    }
-    procedure::write(host, command, None, &Authorization::at(ALWAYS_AUTHORIZED)).await
-}
-
 impl World<'_> {
-    /// Executes a write: directly with one partition that is never split, and otherwise as a procedure.
+    /// Executes a write as a procedure, unless the cluster has no users and never more than one partition.
     pub(super) fn write(&mut self, machine: usize, ticket: u64, call: Call, command: Command) {
         if self.writes_by_procedures() {
-            return self
-                .start_procedure(ticket, call, async move |host| write(&host, &command).await.map(Finished::Write));
+            let (sender, delay) =
+                self.users.as_mut().map_or((Sender::Unrestricted, None), |users| users.draw_write(&command));
+            let forbidden = Finished::Forbidden { arrived_at: self.now() };
+            return self.start_procedure(ticket, call, async move |host| {
+                let write = SimWrite { host: &host, sender, delay };
+                match write.execute(&command).await {
+                    Ok(Outcome { result: OutcomeResult::Rejected(reject), .. })
+                    | Err(Error::Procedure(Failure::Rejected(reject)))
+                        if is_forbidden(reject) =>
+                    {
+                        Ok(forbidden)
+                    }
+                    result => result.map(Finished::Write),
+                }
+            });
         }
         self.clients.calls.insert(ticket, call);
         let request = Request::Propose { group: GroupId::META, payload: command.encode() };
@@ -101,7 +103,7 @@ impl World<'_> {
     }
 
     pub(super) fn writes_by_procedures(&self) -> bool {
-        self.config.is_partitioned() || self.config.grows
+        self.config.is_ever_partitioned() || self.config.has_users
     }
 
     pub(super) fn start_procedure(
@@ -164,6 +166,16 @@ impl World<'_> {
             }
             Ok(Finished::Background) => return drop(self.clients.calls.remove(&ticket)),
             Ok(Finished::Write(outcome)) => ClientReply::Outcome(outcome),
+            Ok(Finished::Forbidden { arrived_at }) => {
+                self.counters.count(Counter::WritesForbidden);
+                self.monitor.withdraw(self.machines[machine].id, arrived_at);
+                ClientReply::NotApplied
+            }
+            Ok(Finished::Restriction(counter)) => {
+                self.counters.count(counter);
+                self.clients.calls.remove(&ticket);
+                return self.read_after_restriction(machine);
+            }
             Ok(Finished::AddRule(result)) => {
                 self.counters.count(if result.is_ok() { Counter::RulesAdded } else { Counter::RulesRefused });
                 self.clients.calls.remove(&ticket);
@@ -268,6 +280,7 @@ impl World<'_> {
             ) => {
                 self.counters.count(Counter::LeasesCopied);
             }
+            (_, Completion::Response(Response::UsersChanged)) => self.counters.count(Counter::WritesOutdated),
             (None, Completion::Reply(result)) => self.count_call(result),
             _ => {}
         }

@@ -37,7 +37,7 @@ pub(super) struct ReadState {
     /// Updated before each poll, like the next two.
     list_counts: RefCell<Arc<ListCounts>>,
     newest_rule: Cell<u32>,
-    cluster_version: Cell<ClusterVersion>,
+    pub(super) cluster_version: Cell<ClusterVersion>,
     /// An index into [`PAGE_BYTES`].
     page_size: Cell<usize>,
     /// Whether the procedure has sent a request to the node.
@@ -104,7 +104,7 @@ impl remote::Host for SimHost {
         self.reads.newest_rule.get()
     }
 
-    /// Simulated runs have no users.
+    /// Simulated reads are not authorized.
     fn auth_version(&self) -> remote::AuthVersion {
         remote::AuthVersion::default()
     }
@@ -143,7 +143,7 @@ impl From<remote::Error<Self>> for Error {
     }
 }
 
-/// One attempt at a read. Simulated runs have no users, so there is nothing to authorize.
+/// One attempt at a read. Simulated reads are not authorized.
 async fn attempt(host: &SimHost, reading: &Reading, level: Option<Consistency>) -> Result<ClientReply, Error> {
     let subject = match reading {
         Reading::Range(request) => Subject::Range(request),

@@ -175,6 +175,11 @@ impl World<'_> {
             Caller::Client(client) => self.send_reply(client, ticket.0, reply),
             Caller::Members => self.on_operator_reply(ticket.0),
             Caller::Operator | Caller::Hub | Caller::Procedure | Caller::Refresh => {}
+            Caller::AfterRestriction { called_at } => {
+                if let (Some(users), ClientReply::Range(response)) = (&mut self.users, reply) {
+                    users.restrictions.on_read(called_at, response.revision);
+                }
+            }
             Caller::Job => self.reply_to_job(ticket.0, reply),
             Caller::Importer => self.reply_to_importer(ticket.0, &reply),
             Caller::LockService(lock_call, operation) => self.finish_lock_call(machine, lock_call, operation, reply),
@@ -249,7 +254,11 @@ impl World<'_> {
                 Caller::Job => self.reply_to_job(ticket, ClientReply::Unknown),
                 Caller::Importer => self.reply_to_importer(ticket, &ClientReply::Unknown),
                 // There is no caller to notify, so the outcome stays unknown.
-                Caller::Operator | Caller::LockService(..) | Caller::Procedure | Caller::Refresh => {}
+                Caller::Operator
+                | Caller::AfterRestriction { .. }
+                | Caller::LockService(..)
+                | Caller::Procedure
+                | Caller::Refresh => {}
                 Caller::Hub => drop(self.hub_requests.remove(&ticket)),
             }
         }

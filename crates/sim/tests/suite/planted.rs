@@ -41,6 +41,18 @@ fn an_early_acknowledgement_is_found_by_the_ledger() {
 }
 
 #[test]
+fn a_write_that_passes_the_fence_is_found() {
+    hunted(Defect::FenceKeepsAuthIndex, &[FailureKind::Forbidden]);
+}
+
+#[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
+fn forbidden_writes_after_an_election_and_in_a_batch_are_found() {
+    hunted(Defect::OracleForgetsAuthIndex, &[FailureKind::Forbidden]);
+    hunted(Defect::BatchIgnoresAuthIndex, &[FailureKind::Forbidden]);
+}
+
+#[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_state_apart_from_its_position_is_found_by_the_hashes() {
     // The history check (a command applied twice) or the recovery from a disk copy may find it first.

@@ -340,6 +340,12 @@ fn a_write_that_waits_for_the_copy_of_a_lease_survives_a_split() {
     passes(&Config { defect: None, ..hunt.config(0) });
 }
 
+/// In this run, a read opens its partitions and then waits for group 0, while one of them is sealed.
+#[test]
+fn a_read_that_is_overtaken_by_a_seal_is_not_backed_up() {
+    passes(&Config::in_turn(82, Duration::from_secs(20)).with_users());
+}
+
 /// The first attempt is aborted, so that the copier reaches every step.
 #[test]
 fn a_split_finishes_although_its_copier_crashes_at_every_step() {

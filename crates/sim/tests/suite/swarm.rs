@@ -21,7 +21,14 @@ fn every_protocol_survives_every_profile() {
     let levels = [Counter::SessionReads, Counter::BoundedReads];
     assert!(tally.counters.get(Counter::BatchPrepares) > 0, "no run has a batch of transactions");
     let placed = [Counter::AbsentTransactions, Counter::AbsentWatchEvents];
-    for counter in faults.into_iter().chain(installs).chain(calls).chain(levels).chain(placed) {
+    let users = [
+        Counter::PermissionsRevoked,
+        Counter::FencesSet,
+        Counter::CrashesInRestrictions,
+        Counter::WritesOutdated,
+        Counter::WritesForbidden,
+    ];
+    for counter in faults.into_iter().chain(installs).chain(calls).chain(levels).chain(placed).chain(users) {
         assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());
     }
     // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.

@@ -205,6 +205,7 @@ fn has_same_voters(turn: &Turn) -> bool {
 fn merge(requests: Vec<Request>) -> BTreeMap<GroupId, TxnPart> {
     let size = u8::try_from(requests.len()).expect("a batch has at most SIZE_MAX requests");
     let authorized = requests.iter().flat_map(|request| &request.parts).filter_map(|part| part.authorized).min();
+    let authorized = authorized.filter(|_| !planted(Defect::BatchIgnoresAuthIndex));
     let mut groups: BTreeMap<GroupId, (Footprint, Vec<(u8, Bytes)>)> = BTreeMap::new();
     for (slot, request) in (0..size).zip(requests) {
         for RequestPart { group, encoded, part, .. } in request.parts {
