@@ -131,10 +131,15 @@ fn a_write_for_all_members_is_visible_everywhere_or_names_the_missing_member() {
 #[test]
 fn a_write_for_all_members_names_a_peer_port_that_cannot_be_reached() {
     run(async {
-        let cluster = Cluster::start(3).await;
+        let mut cluster = Cluster::start(3).await;
         let leader = cluster.leader().await;
-        let (writer, id) = (cluster.client(leader), cluster.client((leader + 1) % 3).id().await);
-        writer.update(id, &unused_url()).await.expect("a new peer URL");
+        let (writer, moved) = (cluster.client(leader), (leader + 1) % 3);
+        write_to_all(&writer, "0").await;
+        writer.update(cluster.client(moved).id().await, &unused_url()).await.expect("a new peer URL");
+        // A connection that is already open outlasts the change of the address.
+        cluster.kill(moved);
+        cluster.restart(moved);
+        cluster.wait_ready().await;
         eventually("an error that names the peer port", || async {
             match write(&writer, "all", "1").await {
                 Err(status) if status.message().contains("no connection to its peer port") => Ok(()),
